@@ -1,7 +1,7 @@
 //! Accepts connections, and spreads them evenly over the cores (docs/ARCHITECTURE.md, "A request", step 1).
 //!
-//! `SO_REUSEPORT` spreads by a hash, which is even for thousands of connections and not for the few long ones of a CDN. A
-//! core that holds a quarter more than the mean hands what it accepts to the one that holds least.
+//! `SO_REUSEPORT` distributes by hash, which is even for thousands of connections but not for a CDN's few long-lived ones.
+//! So a core with 25% more connections than the mean hands new ones to the least loaded core.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use super::listener::Listener;
 use super::stream::ConnectionGuard;
 use super::tcp::{canonical, connection};
 
-/// First and longest pause when the process or the system has no descriptor or memory left for a connection.
+/// The first and the longest delay after `accept` has failed for lack of descriptors or memory.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -152,7 +152,7 @@ impl Acceptor {
     }
 }
 
-/// The core with the fewest connections, where `own` are a quarter more than the mean of all.
+/// The core with the fewest connections, if `own` is 25% above the mean.
 fn rebalance_target<C>(own: usize, loads: impl ExactSizeIterator<Item = (usize, C)>) -> Option<C> {
     let (cores, mut sum) = (loads.len(), 0);
     let (least, core) = loads.inspect(|(load, _)| sum += load).min_by_key(|(load, _)| *load)?;

@@ -1,5 +1,5 @@
-//! Headers that servers may take for others: to CGI, WSGI and PHP `X_Auth_User` and `X.Auth.User` are `X-Auth-User`, so
-//! that a client could say what only a middleware may.
+//! Removes or rejects headers that an upstream could confuse with others. CGI, WSGI and PHP read `X_Auth_User` and
+//! `X.Auth.User` as `X-Auth-User`, so a client could spoof a header that only a middleware may set.
 //!
 //! Traefik v3.8: `entryPoints.NAME.http.aliasHeadersStrategy`, and `underscoreHeadersStrategy` before it. Trailers are
 //! treated as headers are.
@@ -39,7 +39,7 @@ impl Aliases {
         if self.only_underscores { name.contains('_') } else { is_alias(name) }
     }
 
-    /// Removes them, or refuses the request.
+    /// Removes alias headers, or rejects the request.
     pub(super) fn enforce(self, headers: &mut HeaderMap) -> Result<(), ProxyError> {
         let found = fields::remove(headers, |name| self.applies_to(name));
         if found && self.refuses { Err(ProxyError::BadRequest(REFUSED)) } else { Ok(()) }

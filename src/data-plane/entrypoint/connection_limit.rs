@@ -1,8 +1,7 @@
-//! Load shedding: how many connections of clients a core holds, and who goes where there is no room for another.
+//! Load shedding: limits the client connections of a core, and evicts the oldest when the limit is reached.
 //!
-//! Connections are told in batches, those that came first before the others, so that a request costs nothing for it. Who is
-//! told ends between two requests: an idle client at once, a busy one after its response. Connections of TCP
-//! routers, and upgraded ones, stay.
+//! Connections are drained in batches, so that eviction needs no bookkeeping per request. An idle connection closes at once,
+//! and a busy one after its response. Connections of TCP routers and upgraded connections are never evicted.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -17,12 +16,12 @@ use tracing::warn;
 
 /// A core's connections are in about so many batches.
 const BATCHES: usize = 16;
-/// A batch that was told has so long to make room, before the next one is told.
+/// How long an evicted batch has to free a slot before the next one is evicted.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
-/// The log says it at most so often.
+/// The minimum time between two log messages about the limit.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The places of one core, for all of its entry points.
+/// The connection slots of one core, shared by all entry points.
 pub(super) struct ConnectionLimit {
     free: Arc<Semaphore>,
     count: usize,
@@ -63,12 +62,12 @@ impl ConnectionLimit {
         self.count - self.free.available_permits()
     }
 
-    /// A place, if one is free.
+    /// Takes a slot, if one is free.
     pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()
     }
 
-    /// A place, for which the oldest connections may have to go.
+    /// Takes a slot, and evicts the oldest connections if none is free.
     pub(super) async fn acquire(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
         if let Some(place) = self.try_acquire() {
             return Ok(place);
@@ -99,7 +98,7 @@ impl ConnectionLimit {
     }
 }
 
-/// Puts the connections of an entry point into batches.
+/// Assigns the connections of an entry point to eviction batches.
 pub(super) struct Batcher {
     slots: Arc<ConnectionLimit>,
     stop: CancellationToken,

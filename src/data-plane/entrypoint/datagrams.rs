@@ -1,5 +1,5 @@
-//! A socket for datagrams that knows at which address of the machine each one came, and answers from there. A socket for all
-//! addresses would answer from the one that the kernel prefers, and clients drop what comes from a stranger.
+//! A UDP socket that replies from the local address at which each datagram arrived. A plain wildcard socket would let the
+//! kernel choose the source, and clients drop replies from an unexpected address.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};

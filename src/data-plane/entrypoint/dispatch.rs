@@ -1,4 +1,4 @@
-//! Who gets a connection: a TCP router or HTTP. Decided from its first bytes, which stay unread for whoever gets it.
+//! Dispatches a connection to a TCP router or to HTTP, by peeking at its first bytes.
 //!
 //! Traefik: connection dispatch of TCP entry points. Differs: a hello of SSL 2 (first byte 0x80)
 //! counts as a connection without TLS.
@@ -68,12 +68,12 @@ pub(super) fn decide(
     }
 }
 
-/// True for an authority (RFC 8737 §3).
+/// Whether the handshake is a CA's TLS-ALPN-01 validation (RFC 8737 §3).
 fn is_acme_challenge(hello: &Hello) -> bool {
     hello.protocols.iter().any(|protocol| **protocol == *ACME_PROTOCOL)
 }
 
-/// Decides about a connection with TLS: names before catch-alls, HTTPS before TCP.
+/// Dispatches a TLS connection. Host names take precedence over catch-alls, and HTTPS over TCP.
 fn decide_tls(streams: &Streams, hello: &Hello, client: IpAddr, starttls: bool) -> Step {
     let Hello { server_name, protocols } = hello;
     let found = streams.secure.find(&Target { server_name, protocols, client });

@@ -1,5 +1,5 @@
-//! The path of one request: clean-up, router, middlewares and service, and the response back (docs/ARCHITECTURE.md,
-//! "A request", steps 5 to 9).
+//! Handles one request: normalization, routing, middlewares, service and response (docs/ARCHITECTURE.md, "A request", steps
+//! 5 to 9).
 
 use std::future::{Future, poll_fn};
 use std::net::{IpAddr, SocketAddr};
@@ -33,17 +33,17 @@ use super::host_resolver::CanonicalName;
 use super::observation::Observation;
 use super::pipeline::Prepared;
 
-/// The two ends of a client's connection: its socket's, or what a PROXY header said.
+/// The addresses of a client connection, from its socket or its PROXY header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Endpoints {
     pub(super) remote: SocketAddr,
     pub(super) local: SocketAddr,
 }
 
-/// The route of a request, and the request unless its path is refused there; or why there is no route.
+/// A request's route, with the request unless that route rejects its path; or the reason why none matches.
 type RouteMatch = Result<(Local<Routed>, Result<Request, ProxyError>), ProxyError>;
 
-/// What was found for a request, with its spans where it is recorded.
+/// A routing result, with its spans if the request is sampled.
 type TracedMatch = (RouteMatch, Option<Box<Recorded>>);
 
 /// When the route of a request is known.
@@ -55,7 +55,7 @@ enum Routing {
     Never(StatusCode),
 }
 
-/// Answers the requests of one connection.
+/// Handles the requests of one connection.
 #[derive(Clone)]
 pub(super) struct RequestHandler {
     entry: Arc<Entry>,
@@ -192,7 +192,7 @@ impl RequestHandler {
         Routing::Later(Box::pin(self.clone().find_later(flat_host, request)))
     }
 
-    /// With `hostResolver`, notes the name behind the request's host; the answer to wait for where it is not known.
+    /// With `hostResolver`, stores the host's canonical name. Returns the pending lookup if that is not cached.
     fn resolve_host(&self, request: &Request) -> Option<oneshot::Receiver<Arc<str>>> {
         let resolver = self.entry.host_resolver.as_ref()?;
         let host = request.host().unwrap_or_default();
@@ -341,8 +341,8 @@ fn failed(observation: &mut Observation, route: Option<&Routed>, response: &Resp
     }
 }
 
-/// The status of what is answered without a router. CONNECT is refused in every version of HTTP: behind a server that
-/// says 200 to any method a client could go on to ask for anything, past all rules.
+/// The status for a request that is handled without a router. CONNECT is rejected in all HTTP versions: an upstream that
+/// returns 200 for any method would open a tunnel that bypasses all rules.
 fn local_status(parts: &Parts) -> Option<StatusCode> {
     if parts.method == Method::CONNECT {
         debug!("CONNECT is not supported");

@@ -1,4 +1,4 @@
-//! `hostResolver`: the name that a request's host is an alias of, so that rules match that, too.
+//! `hostResolver`: CNAME flattening, so that rules also match the canonical name of a request's host.
 //!
 //! Traefik v3: `hostResolver`. Same options, same defaults. Only the first request for a host waits for a name server;
 //! without `cnameFlattening` there is no lookup at all.
@@ -31,18 +31,18 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tracing::debug;
 
-/// Longest wait of a request for its host's alias.
+/// How long a request waits for its host's canonical name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lookups at the same time; requests for more hosts wait for their turn, within the same limit.
+/// Further lookups are queued, within the same timeout.
 const CONCURRENT_LOOKUPS_MAX: usize = 64;
 /// Lookups that run or wait, at most: a request beyond these goes on with its host as it is.
 const LOOKUPS_MAX: usize = 1024;
 /// Hosts that are remembered.
 const HOSTS_MAX: usize = 16_384;
-/// How long a host is remembered, whatever its record says.
+/// The bounds on how long a result is cached, whatever its record's TTL.
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_mins(30);
-/// How long it is remembered that no answer came.
+/// How long a failed lookup is cached.
 const FAILURE_TTL: Duration = Duration::from_secs(5);
 /// As in the C library.
 const NAME_SERVERS_MAX: usize = 3;
@@ -77,10 +77,10 @@ pub enum Error {
     Resolver(String),
 }
 
-/// An alias and how long it holds; `None`: the name is no alias.
+/// A CNAME target and its TTL. The target is `None` if the name is not an alias.
 type CnameRecord = (Option<String>, Duration);
 
-/// Who knows aliases.
+/// Looks up CNAME records.
 #[async_trait]
 trait CnameSource: Send + Sync {
     /// `Err` where no answer came.
@@ -101,7 +101,7 @@ struct Inner {
     waiting: Arc<Semaphore>,
 }
 
-/// The name behind a host: the host itself where it is no alias.
+/// The canonical name of a host, which is the host itself unless it is an alias.
 pub(super) enum CanonicalName {
     Cached(Arc<str>),
     /// Comes within [`LOOKUP_TIMEOUT`]; an error means that nothing was found.
@@ -137,7 +137,7 @@ impl HostResolver {
         }))
     }
 
-    /// The name behind `host`, which is in lower case and has no port.
+    /// The canonical name of `host`, which is in lower case and has no port.
     pub(super) fn flatten(&self, host: &str) -> CanonicalName {
         if !is_name(host) || self.0.depth == 0 {
             return CanonicalName::Cached(host.into());
@@ -206,7 +206,7 @@ impl Inner {
     }
 }
 
-/// What is remembered: by host, the name behind it, and until when.
+/// The canonical name of each host, with its expiry.
 #[derive(Default)]
 struct Cache(HashMap<Arc<str>, (Arc<str>, Instant)>);
 

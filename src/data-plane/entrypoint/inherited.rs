@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use socket2::{Socket, Type};
 use tracing::warn;
 
-/// The first descriptor that is handed over (`SD_LISTEN_FDS_START`).
+/// The first inherited descriptor (`SD_LISTEN_FDS_START`).
 const LISTEN_FDS_START: RawFd = 3;
 /// More descriptors than this are not looked at.
 const COUNT_MAX: usize = 1024;
@@ -31,7 +31,7 @@ pub(super) fn take(name: &str, kind: Type) -> io::Result<Option<Socket>> {
     take_one(sockets.entry(name.to_owned()).or_default(), kind)
 }
 
-/// Says which of the sockets nobody took.
+/// Logs the inherited sockets that no entry point uses.
 pub fn warn_unused() {
     let sockets = all().lock();
     for (name, _) in sockets.iter().filter(|(_, unused)| !unused.is_empty()) {
@@ -78,7 +78,7 @@ fn passed(me: u32, pid: Option<&str>, count: Option<&str>, names: Option<&str>) 
     all.take(count.min(COUNT_MAX)).map(str::to_owned).collect()
 }
 
-/// Takes the one of this kind out.
+/// Removes the only socket of this kind.
 fn take_one(sockets: &mut Vec<Socket>, kind: Type) -> io::Result<Option<Socket>> {
     let is_meant = |socket: &mut Socket| socket.r#type().is_ok_and(|it| it == kind);
     let mut found = sockets.extract_if(.., is_meant);

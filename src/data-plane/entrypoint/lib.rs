@@ -1,6 +1,6 @@
-//! Entry points: sockets, PROXY protocol, limits, drain; and the path of one request.
+//! Entry points: listeners, the PROXY protocol, connection limits, draining and request handling.
 //!
-//! [`bind`] takes the port, [`Bound::serve`] starts accepting on every core, [`Serving::drain`] ends it.
+//! [`bind`] binds the port, [`Bound::serve`] starts accepting on every core, and [`Serving::drain`] shuts down gracefully.
 
 mod accept;
 mod address;
@@ -69,15 +69,15 @@ use self::proxy_protocol::Policy;
 
 /// Stands in for a read timeout of zero, "no limit", before a protocol is known: nobody takes a day to say hello.
 const FIRST_BYTES_TIMEOUT_MAX: Duration = Duration::from_hours(24);
-/// Ports that are tried where any will do.
+/// How many ports are tried for an address with port 0.
 const EPHEMERAL_PORT_ATTEMPTS: usize = 16;
 /// How long the acceptors may take to end; they never wait for anything.
 const ACCEPTORS_GRACE: Duration = Duration::from_secs(5);
 /// What HTTP/2 compresses responses with is the smaller of the client's wish and this.
 const ENCODER_TABLE_BYTES: u32 = 4096;
-/// What Go's server takes of an HTTP/1 head beyond `maxHeaderBytes`.
+/// How far Go's server lets an HTTP/1 head exceed `maxHeaderBytes`.
 const HEAD_SLACK_BYTES: u64 = 4096;
-/// And of one over HTTP/2, where each field counts 32 bytes more than it has: room for ten.
+/// How far HTTP/2 headers may exceed `maxHeaderBytes`: the 32 bytes of overhead for each of ten fields.
 const HEAD_SLACK_BYTES_HTTP2: u64 = 320;
 
 /// Why an entry point cannot start.
@@ -157,8 +157,7 @@ impl Shared {
         }
     }
 
-    /// Authorities that look for a name by TLS-ALPN-01 get their answer here, but where `allowACMEByPass` leaves it to
-    /// routers.
+    /// Responds to TLS-ALPN-01 challenges, except on entry points where `allowACMEByPass` leaves them to routers.
     #[must_use]
     pub fn with_alpn_challenges(self, proofs: Option<Arc<Proofs>>) -> Self {
         Self { proofs, ..self }
@@ -540,7 +539,7 @@ impl Bound {
     }
 }
 
-/// A core's acceptor and its connections.
+/// The acceptor and connection tasks of one core.
 type CoreTasks = (Group, Group);
 
 fn groups(handle: &Handle) -> CoreTasks {

@@ -1,5 +1,5 @@
-//! Sockets of entry points: one per core on the same port (`SO_REUSEPORT`), so that a connection stays on the core that
-//! accepts it, and the datagrams of a client on the core that has its session.
+//! Binds the sockets of entry points, one per core on the same port (`SO_REUSEPORT`). A connection stays on the core that
+//! accepts it, and a client's datagrams reach the core that has its session.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};

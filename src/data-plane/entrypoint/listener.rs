@@ -1,4 +1,4 @@
-//! A listening socket that makes no system calls in vain.
+//! A TCP listener that avoids system calls that would only return `EAGAIN`.
 //!
 //! tokio's listener accepts until that fails, and reads from a new connection before anything has arrived. A failed `accept` is
 //! expensive, because Linux allocates the socket first. It is only cheaper than a `poll` after each connection of a long burst.

@@ -1,6 +1,6 @@
-//! Follows a request to the end of its response and tells the observer then.
+//! Tracks a request to the end of its response, and then reports it to the access log, metrics and traces.
 //!
-//! Without an observer, and while nobody watches requests, it keeps only what a failure would need.
+//! If none of those is enabled and no one is tailing requests, it keeps only what a failure report needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 const CLIENT_CLOSED: u16 = 499;
 /// What Traefik writes to it, and counts.
 const CLIENT_CLOSED_TEXT: &str = "Client Closed Request";
-/// A request's body up to this size is not watched where its client tells the size.
+/// Up to this size, a request body's declared length is reported instead of counting its bytes.
 const DECLARED_BYTES_MAX: u64 = 64 * 1024;
 
 /// A request that is observed. Its end is its drop: whatever ends the request, it is told once.
@@ -175,7 +175,7 @@ impl Observation {
         inner.failure.as_deref()
     }
 
-    /// The response as the client gets it: the observation ends with its body, or with the tunnel that it opens.
+    /// Records the final response. The observation ends with its body, or with the tunnel that it opens.
     pub(super) fn responded(mut self, mut response: Response) -> Response {
         // It would keep the client's read buffer from being used again.
         self.head = None;
@@ -229,8 +229,8 @@ impl Observation {
         }
     }
 
-    /// Counts what is taken of the response's body. The observation ends with it, at the latest when it is dropped; where its
-    /// `length` is known, with the last byte.
+    /// Counts the bytes of the response body. The observation ends with the last byte of a known `length`, at the body's
+    /// end, or on drop.
     fn count_response(&mut self, piece: Option<&Result<Piece, BodyError>>, length: Option<u64>) {
         let Some(Ok(piece)) = piece else {
             if let (Some(Err(error)), Some(inner)) = (piece, &mut self.inner) {

@@ -1,4 +1,4 @@
-//! The process's limit on open files, and what it allows in connections.
+//! Raises the limit on open files, and derives the connection limit from it.
 
 use pontoon_http::splice;
 use tracing::debug;

@@ -1,4 +1,4 @@
-//! What an entry point does with each request before a router sees it.
+//! Validates and normalizes each request before routing.
 //!
 //! Traefik: the entry point's handlers, in their order.
 
@@ -133,8 +133,8 @@ fn target(path: &str, query: Option<&str>) -> Result<PathAndQuery, ProxyError> {
     path::target(target.into()).map_err(|_invalid| ProxyError::BadRequest("request target"))
 }
 
-/// Room for what is added. At once, while there is little to move, and in a new map where that is cheaper than to let the
-/// old one grow. HTTP/1 has left room already.
+/// Reserves capacity for the headers that are added later, in a new map if that is cheaper than growing. The HTTP/1 parser
+/// has already reserved it.
 fn reserve_headers(headers: &mut HeaderMap) -> Result<(), ProxyError> {
     if headers.len() > FEW_FIELDS {
         let room = headers.try_reserve(ADDED_FIELDS);
@@ -165,8 +165,8 @@ fn denied(options: &EncodedCharacters) -> Vec<&'static str> {
     .collect()
 }
 
-/// Makes `Host` the one place that names the host: an authority in the target (HTTP/2, absolute form) wins, and the
-/// target becomes path and query. An empty one is none: then the server's own goes to it.
+/// Moves an authority in the target (HTTP/2, absolute form) to `Host`, leaving path and query. An empty host counts as
+/// absent, so the upstream gets its own.
 fn normalize_host(
     parts: &mut Parts,
     connection: &Connection,

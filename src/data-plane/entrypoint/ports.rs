@@ -1,4 +1,4 @@
-//! Ports that are open beside the entry points of the startup configuration, since somebody has asked for them.
+//! Ports that are opened at run time, in addition to the entry points of the startup configuration.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn open() -> MutexGuard<'static, BTreeSet<String>> {
     OPEN.lock()
 }
 
-/// The name of an entry point that is no more than a port.
+/// The name of an entry point that is defined only by its port.
 fn entry_point_name(port: u16, udp: bool) -> String {
     format!(":{port}{}", if udp { "/udp" } else { "" })
 }
@@ -27,7 +27,7 @@ pub fn options_for(name: &str) -> Option<Options> {
     (is_port && address.port > 0).then_some(options)
 }
 
-/// The name of a port that this process has, or could open; or why it cannot.
+/// The entry point name of a port that this process has open or could open.
 pub fn check_available(port: u16, udp: bool) -> Result<String, String> {
     let name = entry_point_name(port, udp);
     if open().contains(&name) {

@@ -30,7 +30,7 @@ impl Policy {
     }
 }
 
-/// The two ends of a connection, as a header names them.
+/// The source and destination addresses in a PROXY header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addresses {
     pub source: SocketAddr,

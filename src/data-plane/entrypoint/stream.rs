@@ -1,4 +1,4 @@
-//! A client's socket, with what was read of it already and with what counts it.
+//! A client socket that replays peeked bytes, and counts as an open connection until it is dropped.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -31,8 +31,7 @@ impl Stream {
     }
 }
 
-/// An open connection: holds its place under the limit, keeps a drain waiting, and tells the observer of its
-/// beginning and end.
+/// Holds a slot of the connection limit, keeps a drain waiting, and reports the connection's opening and closing.
 pub(super) struct ConnectionGuard {
     entry: Arc<Entry>,
     _permit: OwnedSemaphorePermit,

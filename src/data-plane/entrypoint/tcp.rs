@@ -1,4 +1,5 @@
-//! Connections of clients: opened, and handed to HTTP (docs/ARCHITECTURE.md, "A request", steps 2 to 4).
+//! Sets up a client's TCP connection: PROXY header, dispatch, TLS and HTTP version (docs/ARCHITECTURE.md, "A request", steps
+//! 2 to 4).
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -30,7 +31,7 @@ use super::stream::{ConnectionGuard, Stream};
 /// Room for the rest of an incomplete PROXY header or `ClientHello`.
 const READ_BYTES: usize = 2048;
 
-/// HTTP on a connection, from its first request to its last.
+/// Serves a connection from its first request to its last.
 type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A connection, from its first byte to its last. Its two halves are boxed each: an idle connection holds no memory
@@ -68,7 +69,7 @@ pub(super) fn connection(
     })
 }
 
-/// Why a connection did not get as far as HTTP.
+/// Why a connection failed before it reached HTTP.
 #[derive(Debug, thiserror::Error)]
 enum SetupError {
     #[error("reading the first bytes: {0}")]
@@ -83,7 +84,8 @@ enum SetupError {
     Tls(#[from] tls::AcceptError),
 }
 
-/// Who the client is, what it speaks, and TLS. `None`: the client left without a word, or a drain came first.
+/// Determines the client's address and protocol, and terminates TLS. `None` if the client closed without sending, or
+/// draining began.
 async fn set_up(
     socket: TcpStream,
     ends: Endpoints,
@@ -143,7 +145,7 @@ enum Protocol {
     Http2,
 }
 
-/// Who gets a connection.
+/// Which handler gets a connection.
 enum Destination {
     Http(Protocol),
     /// A TCP router. `starttls`: the client has been promised TLS, as `PostgreSQL` does it.
@@ -153,7 +155,7 @@ enum Destination {
     },
 }
 
-/// A connection whose client is known, and who gets it.
+/// A connection whose client address and destination are known.
 struct Dispatched {
     socket: TcpStream,
     /// What was read in order to know it, without a PROXY header.
@@ -162,8 +164,8 @@ struct Dispatched {
     ends: Endpoints,
 }
 
-/// Reads a PROXY header where the entry point wants one, and as much as tells who gets the connection. `None`: the
-/// client left without a word.
+/// Reads the PROXY header, if enabled, and enough bytes to dispatch the connection. `None` if the client closed without
+/// sending.
 async fn read_preamble(
     mut socket: TcpStream,
     mut ends: Endpoints,

@@ -1,8 +1,7 @@
-//! UDP entry points: each client address has a session with one server until it has been silent for a while.
+//! UDP entry points: each client address has a session with one upstream, which ends after an idle timeout.
 //!
-//! Traefik v3: UDP. Each core has a socket of its own on the port, and the kernel sends all
-//! datagrams of a client to the same one. A client that comes when there are too many sessions is not heard; datagrams
-//! that cannot be passed on soon enough are dropped, as networks do.
+//! Traefik v3: UDP. Each core has its own socket on the port, and the kernel sends all datagrams of a client to the same
+//! one. Datagrams are dropped if the session limit is reached or a queue is full.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -29,13 +28,13 @@ use super::datagrams::{Client, Datagrams};
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 /// Sessions that a core has on one entry point, at most; fewer where the process may open few files.
 pub(super) const SESSIONS_MAX: usize = 8192;
-/// Datagrams of a client that wait for its session, at most.
+/// The limit on datagrams queued for one session.
 const QUEUED_MAX: usize = 64;
-/// Bytes of datagrams that wait on one core and entry point, at most.
+/// The limit on queued bytes per core and entry point.
 const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long the name of a server may take to be found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause when a socket fails again and again.
+/// The delay after repeated socket errors.
 const ERROR_BACKOFF: Duration = Duration::from_millis(5);
 
 thread_local! {
@@ -56,7 +55,7 @@ pub(super) struct Core {
     pub(super) sessions: Group,
 }
 
-/// A datagram that waits, and its share of the bytes that may.
+/// A queued datagram, with its share of the byte limit.
 struct QueuedDatagram {
     bytes: Bytes,
     _share: OwnedSemaphorePermit,
@@ -87,7 +86,7 @@ impl Sessions {
         self.lock().len()
     }
 
-    /// Hands a datagram to the session of `client`. False where it has none.
+    /// Queues a datagram for the session of `client`. False if it has none.
     fn enqueue(&self, client: Client, bytes: &[u8]) -> bool {
         let all = self.lock();
         let Some(session) = all.get(&client) else { return false };
@@ -105,7 +104,7 @@ impl Sessions {
     }
 }
 
-/// Takes a session off the list when it ends.
+/// Removes a session from the table when it ends.
 struct SessionGuard {
     client: Client,
     sessions: Sessions,
@@ -234,7 +233,7 @@ impl Session {
     }
 }
 
-/// Passes on one answer, if there is one. What cannot be sent at once is given back.
+/// Forwards one datagram from the upstream, if there is one. Returns it if it cannot be sent at once.
 fn forward_reply(
     upstream: &UdpSocket,
     socket: &Datagrams,

@@ -3,7 +3,7 @@
 use ::http::HeaderMap;
 use ::http::header::ACCEPT_ENCODING;
 
-/// Whether the client names gzip, and not only to refuse it with a weight of 0. `*` does not count.
+/// Whether the client lists gzip with a weight above 0. `*` does not count.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     items(headers).any(|(name, weight)| weight > 0.0 && name.eq_ignore_ascii_case("gzip"))
 }

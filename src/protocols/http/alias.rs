@@ -1,5 +1,5 @@
-//! Names of fields that servers cannot tell apart: CGI, WSGI and PHP hand `X-User`, `X_User` and `X.User` to programs as
-//! one variable (RFC 3875, section 4.1.18).
+//! Header name aliases: CGI, WSGI and PHP map `X-User`, `X_User` and `X.User` to the same variable (RFC 3875, section
+//! 4.1.18).
 
 /// True for one name in two spellings: every byte but letters and digits counts as `-`, and capitals do not count.
 pub fn is_same(one: &str, other: &str) -> bool {
@@ -12,7 +12,7 @@ pub fn is_alias(name: &str) -> bool {
     name.bytes().any(|byte| !byte.is_ascii_alphanumeric() && byte != b'-')
 }
 
-/// `name` in the spelling that stands for all of its aliases: small letters, digits and `-`.
+/// The form of `name` that all its aliases share: lower-case letters, digits and `-`.
 pub fn normalize(name: &str) -> String {
     name.bytes().map(|byte| char::from(normalize_byte(byte))).collect()
 }

@@ -1,9 +1,9 @@
-//! Write-behind for small messages: a core prepares all of one turn of its runtime, then sends them together.
+//! Write batching: a core queues the small messages of one event loop iteration, and sends them together.
 //!
-//! Our code and the kernel's TCP stack evict each other from the instruction cache, and each system call has its price. Nothing
-//! waits for more work to arrive. Whoever has queued a message goes on as if it were sent, and is woken only if its socket does
-//! not take all: an ordinary write then waits, or tells what is wrong. After the last message of a connection its task is always
-//! woken, to close it.
+//! This saves system calls, and keeps our code and the kernel's TCP stack from evicting each other from the instruction
+//! cache. A batch never waits for more messages. The task that queued a message continues as if it were sent, and is woken
+//! only after a partial or failed write, which it then repeats as an ordinary write. After a connection's last message, its
+//! task is always woken to close it.
 
 mod send;
 
@@ -24,9 +24,9 @@ use super::socket::Socket;
 
 /// A batch is sent once it has so many bytes.
 const BYTES_MAX: usize = 64 * 1024;
-/// After so many batches of one message in a row, batching only delays them.
+/// Batching is suspended after this many consecutive batches of one message, since it only delays them.
 const SINGLETON_BATCHES_MAX: usize = 8;
-/// So many messages are then written at once. The batches after them show whether the load has grown.
+/// How many messages are written directly before batching is tried again.
 const UNBATCHED_MESSAGES: usize = 128;
 
 thread_local! {

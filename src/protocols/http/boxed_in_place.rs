@@ -1,9 +1,9 @@
-//! Boxes that are filled where they stay.
+//! Constructs boxed values in place.
 //!
-//! `Box::new` and `Box::pin` make a value on the stack and copy all of it. A future is mostly room for what it will hold
-//! later: copying that costs more than the rest of its making, and writes memory that is not in the cache.
+//! `Box::new` and `Box::pin` build a value on the stack and copy it to the heap. Most of a future is uninitialized space for
+//! later states, so the copy costs more than the construction, and writes to uncached memory.
 //!
-//! Futures that every request passes use [`pinned`]; others use `async_trait`.
+//! Futures on the path of every request use [`pinned`]; others use `async_trait`.
 
 use std::pin::Pin;
 

@@ -1,14 +1,14 @@
-//! What a client has of its own behind the proxy, as long as its connection lasts.
+//! Upstream resources that belong to one client connection and are dropped with it, such as NTLM-authenticated connections.
 
 use std::any::Any;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
-/// More than so many things are not kept: the first one goes.
+/// Beyond this many resources, the oldest is dropped.
 const RESOURCES_MAX: usize = 8;
 
-/// Costs nothing for clients that have nothing.
+/// The resources of one client connection. Allocates nothing until the first is stored.
 #[derive(Default)]
 pub struct ClientResources(OnceLock<Box<Resources>>);
 

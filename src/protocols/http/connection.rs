@@ -1,4 +1,4 @@
-//! What is known of a client's connection: computed once, shared by all its requests.
+//! Properties of a client connection, computed once and shared by its requests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -72,7 +72,7 @@ fn address_text(address: IpAddr) -> Option<HeaderValue> {
     text.trim_end_matches('.').parse().ok()
 }
 
-/// What access log and metrics want to know of requests to servers and of their responses.
+/// What the access log and metrics need to record about upstream requests and responses.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CapturedFields {
     /// How long the bodies of responses are.
@@ -86,7 +86,7 @@ impl CapturedFields {
     }
 }
 
-/// The first valid value, for others that are the same.
+/// Caches the first valid header value, for later requests that repeat it.
 #[derive(Debug, Default)]
 struct CachedValue(OnceLock<Box<HeaderValue>>);
 

@@ -1,4 +1,4 @@
-//! Content that is at hand, in memory or in a file, and ranges of it as a response body.
+//! Static content in memory or in a file, and response bodies for byte ranges of it.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! The field `Date`, made once a second on each thread (RFC 9110, 6.6.1), and `Retry-After`.
+//! The `Date` header (RFC 9110, 6.6.1), formatted once per second and thread, and the parsing of `Retry-After`.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 
 thread_local! {
-    /// The second for which it was made.
+    /// The formatted date, with the second for which it is valid.
     static CACHED_DATE: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
 }
 
-/// The value for now.
+/// The current date as a header value.
 pub(super) fn current() -> Option<HeaderValue> {
     with_current(HeaderValue::clone)
 }
@@ -28,7 +28,7 @@ pub(super) fn put(out: &mut Vec<u8>) {
     });
 }
 
-/// Hands the value for now to `take`.
+/// Calls `take` with the current date.
 pub(super) fn with_current<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T> {
     let second = clock::coarse_seconds();
     CACHED_DATE.with_borrow_mut(|today| match today {
@@ -41,7 +41,7 @@ pub(super) fn with_current<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T>
     })
 }
 
-/// How long `Retry-After` asks for patience: seconds, or a date (RFC 9110, section 10.2.3).
+/// The delay in `Retry-After`, which is given in seconds or as a date (RFC 9110, section 10.2.3).
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = match text.parse() {

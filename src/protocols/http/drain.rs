@@ -1,7 +1,7 @@
-//! How connections learn that they have to end.
+//! Graceful shutdown of client connections.
 //!
-//! A client that keeps a connection may have sent its next request before it hears of the end. So the end is said first
-//! (`Connection: close` with the next response, GOAWAY), and connections on which nothing comes are ended later.
+//! A keep-alive client may already have sent its next request when draining starts. So the close is announced first
+//! (`Connection: close` on the next response, or GOAWAY), and idle connections are closed only after a grace period.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,16 +12,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::linger;
 
-/// How long a client that has only just come may take for its first request: it is on its way, and would be lost. Go's
-/// `http.Server` waits as long.
+/// How long a new connection may take to send its first request, which is probably in flight. Go's `http.Server` waits as
+/// long.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(5);
-/// How long a client may take at least for the request with whose response it hears of the end. One that asks less often
-/// has hardly sent its next request in the moment in which its connection ends.
+/// The minimum time for an idle connection to send another request, whose response announces the close. A less active client
+/// is unlikely to send one just as its connection closes.
 const NEXT_REQUEST_GRACE: Duration = Duration::from_secs(1);
-/// How long a client may accept nothing of its last responses while others wait for its place.
+/// How long a client may stall its last responses while others wait for its connection slot.
 const URGENT_DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When an entry point takes no more connections. Known once it is told to end; clones share it.
+/// When an entry point stops accepting connections. Set at shutdown, and shared by clones.
 #[derive(Clone, Default)]
 pub struct AcceptDeadline(Arc<OnceLock<Instant>>);
 
@@ -58,7 +58,7 @@ impl Drain {
         self.begun.cancel();
     }
 
-    /// Begins now, and has no time for clients that ask nothing.
+    /// Starts draining without a grace period for idle clients.
     pub fn begin_urgent(&self) {
         self.terms.hurried.store(true, Ordering::Relaxed);
         self.begun.cancel();
@@ -76,12 +76,12 @@ impl Drain {
         tokio::task::yield_now().await;
     }
 
-    /// How long a client's first request is waited for, once it has begun.
+    /// How long a draining connection waits for its first request.
     pub(super) fn first_request_timeout(&self) -> Duration {
         if self.is_urgent() { Duration::ZERO } else { FIRST_REQUEST_GRACE }
     }
 
-    /// How long a further request is waited for: as long as others may still come, and for a moment at least.
+    /// How long a draining connection waits for another request: while the entry point still accepts, and at least briefly.
     pub(super) fn next_request_timeout(&self) -> Duration {
         if self.is_urgent() {
             return Duration::ZERO;
@@ -92,7 +92,7 @@ impl Drain {
         open.max(NEXT_REQUEST_GRACE)
     }
 
-    /// How long a connection that is being closed waits for a client that accepts nothing of its last responses.
+    /// How long a closing connection waits for a client that does not read its last responses.
     pub(super) fn delivery_timeout(&self, write_timeout: Option<Duration>) -> Duration {
         let most = if self.is_urgent() { URGENT_DELIVERY_TIMEOUT } else { linger::STALL_MAX };
         write_timeout.map_or(most, |limit| limit.min(most))
@@ -102,7 +102,7 @@ impl Drain {
         self.terms.hurried.load(Ordering::Relaxed)
     }
 
-    /// As [`Drain::begun`], for a client that has not said anything yet.
+    /// Like [`Drain::begun`], but also waits out the grace period for a connection's first request.
     pub async fn first_request_expired(&self) {
         self.begun().await;
         let grace = self.first_request_timeout();

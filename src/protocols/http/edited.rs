@@ -1,12 +1,11 @@
-//! What middlewares have made of a request's headers, for somebody in front of them who asks once more.
+//! Records the request headers as middlewares have edited them, for an outer middleware that sends a follow-up request.
 
 use std::sync::Arc;
 
 use ::http::HeaderMap;
 use parking_lot::Mutex;
 
-/// Among a request's extensions where somebody wants to know its headers as the last middleware left them. Copies of
-/// the request that are sent again tell the same one.
+/// A request extension that records the headers as the last middleware left them. Retries of the request share it.
 #[derive(Debug, Clone, Default)]
 pub struct EditedHeaders(Arc<Mutex<Option<HeaderMap>>>);
 

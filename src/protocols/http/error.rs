@@ -224,7 +224,7 @@ pub fn reason(status: StatusCode) -> Option<&'static str> {
     }
 }
 
-/// A response that holds a text and no content type, as Traefik's proxy writes its errors.
+/// A text response without `Content-Type`, as Traefik's proxy writes its errors.
 fn untyped_text(status: StatusCode, text: &'static str) -> Response {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;

@@ -1,4 +1,4 @@
-//! One request and its response: what access log, metrics and traces will tell of it.
+//! The per-request context, with the data that the access log, metrics and traces report.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -74,7 +74,7 @@ pub struct Record {
     pub notes: ::http::Extensions,
 }
 
-/// What a service has answered to a call of gRPC-Web, which it saw as gRPC.
+/// The service's gRPC response to a gRPC-Web call, before it was translated back.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct GrpcWebResponse {
     /// `grpc-status`
@@ -99,7 +99,7 @@ impl Record {
         self.routed_to = Some(service);
     }
 
-    /// `service` is asked for an answer, whatever came of those before it.
+    /// Records that the request is sent to `service`, replacing the result of earlier attempts.
     pub fn start_attempt(&mut self, service: &Arc<str>) {
         self.asked = None;
         let before = self.service.replace(core_local::name(service));
@@ -143,13 +143,13 @@ impl Exchange {
         }
     }
 
-    /// The name that the host is an alias of; `None` where nobody has asked for it.
+    /// The host after CNAME flattening; `None` if it was not looked up.
     #[inline]
     pub fn flat_host(&self) -> Option<&str> {
         self.flat_host.get().map(|host| &**host)
     }
 
-    /// Notes the name that the host is an alias of: once, before rules are looked at.
+    /// Stores the host after CNAME flattening. Called once, before routing.
     pub fn set_flat_host(&self, host: Arc<str>) {
         let first = self.flat_host.set(host).is_ok();
         debug_assert!(first, "it is looked up once a request");

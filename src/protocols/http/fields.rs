@@ -1,4 +1,4 @@
-//! Fields of heads and of trailers.
+//! Helpers for header and trailer fields.
 
 use ::http::header::{CONNECTION, HOST, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
 use ::http::{HeaderMap, HeaderName};

@@ -1,10 +1,9 @@
-//! `X-Forwarded-*`, `X-Real-Ip` and `Connection`: what a request says of its way, and whom that is believed.
+//! Sets `X-Forwarded-*` and `X-Real-Ip`, removes those of untrusted clients, and applies the `Connection` header.
 //!
-//! Traefik: forwarded headers of entry points. `X-Forwarded-For` gets the client's address last of all,
-//! in front of the server (`upstream`).
+//! Traefik: forwarded headers of entry points. The client's address is appended to `X-Forwarded-For` last, by `upstream`.
 //!
-//! Where no rule, middleware, log or trace reads them, they are deferred: they never enter the request's map, and are written
-//! as text into the head that the server gets.
+//! If no rule, middleware, log or trace reads these headers, they are deferred: they bypass the header map, and are
+//! serialized directly into the upstream request.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -118,7 +117,7 @@ impl Forwarded {
     }
 }
 
-/// What `Connection` lists, where that is no more than what nearly all clients say.
+/// The fast path for a `Connection` header that has only one of the common options.
 fn common_connection_option(headers: &HeaderMap) -> Option<&'static HeaderName> {
     static COMMON: [HeaderName; 2] =
         [HeaderName::from_static("keep-alive"), HeaderName::from_static("close")];
@@ -152,7 +151,7 @@ pub fn put(out: &mut Vec<u8>, host: &HeaderValue, connection: &Connection) {
     }
 }
 
-/// True for what says where a message goes and where it ends: a client cannot take that away.
+/// Whether a header determines a message's destination or length, so that `Connection` must not remove it.
 fn is_framing_header(name: &str) -> bool {
     [HOST.as_str(), CONTENT_LENGTH.as_str(), TRANSFER_ENCODING.as_str()].contains(&name)
 }
@@ -169,7 +168,7 @@ pub fn is_managed(name: &str) -> bool {
         })
 }
 
-/// What one pass over the names of a request finds. Most have none of these, and then nothing is looked up.
+/// The relevant headers found in one pass over a request. Most have none, and then need no lookups.
 #[derive(Debug, Clone, Copy, Default)]
 struct HeaderScan {
     managed: bool,

@@ -1,4 +1,4 @@
-//! What a handler may tell the client's connection before there is a response: interim ones (1xx), and other time limits.
+//! Lets a handler send interim (1xx) responses and change the request's timeouts before the final response.
 //!
 //! Differs: a response without `Content-Type` gets none after interim ones, either; Traefik then calls it plain text.
 

@@ -1,5 +1,4 @@
-//! What handlers tell a connection of HTTP/2 or HTTP/3 before there is a response, until the request's own future takes it:
-//! interim responses and time limits.
+//! Queues the interim responses and timeout changes of HTTP/2 and HTTP/3 handlers until their stream picks them up.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,13 +10,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{Deadline, Deadlines, h2};
 
-/// Heads that may wait; nearly always there is none.
+/// The limit on queued interim responses. The queue is nearly always empty.
 const QUEUED_HEADS_MAX: usize = 32;
 
-/// Time limits that may wait; they go with their requests.
+/// The limit on queued timeout changes, which are removed with their requests.
 const QUEUED_DEADLINES_MAX: usize = 1024;
 
-/// What waits.
+/// The pending interim responses and timeout changes of one connection.
 #[derive(Default)]
 pub(crate) struct InterimQueue {
     any: AtomicBool,
@@ -43,7 +42,7 @@ impl Queued {
 }
 
 impl InterimQueue {
-    /// For one request of the connection.
+    /// The handle for one request of the connection.
     pub(crate) fn for_stream(self: &Arc<Self>, request: u64) -> Interim {
         Interim { interims: self.clone(), request }
     }

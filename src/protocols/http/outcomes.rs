@@ -17,7 +17,7 @@ use super::Failure;
 const FAILURES_MIN: u32 = 3;
 /// After so many successes in a row, it works again.
 const RECOVERED_AFTER: u32 = 5;
-/// Without further failures, those before are forgotten after this time.
+/// Recorded failures expire after this long without another.
 const FAILURE_TTL: Duration = Duration::from_mins(5);
 
 /// All that have failed at least once.

@@ -1,7 +1,7 @@
-//! Bytes in pages of their own, which a socket can send without a copy.
+//! Immutable content in dedicated memory mappings, for zero-copy sending with `vmsplice(2)`.
 //!
-//! The kernel keeps referring to such pages after the call that sends them has returned. So they are never written again, and never
-//! reused: unmapping leaves them to whoever still refers to them, where freeing would hand them to the next allocation.
+//! The kernel still references the pages after the sending call has returned, so they must never be modified or reused.
+//! Unmapping leaves them to the kernel, whereas freeing heap memory would hand them to the next allocation.
 
 #![expect(unsafe_code, reason = "mmap and vmsplice have no safe wrapper")]
 
@@ -53,7 +53,7 @@ struct Owner<G> {
 }
 
 impl Pages {
-    /// A copy of `parts`. `guard` is dropped with the last clone, or returned if there is no mapping to be had.
+    /// Copies `parts` into a new mapping. `guard` is dropped with the last clone, or returned if no mapping is available.
     pub(crate) fn copy_from<G: Send + 'static>(
         parts: &[&[u8]],
         page_size: PageSize,
@@ -78,7 +78,7 @@ impl Pages {
         &self.0
     }
 
-    /// Lends `pipe` as much of `range` as it takes, and says how much that is.
+    /// Adds as much of `range` to `pipe` as fits, without copying. Returns the number of bytes.
     pub(crate) fn splice_into(&self, pipe: BorrowedFd<'_>, range: Range<usize>) -> Option<usize> {
         let part = self.0.get(range)?;
         let vector = libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() };

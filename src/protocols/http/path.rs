@@ -49,7 +49,7 @@ const ESCAPED_BY_GO: &AsciiSet = &UNRESERVED_IS_PLAIN
     .remove(b'=')
     .remove(b'@');
 
-/// The path was taken off as a whole, which `Uri` cannot say.
+/// Marks a request whose whole path was stripped, which `Uri` cannot represent.
 #[derive(Clone, Copy)]
 pub(super) struct EmptyPath;
 

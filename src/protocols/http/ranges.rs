@@ -13,7 +13,7 @@ use crate::{Body, Response};
 /// A request for more gets the whole content.
 const RANGES_MAX: usize = 16;
 
-/// What a GET request asks of a response with the headers `own`. `None`: all of it.
+/// The ranges that a GET request selects from a response with the headers `own`; `None` for the whole content.
 pub fn requested(asked: &HeaderMap, own: &HeaderMap, size: u64) -> Option<Vec<Range<u64>>> {
     let header = asked.get(RANGE)?.to_str().ok()?;
     let is_current = asked.get(IF_RANGE).is_none_or(|validator| {

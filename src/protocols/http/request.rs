@@ -1,4 +1,4 @@
-//! A request: its head, its body, and what is known of the exchange that it belongs to.
+//! A request: its head, its body and its per-request context.
 
 use std::borrow::Cow;
 use std::fmt;

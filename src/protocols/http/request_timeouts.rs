@@ -1,4 +1,4 @@
-//! Time limits of single requests in place of their connection's.
+//! Per-route timeouts that override those of the client's connection.
 
 use std::sync::Arc;
 use std::time;
@@ -11,10 +11,10 @@ use super::{
     Deadline, Deadlines, Exchange, Handler, OnUpgrade, ProxyError, Request, Response, SharedHandler,
 };
 
-/// How long a client may take for the 504 that stands for its response.
+/// How long the client may take to read the 504 that replaces its response.
 const ERROR_WRITE_TIMEOUT: time::Duration = time::Duration::from_secs(5);
 
-/// Sends requests on to another handler, with time limits of their own from now on. Those that switch protocols have none.
+/// Applies its own timeouts to requests and passes them to another handler. Protocol upgrades are exempt.
 pub struct TimeoutHandler {
     /// For the request to be here; `None` leaves the limit that is in force.
     pub read: Option<Duration>,

@@ -1,4 +1,4 @@
-//! What the protocols need to know about the layers of a connection.
+//! Gives the HTTP codecs access to the TCP socket below TLS and other wrappers.
 
 use std::io::IoSlice;
 

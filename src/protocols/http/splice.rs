@@ -1,6 +1,6 @@
 //! Zero-copy bodies: `splice(2)` moves their bytes from one socket into a pipe, and from there to another socket.
 //!
-//! Pipes are few, since each takes two descriptors and pages of the kernel: a body that gets none is copied.
+//! Pipes are limited, since each takes two descriptors and kernel memory. A body that gets none is copied.
 
 use std::cell::RefCell;
 use std::io;
@@ -73,7 +73,7 @@ impl Pipe {
         }
     }
 
-    /// Only for an empty pipe: whoever takes it next would get another client's bytes.
+    /// Returns the pipe to the pool. It must be empty, or its next user would get another client's bytes.
     fn recycle(self) {
         IDLE.with_borrow_mut(|idle| {
             if idle.len() < IDLE_MAX {

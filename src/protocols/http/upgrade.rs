@@ -1,4 +1,4 @@
-//! Protocol upgrades: after a 101 the client's bytes belong to whoever asked for them.
+//! Protocol upgrades: after a 101 response, the client's connection is handed to the handler as a byte stream.
 
 use std::fmt;
 use std::future::Future;
@@ -137,7 +137,7 @@ impl Future for OnUpgrade {
     }
 }
 
-/// In the extensions of a response that opens a tunnel: keeps values for as long as the tunnel lasts.
+/// An extension of a response that opens a tunnel. It keeps values alive until the tunnel closes.
 #[derive(Clone, Default)]
 pub struct TunnelGuards(Arc<Tunnel>);
 

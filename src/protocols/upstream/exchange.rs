@@ -1,6 +1,6 @@
-//! One request to one server, and its response.
+//! Forwards one request to one upstream server, and returns its response.
 //!
-//! Traefik v3 and Go's `ReverseProxy`: what crosses the proxy, and how it is changed.
+//! Headers and the request target are rewritten as in Traefik v3 and Go's `ReverseProxy`.
 //!
 //! Differs: `HTTP_PROXY` and its like are ignored. An HTTP/2 server that resets a stream, or closes the connection, before
 //! it has answered is 502, not 500, so that circuit breakers count it as a network error.
@@ -30,7 +30,7 @@ use super::pinned::{self, Owner};
 use super::pool::{Lease, Pool, Requirement};
 use super::{BuildError, Transport, empty_body, gzip, h1, h2, headers, tunnel};
 
-/// Connections that a request tries before it gives up, where the ones before had not taken it.
+/// How many connections are tried for a request that the earlier ones did not accept.
 const ATTEMPTS_MAX: usize = 3;
 /// The size of `sun_path`, without its terminator.
 const SOCKET_PATH_MAX: usize = 107;
@@ -82,7 +82,7 @@ pub struct Server {
     transport: Arc<Transport>,
 }
 
-/// A response before it is looked at.
+/// An upstream's response before the proxy has processed it.
 pub(super) struct RawResponse {
     pub(super) response: Response,
     /// Present where the connection has left HTTP.
@@ -176,7 +176,7 @@ impl Server {
         Ok(Self { url: url.into(), pass_host_header, ..Self::at_socket(path, transport) })
     }
 
-    /// This server, asked over a new connection each time: only so it shows whether it takes any.
+    /// This server with a new connection for each request, so that a health check notices when it stops accepting.
     #[must_use]
     pub fn unpooled(&self) -> Self {
         Self { pool: Arc::new(self.pool.unpooled()), ..self.clone() }
@@ -253,7 +253,7 @@ impl Server {
         })
     }
 
-    /// Makes a request ready for this server.
+    /// Rewrites a request for this server.
     fn prepare(&self, outgoing: &mut Outgoing) -> Result<(), ProxyError> {
         let Outgoing { request, is_prepared, upgrade, target, .. } = outgoing;
         let is_first = !std::mem::replace(is_prepared, true);
@@ -365,7 +365,7 @@ impl Server {
         Some(Box::new(span))
     }
 
-    /// A span of a request to this server.
+    /// Starts the span of a request to this server.
     pub fn client_span(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
         let scheme = match self.scheme {
             Scheme::Https => "https",
@@ -376,7 +376,7 @@ impl Server {
         span
     }
 
-    /// A server may only switch to what the client asked for.
+    /// Rejects an upgrade to a protocol that the client did not request.
     fn check_upgrade(
         &self,
         asked: Option<&HeaderValue>,
@@ -390,7 +390,7 @@ impl Server {
             .invalid_response_error("it switched to a protocol that was not requested".to_owned()))
     }
 
-    /// Puts the server's path before the request's, where it is preserved.
+    /// Prefixes the request's path with the server's, if `preservePath` is set.
     fn prepend_base_path(&self, parts: &mut Parts) -> Result<(), ProxyError> {
         let Some(base) = &self.base_path else { return Ok(()) };
         let target = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
@@ -401,7 +401,7 @@ impl Server {
         Ok(())
     }
 
-    /// What connection a request needs, and whose it has to be where servers may know their clients by it.
+    /// The kind of connection that a request needs, and its owner under connection-based authentication.
     fn requirement<'a>(
         &self,
         headers: &HeaderMap,
@@ -415,7 +415,7 @@ impl Server {
         (if needs_http1 { Requirement::Http1 } else { Requirement::Any }, owner)
     }
 
-    /// A connection that is there already.
+    /// A usable connection that is already open.
     fn existing_connection(
         &self,
         want: Requirement,
@@ -501,7 +501,7 @@ impl Server {
         Err(self.connect_error(reason))
     }
 
-    /// Sends a request over HTTP/2; the reason, where another connection has to be tried.
+    /// Sends a request over HTTP/2. The inner error is the reason to try another connection.
     async fn send_http2(
         &self,
         lease: h2::Lease,
@@ -544,7 +544,7 @@ impl Server {
         }
     }
 
-    /// Makes the URI what HTTP/2 sends: scheme and authority instead of the `Host` header, which is given back.
+    /// Moves `Host` into the URI's authority and adds the scheme, as HTTP/2 requires. Returns the removed header.
     fn make_absolute(&self, parts: &mut Parts) -> Result<HeaderValue, ProxyError> {
         let host = parts.headers.remove(HOST).unwrap_or_else(|| self.host.clone());
         let authority = if host == self.host {
@@ -567,7 +567,7 @@ impl Server {
         Ok(host)
     }
 
-    /// There is no connection: nothing was sent.
+    /// The error for a failed connection attempt, after which nothing was sent.
     fn connect_error(&self, reason: String) -> ProxyError {
         ProxyError::Connect { server: self.address.to_string(), reason: reason.into() }
     }

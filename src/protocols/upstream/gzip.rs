@@ -1,5 +1,5 @@
-//! gzip between us and a server whose client has named no encoding, as Go's transport has it: the server is asked for
-//! gzip, and what it packs is unpacked on its way to the client.
+//! Transparent gzip, as in Go's transport: if the client sends no `Accept-Encoding`, the upstream is offered gzip, and its
+//! response is decompressed for the client.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,12 +11,12 @@ use flate2::{Decompress, FlushDecompress, Status};
 use http_body::{Body as HttpBody, Frame};
 use pontoon_http::{Body, BodyError, Response};
 
-/// Largest piece that is unpacked at once: whatever a body grows to, no more of it is held.
+/// The most that is decompressed at once, which bounds memory at any compression ratio.
 const CHUNK_BYTES_MAX: usize = 16 * 1024;
 /// The largest window that there is (RFC 1951: 32 KiB).
 const WINDOW_BITS: u8 = 15;
 
-/// Asks for gzip where the client says nothing of encodings. True if so: then the response is for [`decompressed`].
+/// Offers gzip if the client has no `Accept-Encoding`. If this returns true, pass the response to [`decompressed`].
 pub(super) fn offer(method: &Method, headers: &mut HeaderMap) -> bool {
     let names = |name| headers.get(name).is_some_and(|value| !value.is_empty());
     if names(ACCEPT_ENCODING) || names(RANGE) || *method == Method::HEAD {
@@ -26,7 +26,7 @@ pub(super) fn offer(method: &Method, headers: &mut HeaderMap) -> bool {
     true
 }
 
-/// A response that was asked for in gzip only by us, as its client takes it.
+/// Decompresses the response to a request for which only the proxy offered gzip.
 pub(super) fn decompressed(mut response: Response) -> Response {
     let encoding = response.headers().get(CONTENT_ENCODING);
     let is_packed = encoding.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
@@ -38,7 +38,7 @@ pub(super) fn decompressed(mut response: Response) -> Response {
     response.map(|body| Body::stream(GzipBody::new(body)))
 }
 
-/// A packed body that is unpacked as it comes.
+/// A gzip body that is decompressed as it streams.
 struct GzipBody {
     body: Body,
     /// Came, not unpacked yet.
@@ -64,7 +64,7 @@ impl GzipBody {
         }
     }
 
-    /// The next piece; `None` where more input is needed.
+    /// The next decompressed chunk; `None` if more input is needed.
     fn next_chunk(&mut self) -> Result<Option<Bytes>, BodyError> {
         while self.is_full || !self.packed.is_empty() {
             if self.is_whole && self.unpacker.total_in() > 0 {

@@ -1,8 +1,8 @@
-//! HTTP/1.1 to a server: one connection, one request at a time.
+//! The HTTP/1.1 client: one connection, with one request at a time.
 //!
-//! There is no connection task: the request's own future polls the connection, and after the head the response's body
-//! does. Only a request that is answered before it was sent gets a task, which sends the rest (`apart`). The connection
-//! comes back through `give_back` when both are through and nothing speaks against another request.
+//! There is no connection task. The request's future polls the connection until the response head, and then the response
+//! body does. Only a response that precedes the end of its request needs a task (`early_response`). A reusable connection is
+//! returned through `give_back` once request and response are complete.
 
 mod cancelable;
 mod early_response;
@@ -41,14 +41,14 @@ const INTERIM_BURST: u32 = 1000;
 const INTERIM_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
-/// What is left of a request when it is answered is sent for at most so long.
+/// How long the request body is still sent after the response.
 const REMAINING_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// And at most so much of it.
+/// How much of the request body is still sent after the response.
 const REMAINING_BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// A connection is used again where its request was whole so soon after the answer (Go's value).
+/// A connection is reused only if its request completes within this time after the response (Go's value).
 const REUSE_TIMEOUT: Duration = Duration::from_millis(50);
 const READ: usize = 16 * 1024;
-/// A body without a length that comes in smaller reads, as events do, holds no buffer while it waits.
+/// A body of unknown length with smaller reads, such as an event stream, holds no buffer while it waits.
 const SMALL_READ_BYTES: usize = 2048;
 const READ_LARGE: usize = 64 * 1024;
 /// Reads grow to this while the server fills them and the client takes them.
@@ -97,7 +97,7 @@ pub(crate) struct Extras<'a> {
     pub forwarded: Option<&'a Client>,
 }
 
-/// What a server answers.
+/// A response, or a protocol upgrade.
 pub(crate) enum Outcome {
     Response(Response),
     /// The protocol changes: 101. The response has no body.
@@ -174,14 +174,14 @@ impl<IO> fmt::Debug for Connection<IO> {
     }
 }
 
-/// Go's rule for a request that a server may or may not have seen.
+/// Go's rule for retrying a request that the server may already have received.
 fn is_replayable(parts: &Parts) -> bool {
     matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE)
         || parts.headers.contains_key("idempotency-key")
         || parts.headers.contains_key("x-idempotency-key")
 }
 
-/// A request and its response under way.
+/// A request and its response in progress.
 struct RoundTrip<IO> {
     wire: Box<Wire<IO>>,
     sending: RequestWriter,
@@ -259,7 +259,7 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
         Ok(())
     }
 
-    /// What happens when nothing has come.
+    /// Handles the timers while no response has arrived.
     fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
@@ -304,12 +304,12 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
         }
     }
 
-    /// True where the connection is ready for another request.
+    /// Whether the connection is ready for another request.
     fn is_reusable(&self) -> bool {
         self.sending.is_sent() && self.wire.is_written() && self.wire.read.is_empty()
     }
 
-    /// Makes the response of its head and what has come behind it.
+    /// Builds the response from its head and the buffered bytes after it.
     fn into_outcome<G>(
         mut self,
         head: ResponseHead,
@@ -372,7 +372,7 @@ enum Stage {
     Waiting,
 }
 
-/// The body of a response whose end had not come with its head.
+/// A response body that did not arrive completely with its head.
 struct ResponseBody<IO, G> {
     decoder: Decoder,
     /// Decoded, not taken yet.
@@ -391,8 +391,8 @@ where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
-    /// The body where all of it is here: most responses are short, and cost no stream. Otherwise what is here is
-    /// laid by, and the result is empty.
+    /// The body, if all of it is buffered: most are short, and need no stream. Otherwise the buffered part is kept for
+    /// later.
     fn take_complete(&mut self) -> Result<Body, h1::DecodeError> {
         let Some(round_trip) = &mut self.round_trip else {
             return Ok(Body::Empty);

@@ -1,6 +1,6 @@
-//! HTTP/2 to servers: one connection carries many requests.
+//! The HTTP/2 client, which multiplexes requests over one connection.
 //!
-//! hyper's client does the protocol (RFC 9113).
+//! hyper implements the protocol (RFC 9113).
 //!
 //! Differs: interim responses (103) of HTTP/2 servers do not reach clients: they do not come through hyper.
 
@@ -27,7 +27,7 @@ use super::connector::{ConnectError, Stream};
 use super::spawn;
 use super::write_coalescing::CoalescingStream;
 
-/// Streams before the server has said how many it takes (RFC 9113, 6.5.2: servers should take 100).
+/// The stream limit until the server's SETTINGS arrive (RFC 9113, 6.5.2 recommends at least 100).
 const INITIAL_STREAMS_MAX: usize = 100;
 /// Streams on one connection, whatever the server takes.
 const STREAMS_MAX: usize = 1000;
@@ -141,7 +141,7 @@ impl Multiplexed {
         self.sender.is_ready() && !self.usage.is_retired()
     }
 
-    /// When it was used last; `None` while it is in use.
+    /// When the connection was last used; `None` while it is in use.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         (Arc::strong_count(&self.usage) == 1).then_some(self.last_used)
     }
@@ -198,7 +198,7 @@ fn copy(request: &Request<Body>) -> Option<Request<Body>> {
     Some(copy)
 }
 
-/// True where the server says that it has not looked at the request (RFC 9113, 8.7).
+/// Whether the server guarantees that it has not processed the request (RFC 9113, 8.7).
 fn is_unprocessed(error: &hyper::Error) -> bool {
     cause(error).is_some_and(|cause| {
         let refused = cause.reason() == Some(::h2::Reason::REFUSED_STREAM);
@@ -206,7 +206,7 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
     })
 }
 
-/// True where one side has ended the connection since it did not understand the other.
+/// Whether either side ended the connection with GOAWAY, as after a protocol error.
 fn is_connection_error(error: &hyper::Error) -> bool {
     cause(error).is_some_and(::h2::Error::is_go_away)
 }
@@ -215,7 +215,7 @@ fn cause(error: &hyper::Error) -> Option<&::h2::Error> {
     std::error::Error::source(error)?.downcast_ref()
 }
 
-/// Waits for an answer, at most `limit` from the moment that the request's body has `ended`.
+/// Awaits the response for at most `limit` after the request body has `ended`.
 async fn with_response_timeout<T>(
     limit: Option<Duration>,
     ended: Option<oneshot::Receiver<BodyError>>,

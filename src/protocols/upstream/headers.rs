@@ -1,4 +1,4 @@
-//! Which headers cross the proxy: hop-by-hop rules (RFC 9110, 7.6.1) as Go's `ReverseProxy` applies them.
+//! Removes hop-by-hop headers (RFC 9110, 7.6.1) as Go's `ReverseProxy` does.
 
 use ::http::header::{CONNECTION, CONTENT_LENGTH, Entry, HOST, TE, UPGRADE};
 use ::http::{HeaderMap, HeaderName, HeaderValue};
@@ -37,8 +37,8 @@ pub(super) fn clean_response(headers: &mut HeaderMap) {
     }
 }
 
-/// True for upgrades behind which there is HTTP again: to HTTP/2, which RFC 9113, section 3.1, has taken back, and to TLS on
-/// the same connection (RFC 2817). A server that knows them would read the next requests past all routers and middlewares.
+/// Whether an upgrade leads to HTTP again: h2c, which RFC 9113, section 3.1 deprecates, or TLS (RFC 2817). Later requests on
+/// such a connection would bypass all routers and middlewares.
 ///
 /// Differs: Traefik passes on the one to TLS.
 fn is_http_upgrade(protocol: &HeaderValue) -> bool {
@@ -108,7 +108,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// True if a comma-separated header has `token`, in any case.
+/// Whether a comma-separated header contains `token`, ignoring case.
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     headers
         .get_all(name)

@@ -1,7 +1,6 @@
-//! Hedged connecting: several servers are asked for a connection, one after the other, until one has it.
+//! Hedged connecting: staggered connection attempts to several servers, of which the first success wins.
 //!
-//! As clients do with the addresses of one name (RFC 8305, section 5): who refuses makes way at once, who stays silent
-//! gets company after a moment.
+//! As in Happy Eyeballs (RFC 8305, section 5), the next attempt starts at once after a failure, and otherwise after a delay.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -9,14 +8,14 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
 
-/// How long one server may be silent before the next is asked too; two get twice as long, and so on.
+/// The delay before another server is tried, multiplied by the number of pending attempts.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection in the making.
 pub type Dial<'a, C, E> = Pin<Box<dyn Future<Output = Result<C, E>> + Send + 'a>>;
 
-/// The first connection that comes of those that `next` begins, and who has it. `lost` is told who has failed, and who had
-/// the time and stayed silent; what is still under way is given up. `None`: all have failed.
+/// Returns the first connection that succeeds among the attempts that `next` starts, with its server, and cancels the
+/// others. `lost` is called for each server that failed or was too slow. `None` if all have failed.
 pub async fn race<'a, T: Copy, C, E>(
     mut next: impl FnMut() -> Option<(T, Dial<'a, C, E>)>,
     mut lost: impl FnMut(T, Option<E>),

@@ -18,7 +18,7 @@ pub(super) struct Limits {
     pub(super) write: Option<Duration>,
 }
 
-/// A connection that fails when its server is silent for too long.
+/// A connection that fails when a read or write makes no progress for too long.
 pub struct TimeoutStream {
     pub(super) stream: Stream,
     limits: Limits,
@@ -28,7 +28,7 @@ pub struct TimeoutStream {
 }
 
 impl Limits {
-    /// Puts the limits on a stream; without any it stays as it is.
+    /// Applies the timeouts to a stream, or returns it unchanged if there are none.
     pub(super) fn wrap(self, stream: Stream) -> Stream {
         if self.read.or(self.write).is_none() {
             return stream;
@@ -38,7 +38,7 @@ impl Limits {
     }
 }
 
-/// Passes on what there is, and starts the clock where there is nothing.
+/// Passes a ready result through, and runs the timer while the operation is pending.
 fn poll_with_timeout<T>(
     polled: Poll<io::Result<T>>,
     limit: Option<Duration>,

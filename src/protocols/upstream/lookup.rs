@@ -1,7 +1,7 @@
-//! Names of servers, by the system's resolver.
+//! Resolves upstream host names with the system's resolver.
 //!
-//! It may block, and takes a thread for that. So each server asks once at a time, and all who wait for it get that answer: a
-//! name server that is silent holds some threads, not all of them, and nobody who asks for another name.
+//! A lookup blocks a thread, so concurrent lookups for one server are coalesced. An unresponsive name server then cannot
+//! exhaust the thread pool, or delay lookups of other names.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ type PendingLookup = Pin<Box<dyn Future<Output = LookupResult> + Send>>;
 #[error(transparent)]
 pub(super) struct LookupError(Arc<io::Error>);
 
-/// The question that is under way, if there is one. It goes with the last who waits for it: an answer is never kept.
+/// The lookup in progress, if any. It is dropped with its last waiter, so results are never cached.
 #[derive(Default)]
 pub(super) struct Lookup(Mutex<Option<WeakShared<PendingLookup>>>);
 

@@ -1,4 +1,4 @@
-//! A request on its way to a server, or to another one where the first did not take it.
+//! An outgoing request, which can be redirected to another server until its first byte is sent.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub struct Outgoing {
     pub(super) target: Option<Box<Uri>>,
 }
 
-/// Which connection a request may take.
+/// Which connection a request may use.
 pub enum ConnectionChoice {
     /// One that is there, or a new one.
     Any,
@@ -33,7 +33,7 @@ pub enum ConnectionChoice {
     Established(Established),
 }
 
-/// A connection that was made for a request.
+/// A connection that was opened for one request.
 pub struct Established(pub(super) Lease);
 
 impl Outgoing {

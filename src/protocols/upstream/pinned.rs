@@ -1,6 +1,6 @@
-//! Connections to servers that know their client by the connection: NTLM, and Negotiate (RFC 4559, section 6).
+//! Pins upstream connections to one client for connection-based authentication: NTLM and Negotiate (RFC 4559, section 6).
 //!
-//! Whoever has signed in on one goes on with it, and nobody else ever gets it. It ends with the client's connection.
+//! An authenticated connection is never shared with another client, and closes with the client's connection.
 
 use std::sync::Arc;
 
@@ -28,14 +28,14 @@ fn has_connection_scheme(headers: &HeaderMap, name: HeaderName) -> bool {
     headers.get_all(name).iter().any(|value| is_connection_scheme(value.as_bytes()))
 }
 
-/// True where the server may take all that comes on the connection from now on for this user's. An authenticator is told
-/// what the client says to proxies, too.
+/// Whether the server may attribute all later requests on the connection to this user. An authentication server also
+/// receives `Proxy-Authorization`.
 pub(super) fn authenticates_connection(headers: &HeaderMap) -> bool {
     has_connection_scheme(headers, AUTHORIZATION)
         || has_connection_scheme(headers, PROXY_AUTHORIZATION)
 }
 
-/// True where the server asks for such a sign-in: what follows belongs on one connection.
+/// Whether the server requests connection-based authentication, whose handshake must stay on one connection.
 pub(super) fn has_connection_challenge(status: StatusCode, headers: &HeaderMap) -> bool {
     match status {
         StatusCode::UNAUTHORIZED => has_connection_scheme(headers, WWW_AUTHENTICATE),
@@ -53,7 +53,7 @@ pub(super) fn take(client: &Client, pool: &Arc<Pool>) -> Option<Lease> {
     connection.is_alive().then(|| pool.adopt(connection))
 }
 
-/// Where a connection goes once its response is through.
+/// Where a connection is returned after its response.
 pub(super) enum Owner {
     Pool(Arc<LocalPool>),
     Client(Arc<Client>, Arc<Pool>),

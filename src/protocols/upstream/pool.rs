@@ -21,10 +21,10 @@ use super::tls::Configs;
 
 /// Times that a request waits for a connection which others then have filled, before it makes one of its own.
 const SHARED_DIALS_MAX: usize = 4;
-/// A connection above the limit is closed once it has been idle for so long. At once would be too soon: requests that
-/// end together would close most of their connections, and those that follow would open them again.
+/// The idle timeout of connections above the pool's limit. Closing them at once would make each burst of requests reopen
+/// them.
 const SURPLUS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Idle connections for however short a time, as a multiple of the limit.
+/// The hard cap on idle connections, as a multiple of the pool's limit.
 const SURPLUS_FACTOR_MAX: usize = 16;
 /// How often idle connections are checked for whether the upstream has closed them. This takes no system call for open ones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ pub(super) struct Pool {
     cells: Box<[Arc<LocalPool>]>,
 }
 
-/// What a request needs.
+/// The kind of connection that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requirement {
     /// Any connection.
@@ -75,7 +75,7 @@ impl Pool {
         Self { cells, target: Arc::new(target), settings }
     }
 
-    /// A pool of the same server that keeps no connections for others.
+    /// A pool for the same server that never reuses connections.
     pub(super) fn unpooled(&self) -> Self {
         let settings = Settings { idle_timeout: None, idle_per_core: 0, ..self.settings.clone() };
         Self {
@@ -91,7 +91,7 @@ impl Pool {
         home.lock().take(self.effective_requirement(want), now, home)
     }
 
-    /// A lease of a connection that was kept elsewhere.
+    /// Leases a connection that was kept outside the pool.
     pub(super) fn adopt(&self, connection: Connection<Stream>) -> Lease {
         Lease::Http1(connection, self.local().clone())
     }
@@ -122,7 +122,7 @@ impl Pool {
         self.connect(want, home).await
     }
 
-    /// An h2c server is asked over HTTP/2, and only for upgrades over HTTP/1.1: what is left idle of those is for the next.
+    /// An h2c server gets HTTP/2, and HTTP/1.1 only for upgrades. Its idle HTTP/1 connections are reserved for those.
     fn effective_requirement(&self, want: Requirement) -> Requirement {
         if self.target.scheme == Scheme::H2c && want == Requirement::Any {
             Requirement::Fresh
@@ -147,7 +147,7 @@ impl Pool {
         Checkout::First(sender)
     }
 
-    /// True where a new connection will probably serve many requests, so that one dial at a time is enough.
+    /// Whether a new connection will probably serve many requests, so that one dial at a time is enough.
     fn expects_multiplexing(&self, want: Requirement, speaks: Option<Protocol>) -> bool {
         match self.target.scheme {
             Scheme::Http => false,
@@ -221,7 +221,7 @@ impl std::fmt::Debug for Pool {
 /// How a dial ended; `None` while it goes on.
 type Dial = Option<Result<(), ConnectError>>;
 
-/// What a request has to do for its connection.
+/// How a request obtains its connection.
 enum Checkout {
     Ready(Lease),
     /// Others dial already.

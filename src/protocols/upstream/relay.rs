@@ -1,8 +1,8 @@
-//! Bytes both ways between a client and a server: of TCP services, and of upgraded connections.
+//! Copies bytes in both directions between a client and an upstream, for TCP services and upgraded connections.
 //!
-//! What is read goes through one buffer that all connections of a core share; a connection has memory of its own only
-//! for what the other side does not take at once. An end of one side is passed on, and the other may go on for a
-//! while, as Traefik does with `terminationDelay`. A reset is passed on as a reset, after all that came before it.
+//! The connections of a core share one read buffer, and allocate only for bytes that the destination does not accept at
+//! once. A half-close is forwarded, and the other direction may continue for a while (Traefik's `terminationDelay`). A reset
+//! is forwarded as a reset, after the data that preceded it.
 //!
 //! Differs: Traefik passes on a reset as a normal end.
 
@@ -34,7 +34,8 @@ fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
     result
 }
 
-/// Copies until both directions have ended. Once one has, the other may go on for `cut`; `None`: for ever.
+/// Copies until both directions have ended. After one ends, the other may continue for `cut`, or without limit if that is
+/// `None`.
 pub async fn copy_bidirectional(
     client: &mut (dyn Stream + '_),
     server: &mut (dyn Stream + '_),

@@ -1,5 +1,5 @@
-//! Signatures of servers whose RSA keys are too short for rustls: old machines that nobody can give a new one (iLO, UPS,
-//! printers). Only where servers are not verified at all.
+//! Verifies handshake signatures by RSA keys that are too short for rustls, as in old appliances (iLO, UPS, printers). Used
+//! only if certificate verification is off.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::{CertificateError, Error, SignatureScheme};
@@ -47,7 +47,7 @@ pub(super) fn verify(
     }
 }
 
-/// What was signed, as long as the key, and the key's length in bits.
+/// Applies the public key to a signature. Returns the encoded message, padded to the key's length, and that length in bits.
 fn recover_message(certificate: &CertificateDer<'_>, signature: &[u8]) -> Option<(Vec<u8>, u64)> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else { return None };

@@ -1,7 +1,7 @@
-//! SPIFFE: our own identity from the Workload API, and the identities that servers must have.
+//! SPIFFE: obtains the proxy's identity from the Workload API, and verifies the identities of upstreams.
 //!
-//! Traefik v3: `spiffe` of the startup configuration and of transports. X.509-SVIDs as the standard says: servers are
-//! verified against the bundle of their trust domain, and shown ours.
+//! Traefik v3: `spiffe` of the startup configuration and of transports. An upstream's X.509-SVID is verified against the
+//! bundle of its trust domain, and ours is presented as the client certificate.
 //!
 //! Differs: the start does not wait for the first SVID: until it is there, connections that need it fail.
 
@@ -30,7 +30,7 @@ use pontoon_tls::certificate::provider;
 
 use self::workload::Endpoint;
 
-/// Exponential backoff after failures of the Workload API: the first wait, up to [`BACKOFF_MAX`].
+/// The first delay after a failure of the Workload API. It grows exponentially to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 

@@ -1,7 +1,6 @@
-//! TCP below TLS, which knows whether a record was cut off.
+//! Tracks TLS record boundaries on a TCP stream, to detect truncation.
 //!
-//! Many servers close without TLS's `close_notify`. Between two records that is an end, as it is in Go; within one,
-//! something is missing.
+//! Many servers close without `close_notify`. As in Go, that is a normal end between two records, and an error within one.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -30,13 +29,13 @@ impl Records {
         &self.tcp
     }
 
-    /// True where all that has come are whole records.
+    /// Whether all records received so far are complete.
     pub(super) fn is_at_boundary(&self) -> bool {
         self.place.header == 0
     }
 }
 
-/// How far the last record has come.
+/// The position within the current record.
 #[derive(Debug, Default)]
 struct RecordPosition {
     /// Bytes of its header.

@@ -1,7 +1,7 @@
-//! What remains of a connection after a switch of protocols: bytes, both ways, until both sides have ended.
+//! The tunnel after a protocol upgrade: copies bytes in both directions until both have ended.
 //!
-//! As in Traefik there is no time limit: a WebSocket may be silent for as long as it likes. An end of one direction is
-//! passed on and the other goes on. The client's side ends when its entry point does.
+//! As in Traefik, there is no idle timeout. A half-close is forwarded, and the other direction continues. The tunnel closes
+//! when the client's entry point does.
 
 use pontoon_http::{OnUpgrade, Upgraded};
 

@@ -1,7 +1,7 @@
-//! Write coalescing for HTTP/2 to servers: the frames of one turn leave in one call and one TLS record.
+//! Write coalescing for HTTP/2 upstreams: the frames of one poll are sent in one system call and one TLS record.
 //!
 //! h2 writes and flushes after each `DATA` frame of 256 bytes or more. Here a flush only wakes the connection's task, and
-//! what was gathered is written when that reads, which it does first in each turn.
+//! the buffer is written at the next read, with which each poll begins.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,10 +10,10 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// No more is taken while so much waits.
+/// Writes wait while this many bytes are buffered.
 const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
-/// A stream whose writes wait for its next read.
+/// A stream that buffers writes until its next read.
 pub(super) struct CoalescingStream<IO> {
     io: IO,
     gathered: BytesMut,

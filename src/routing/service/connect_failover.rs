@@ -1,4 +1,4 @@
-//! A request for which its server has no connection ready: whichever server takes a new one soonest gets it.
+//! Connection failover: a request without a pooled connection goes to the first server that accepts a new one.
 //!
 //! Differs: a server that refuses the connection, or does not answer, costs no request: the next one is asked, whatever
 //! the method, since nothing was sent. Traefik answers 502, or waits for `dialTimeout`.
@@ -11,11 +11,11 @@ use super::balancer::InFlight;
 use super::cooldown::RECONNECT_DELAY;
 use super::load_balancer::{Choice, LoadBalancer, Server};
 
-/// The server that was asked last, and what came of it.
+/// The last server that was tried, and the result.
 type LastAttempt<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);
 
 impl LoadBalancer {
-    /// Asks the server that was chosen, then others, none of them twice. Nothing was sent so far, as `result` says.
+    /// Tries the chosen server and then the others, each at most once. `result` must show that nothing has been sent.
     pub(super) async fn fail_over<'a>(
         &'a self,
         outgoing: &mut Outgoing,
@@ -60,7 +60,7 @@ impl LoadBalancer {
         (chosen, None, result)
     }
 
-    /// The only server has refused.
+    /// Retries the only server after it has refused a connection.
     async fn reconnect<'a>(
         &'a self,
         outgoing: &mut Outgoing,
@@ -79,7 +79,7 @@ impl LoadBalancer {
         (chosen, in_flight, result)
     }
 
-    /// `server` took no connection; without an `error`, others were sooner.
+    /// Records that `server` failed to connect or, without an `error`, was slower than another.
     fn start_cooldown(&self, server: &Server, error: Option<&ProxyError>) {
         let slow =
             || Failure::new(FailureKind::ConnectTimeout, "other servers accept connections sooner");

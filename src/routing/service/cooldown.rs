@@ -1,6 +1,6 @@
-//! Servers that took no connection just now: others get their requests for a moment.
+//! Briefly skips a server after a failed connection attempt.
 //!
-//! It says nothing of their health, and whoever has no other server to ask does not care.
+//! This does not affect its health, and it is still used if there is no alternative.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Long enough to cost hardly any request a second look, short enough for a server that only starts anew.
+/// Long enough that few requests need a second attempt, and short enough for a server that is only restarting.
 const DURATION: Duration = Duration::from_secs(2);
-/// A server without others gets so long before it is asked once more: it may just be starting anew.
+/// The delay before a service's only server is tried again, since it may be restarting.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
-/// Whether one server is passed over. Each service keeps its own.
+/// Whether a server is skipped after a failed connection attempt. Each service tracks this separately.
 #[derive(Debug, Default)]
 pub struct Cooldown {
     /// Requests look no further while it is false.
@@ -35,7 +35,7 @@ impl Cooldown {
         }
     }
 
-    /// True while others should be asked.
+    /// Whether other servers should be preferred.
     pub fn is_active(&self) -> bool {
         self.begun.load(Relaxed) && self.is_active_at(Instant::now())
     }

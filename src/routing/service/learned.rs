@@ -1,8 +1,8 @@
-//! `sticky.learn`: a client stays on the server that got its first request, known by something that it sends anyway.
+//! `sticky.learn`: session affinity by a header, query parameter, cookie or address that the client already sends.
 //!
-//! Which server gets a first request is found by consistent hashing, so that all peers choose alike before they have
-//! talked. From then on the session is bound: a server that comes, goes or is drained moves no session of another one.
-//! Loads are not evened out while choosing ("bounded loads"): peers that count a moment apart would choose differently.
+//! Consistent hashing picks the server for a first request, so that all peers agree without communicating. The session is
+//! then bound, and does not move when other servers are added, removed or drained. Bounded loads are not used, because peers
+//! with slightly different counts would disagree.
 
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
@@ -17,16 +17,16 @@ use siphasher::sip::SipHasher24;
 use super::BuildError;
 use super::options::Learn;
 
-/// Places on the ring of a server of average weight: shares then differ by some 10 %.
+/// Virtual nodes on the ring for a server of average weight. Shares then differ by about 10%.
 const VIRTUAL_NODES: u64 = 128;
-/// Most places of one server.
+/// The limit on virtual nodes per server.
 const VIRTUAL_NODES_MAX: u64 = 16 * VIRTUAL_NODES;
-/// Places that are tried for one that can be used.
+/// How many virtual nodes are tried to find a usable server.
 const ATTEMPTS_MAX: u32 = 32;
 /// Most entries that may be configured.
 const ENTRIES_MAX: i64 = pontoon_state::SESSIONS_MAX as i64;
 
-/// Knows sessions by what clients send.
+/// Binds sessions to servers by a value in the request.
 pub(crate) struct LearnedSessions {
     source: Source,
     scope: Arc<Scope>,
@@ -45,7 +45,7 @@ enum Source {
     Client,
 }
 
-/// One of the places that a server has on the ring.
+/// One of a server's positions on the hash ring.
 #[derive(Debug, Clone)]
 struct VirtualNode {
     server: u64,
@@ -161,7 +161,7 @@ impl LearnedSessions {
         Some(index)
     }
 
-    /// An answer of `server` that sets the cookie by which sessions are known: the session began there.
+    /// Binds a session to `server` if its response sets the session cookie.
     pub(crate) fn learn_from_response(&self, headers: &HeaderMap, server: &str) {
         let Source::Cookie(name) = &self.source else { return };
         for line in headers.get_all(header::SET_COOKIE) {

@@ -217,7 +217,7 @@ impl LoadBalancer {
         self.balancer.uses_load().then(|| server.load.enter())
     }
 
-    /// Why no server can be asked.
+    /// The error for a request for which no server is available.
     fn no_server_error(&self) -> ProxyError {
         match &self.unusable {
             Some((url, problem)) if self.servers.is_empty() => {
@@ -375,7 +375,7 @@ pub(super) type Choice<'a> = (&'a Server, Option<HeaderValue>);
 
 /// A server with its options.
 type ConfiguredServer<'a> = (&'a options::Server, upstream::Server);
-/// Those that can be asked, warnings, and one that cannot be asked.
+/// The usable servers, the warnings, and one unusable server.
 type UsableServers<'a> = (Vec<ConfiguredServer<'a>>, Box<[String]>, Option<(String, String)>);
 
 /// The servers that can be asked, in their order, and what is wrong with the options otherwise.
@@ -408,7 +408,7 @@ fn usable<'a>(
     Ok((usable, of_servers.chain(of_check).collect(), first))
 }
 
-/// What Go's `url.Parse` refuses, and with it Traefik the whole service: mostly an address without a scheme.
+/// Whether Go's `url.Parse` rejects it, which makes Traefik reject the whole service. Usually the scheme is missing.
 fn is_invalid_url(text: &str) -> bool {
     let first = |text: &str| text.split(['/', '?', '#']).next().unwrap_or_default().to_owned();
     let Some((scheme, _)) = first(text).split_once(':').map(|(a, b)| (a.to_owned(), b.to_owned()))
@@ -459,7 +459,7 @@ impl<'a> States<'a> {
         }
     }
 
-    /// Servers with the same URL share a state.
+    /// Servers with the same URL share their state.
     fn for_url(&mut self, url: &Arc<str>) -> (Arc<Health>, Arc<Load>) {
         if let Some((health, load)) = self.by_url.get(url) {
             return (Arc::clone(health), Arc::clone(load));

@@ -1,8 +1,7 @@
-//! What an operator has decided about a server, whatever its health: ready, drained or down.
+//! The administrative state that an operator sets for a server, independently of its health: ready, drain or down.
 //!
-//! The words are those of `HAProxy` (`set server … state`), and so is what they do: a drained server keeps the sessions that it
-//! has and gets no new ones, a server that is down gets nothing. A service without a server that is ready answers 503 to
-//! all who have no session.
+//! The states are those of `HAProxy` (`set server … state`): a draining server keeps its sessions but gets no new ones, and
+//! a server that is down gets no requests. Without a ready server, requests that have no session get 503.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
@@ -41,7 +40,7 @@ impl State {
     }
 }
 
-/// The state of one server, read by each request. A new one is ready.
+/// The administrative state of one server, which each request reads. It starts as ready.
 #[derive(Debug, Default)]
 pub struct AdminState(AtomicU8);
 
@@ -58,12 +57,12 @@ impl AdminState {
         self.0.store(state as u8, Relaxed);
     }
 
-    /// True if sessions may begin on the server.
+    /// Whether new sessions may start on the server.
     pub fn accepts_new_sessions(&self) -> bool {
         self.0.load(Relaxed) == State::Ready as u8
     }
 
-    /// True if sessions that it has may go on.
+    /// Whether existing sessions may continue on the server.
     pub(crate) fn keeps_sessions(&self) -> bool {
         self.0.load(Relaxed) != State::Down as u8
     }

@@ -61,7 +61,7 @@ impl Weighted {
     }
 }
 
-/// Traefik's words for a part that cannot be had. Parts in a circle all have the same error, wherever it is entered.
+/// Traefik's error for a child service that cannot be built. All services in a cycle get the same error.
 fn child_error(error: BuildError, name: &str) -> BuildError {
     match error {
         BuildError::Other(reason) if !reason.is_circle() => {

@@ -1,4 +1,4 @@
-//! Services that are made of other handlers: the program's own endpoints, and what stands behind middlewares.
+//! Adapters that make services of other handlers: internal endpoints, and services with their own middlewares.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Service for Endpoint {
     }
 }
 
-/// A service behind something that its requests pass first: middlewares of its own.
+/// A service whose requests first pass its own middlewares.
 pub struct WithMiddlewares<H> {
     /// Ends at `service`.
     pub handler: H,

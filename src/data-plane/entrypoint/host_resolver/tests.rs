@@ -1,4 +1,4 @@
-//! Aliases known by heart, and what is remembered of them.
+//! Tests CNAME flattening and its cache against fixed records.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

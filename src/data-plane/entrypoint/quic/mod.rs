@@ -1,8 +1,7 @@
-//! QUIC on entry points, for HTTP/3: connections accepted, their handshakes, the hand-over to HTTP.
+//! Accepts QUIC connections, completes their handshakes, and passes them to the HTTP/3 server.
 //!
-//! Traefik v3: `entryPoints.NAME.http3`. Each core has an endpoint of its own on the entry point's
-//! port; a connection stays on the core that has begun it ([`steer`]). There is no 0-RTT: what is replayed would be
-//! answered twice.
+//! Traefik v3: `entryPoints.NAME.http3`. Each core has its own endpoint on the port, and a connection stays on the core that
+//! accepted it ([`steer`]). 0-RTT is disabled, because early data can be replayed.
 
 mod steer;
 
@@ -38,7 +37,7 @@ const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const INCOMING_BYTES_EACH: u64 = 64 * 1024;
 /// What clients are told whose requests took longer than a drain (RFC 9114, 8.1).
 const NO_ERROR: VarInt = VarInt::from_u32(0x100);
-/// For telling it.
+/// The time allowed for sending `CONNECTION_CLOSE` frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The sockets of an entry point, one for each core.
@@ -148,7 +147,7 @@ pub(super) async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group
     endpoint.wait_idle().await;
 }
 
-/// Tells the clients of a drain that took too long.
+/// Closes the connections that remain after the grace period.
 pub(super) async fn force_close(endpoint: &Endpoint) {
     endpoint.close(NO_ERROR, b"");
     // Clients that have not heard it find out by themselves.
@@ -185,7 +184,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Batcher) {
     }
 }
 
-/// TLS for a connection to `local`: by the plan that is in force when the client has said whom it wants.
+/// The TLS configuration for a connection to `local`, taken from the plan that is current when the `ClientHello` arrives.
 fn crypto_config(core: &Core, local: IpAddr) -> Arc<dyn crypto::ServerConfig> {
     let entry = core.entry.clone();
     let common = core.shared.common.clone();

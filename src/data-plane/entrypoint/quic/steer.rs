@@ -1,7 +1,7 @@
 //! Keeps a QUIC connection on its core when its client's address changes.
 //!
-//! The kernel chooses a core's socket by both ends' addresses. So each connection id names its core, and a core that
-//! gets a datagram of another one's hands it over.
+//! The kernel picks a core's socket by source and destination address. So each connection id encodes its core, and a core
+//! forwards the datagrams that belong to another.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,10 +21,10 @@ use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, UdpPoller};
 const ID_BYTES: usize = 8;
 /// Set in the first byte of packets that do not end a handshake or begin one.
 const LONG_HEADER: u8 = 0x80;
-/// Buffers that wait for a core, at most. Others are dropped, as networks do.
+/// The limit on buffers queued for one core. Further ones are dropped.
 const QUEUED_MAX: usize = 256;
 
-/// Which core an id belongs to. The same on all cores of an entry point.
+/// Maps connection ids to cores, identically on all cores of an entry point.
 #[derive(Clone, Default)]
 pub(super) struct ConnectionIds(Arc<RandomState>);
 
@@ -120,7 +120,7 @@ impl Mailbox {
     }
 }
 
-/// A core's socket.
+/// A core's socket, which forwards datagrams to the core that owns their connection.
 pub(super) struct SteeringSocket {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     pub(super) core: u8,
@@ -130,7 +130,7 @@ pub(super) struct SteeringSocket {
 }
 
 impl SteeringSocket {
-    /// The mailbox of the core that `datagrams` belong to, where it is another one.
+    /// The mailbox of the core that owns `datagrams`, unless that is this core.
     fn owner_mailbox(&self, datagrams: &[u8]) -> Option<&Mailbox> {
         let core = self.ids.core(datagrams).filter(|&core| core != self.core)?;
         self.mailboxes.get(usize::from(core))

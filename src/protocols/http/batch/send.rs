@@ -1,4 +1,4 @@
-//! Sends a batch: by one system call through `io_uring`, else by one for each message. Neither waits for a socket.
+//! Sends a batch without blocking: with one `io_uring` submission, or else with one system call per message.
 //!
 //! `io_uring` only submits batches. Waiting stays with epoll, because anything else would need
 //! another runtime, and Docker's default seccomp profile forbids `io_uring`.

@@ -1,4 +1,4 @@
-//! A queue and narrow sockets for tests of batches, here and in other crates.
+//! A batch queue and sockets with small buffers, for tests in this and other crates.
 //!
 //! It is compiled in every build, because a cargo feature would compile this crate and its dependents twice. The linker drops it.
 

@@ -1,4 +1,4 @@
-//! The chunked transfer coding, RFC 9112 section 7.1, as it is read.
+//! Decodes the chunked transfer coding (RFC 9112, section 7.1).
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -87,7 +87,7 @@ impl Chunked {
         }
     }
 
-    /// Bytes that a body needs for its framing grow with its data; a body that is nearly all framing is an attack.
+    /// Limits framing bytes in proportion to the data: a body that is nearly all framing is an attack.
     fn count_overhead(&mut self, line: usize, size: u64) -> Result<(), DecodeError> {
         let excused = usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(2);
         self.overhead = (self.overhead + line).saturating_sub(excused.saturating_add(16));

@@ -1,4 +1,4 @@
-//! Field names that many messages have: they are neither read nor written letter by letter.
+//! Fast paths that parse and serialize common header names without per-byte work.
 
 use http::HeaderName;
 

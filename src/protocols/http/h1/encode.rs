@@ -1,6 +1,6 @@
-//! Heads and bodies as they are written.
+//! Serializes HTTP/1 heads and bodies.
 //!
-//! Field names are written as Go writes them (`Content-Type`), since some peers compare them letter by letter.
+//! Header names use Go's canonical case (`Content-Type`), because some recipients compare them case-sensitively.
 
 use std::io::Write;
 use std::task::{Context, Poll, ready};

@@ -1,4 +1,4 @@
-//! How long a body is, and taking it out of the stream of bytes: RFC 9112, section 6.
+//! Message framing: finds the end of a body in the byte stream (RFC 9112, section 6).
 
 use bytes::{Bytes, BytesMut};
 use http_body::Frame;

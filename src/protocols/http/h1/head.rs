@@ -1,7 +1,7 @@
-//! Heads of requests and responses, as they are read.
+//! Parses the heads (start line and headers) of requests and responses.
 //!
-//! httparse finds the parts; what a message means (its length, its host, whether the connection stays) is decided
-//! here, by RFC 9112, and anything that two readers could understand differently is refused.
+//! httparse tokenizes a head. This module determines the body length, the host and keep-alive by RFC 9112, and rejects
+//! anything ambiguous.
 //!
 //! Differs: requests are refused, not repaired, where a line ends without a carriage return or goes on in the next,
 //! where `Content-Length` stands twice or beside `Transfer-Encoding`, where HTTP/1.0 has a `Transfer-Encoding`, where
@@ -42,7 +42,7 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').
 /// Nothing but what is no ASCII is encoded.
 const NOT_ASCII: &AsciiSet = &AsciiSet::EMPTY;
 
-/// A request that is not answered by a handler.
+/// The error response to a request that is rejected before it reaches a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rejection {
     pub status: StatusCode,
@@ -61,7 +61,7 @@ const fn bad_request(reason: &'static str) -> Rejection {
 
 const TOO_LARGE: Rejection =
     rejection(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
-/// Its connection ends: a client that has not waited may have sent what was meant for the tunnel.
+/// Closes the connection, because the client may already have sent tunnel data.
 const CONNECT_REJECTED: Rejection =
     rejection(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
 const NO_HOST: Rejection =
@@ -101,7 +101,7 @@ thread_local! {
     static FIELDS: RefCell<Vec<Field>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Where `part` is in `whole`, of which it is a part.
+/// The position of the subslice `part` in `whole`.
 fn range_in(whole: &[u8], part: &[u8]) -> (usize, usize) {
     let start = part.as_ptr().addr().saturating_sub(whole.as_ptr().addr());
     (start, start + part.len())
@@ -115,8 +115,8 @@ fn record_fields(input: &[u8], headers: &[httparse::Header<'_>], fields: &mut Ve
     }));
 }
 
-/// True unless it is known that the end of the head is still missing. `scanned` is how much of `input` had been seen
-/// before; so a head that comes byte by byte is not parsed anew with each.
+/// False if the end of the head is certainly missing. The first `scanned` bytes of `input` were searched before, so a head
+/// that arrives byte by byte is not parsed repeatedly.
 fn may_be_complete(input: &[u8], scanned: &mut usize) -> bool {
     let from = scanned.saturating_sub(3);
     let first = *scanned == 0;
@@ -242,7 +242,7 @@ fn rejection_for(error: httparse::Error, input: &[u8]) -> Rejection {
     }
 }
 
-/// True where the request line has three parts, of which the last is `HTTP/`, a digit, a point, a digit.
+/// Whether the request line has three parts, and the last has the form `HTTP/DIGIT.DIGIT`.
 fn has_other_version(input: &[u8]) -> bool {
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let mut parts = line.split(|&byte| byte == b' ').skip(2);
@@ -252,7 +252,7 @@ fn has_other_version(input: &[u8]) -> bool {
             if major.is_ascii_digit() && minor.is_ascii_digit())
 }
 
-/// What the fields say of framing and connection.
+/// The headers that determine framing and keep-alive.
 #[derive(Default)]
 struct FramingHeaders {
     hosts: usize,
@@ -316,7 +316,7 @@ pub fn parse_length(value: &HeaderValue) -> Option<u64> {
     i64::try_from(length).is_ok().then_some(length)
 }
 
-/// A value of several lines in one (RFC 9112, section 5.2). Only responses get here with one.
+/// Joins a folded value into one line (RFC 9112, section 5.2). Only responses may have one.
 fn unfold(value: &[u8]) -> Vec<u8> {
     let lines = value.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii);
     lines.collect::<Vec<_>>().join(b" ".as_slice())

@@ -1,7 +1,7 @@
-//! What a handler and its connection share: the request's body on its way in, and interim responses on their way out.
+//! The state that a handler shares with its connection: the incoming request body, and outgoing interim responses.
 //!
-//! Both are polled by the same task, in turn. One cell per connection, not per request, carries them: a handle that
-//! has outlived its request finds another number in the cell and does nothing.
+//! One task polls both. The state is allocated once per connection and holds the current request's number, so a handle that
+//! has outlived its request has no effect.
 
 use std::fmt;
 use std::ops::Deref;
@@ -20,7 +20,7 @@ use crate::{BodyError, Deadlines, Late, Piece, Source};
 /// Interim heads that wait to be written; a handler that sends more loses them.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
 
-/// Why a request's body ends early.
+/// Why a request body ended prematurely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// As readers get it: that a body is late is the same error over all protocols.
+    /// Converts the error for the body's reader. A timeout is the same error in all HTTP versions.
     fn to_body_error(self) -> BodyError {
         match self {
             Self::Timeout => Late.into(),
@@ -44,7 +44,7 @@ impl ReadError {
 #[derive(Default)]
 pub(super) struct SharedState(Mutex<State>);
 
-/// The connection's own hold on the cell: handles that outlive the connection learn of its end.
+/// The connection's reference to the shared state. Dropping it notifies handles that outlive the connection.
 #[derive(Default)]
 pub(super) struct StateOwner(pub(super) Arc<SharedState>);
 
@@ -113,7 +113,7 @@ impl State {
         std::mem::take(&mut self.interim)
     }
 
-    /// Notes who is to be woken when a handle wants something.
+    /// Stores the waker to call when a handle needs the connection.
     pub(super) fn register_waker(&mut self, cx: &Context<'_>) {
         if !self.connection.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             self.connection = Some(cx.waker().clone());

@@ -1,6 +1,6 @@
 //! HTTP/1.0 and HTTP/1.1 (RFC 9112): the codec that both sides of the proxy share, and the server's connection.
 //!
-//! Strict where it decides what a message is: whatever could be read in two ways is refused, never repaired.
+//! Parsing is strict: an ambiguous message is rejected, never repaired.
 //!
 //! This is not hyper's server, for three reasons: an ambiguous request must be rejected before
 //! anything reads it, an invalid target must fail one request and not the connection, and an idle

@@ -1,6 +1,6 @@
-//! A client's HTTP/1 connection: one request after the other, each answered by a [`Service`].
+//! The HTTP/1 server: reads the requests of a client connection in sequence, and passes each to a [`Service`].
 //!
-//! One task polls the handler and the connection in turn. So a handler whose client has gone is dropped at once, and
+//! One task polls both the handler and the connection. So the handler is dropped as soon as the client disconnects, and
 //! neither bodies nor interim responses need a channel.
 //!
 //! Differs: of a response that breaks off at once, clients of HTTP/1.0 get nothing, since they would take it for whole.
@@ -32,20 +32,20 @@ use crate::{Body, Drain, Informational, Response, linger, pinned, reason};
 
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 256 * 1024;
-/// In such pieces.
+/// The read size while an unread request body is discarded.
 const DISCARD_READ_BYTES: usize = 16 * 1024;
-/// For at most so long.
+/// The time limit for discarding an unread request body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// A body that a server still reads when it has answered is given to it for at most so long.
+/// How long the request body is still forwarded to an upstream that has already responded.
 const FORWARD_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// So long before a connection that ends tells the client so: some then stop sending.
+/// How long a closing connection forwards the body before it sends its FIN, at which some clients stop sending.
 const HALF_CLOSE_DELAY: Duration = Duration::from_millis(100);
-/// A client that may still be sending when it gets its last response is listened to until it closes: a reset would take the
-/// response away from it (RFC 9112, 9.6). At most so long without a byte.
+/// The idle timeout of a lingering close. A client that may still be sending is read until it closes, because a reset could
+/// destroy its last response (RFC 9112, 9.6).
 const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// And so long in all; some clients look at the response only when all is sent.
+/// The total time limit of a lingering close. Some clients read the response only after sending the whole request.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
-/// And so long in all once connections are to end.
+/// The total time limit of a lingering close while draining.
 const DRAIN_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a response of this size, the send queue may hold more than one round trip delivers.
 const QUEUED_MIN: u64 = 16 * 1024;
@@ -94,7 +94,7 @@ pub trait Service {
     ) -> impl Future<Output = Response> + Send;
 }
 
-/// How a connection came to its end.
+/// Why a connection stopped serving HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseReason {
     /// In order, between two requests.
@@ -111,7 +111,7 @@ pub enum CloseReason {
     Upgraded,
 }
 
-/// What comes after a response.
+/// What happens to the connection after a response.
 enum Disposition {
     KeepAlive,
     Close,
@@ -333,7 +333,7 @@ impl<IO: Socket> Connection<'_, IO> {
         }
     }
 
-    /// Answers what cannot be understood, and ends the connection.
+    /// Sends the error response to an invalid request, and closes the connection.
     async fn reject(&mut self, rejection: Rejection, drain: &Drain) {
         let text = rejection_text(rejection);
         let out = self.wire.flat();
@@ -392,7 +392,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 }
 
-/// The status line and the body, which Go's server makes the same.
+/// The reason phrase and the body, which are identical in Go's server.
 fn rejection_text(rejection: Rejection) -> String {
     let status = rejection.status.as_str();
     let meaning = reason(rejection.status).unwrap_or_default();

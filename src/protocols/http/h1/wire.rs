@@ -1,4 +1,4 @@
-//! A byte stream with what was read ahead and what is still to be written.
+//! Buffered I/O for an HTTP/1 connection: a read buffer and a write queue.
 
 use std::cell::Cell;
 use std::io;
@@ -89,7 +89,8 @@ impl<IO> Wire<IO> {
         (self.io.into_inner(), self.read.freeze())
     }
 
-    /// True where a deferred message has come back, and has to be flushed. The task is woken for that.
+    /// Whether the batch left part of a deferred message unsent, which then needs a flush. The task is woken when that
+    /// happens.
     pub fn has_unsent(&mut self, cx: &Context<'_>) -> bool {
         self.io.unsent(cx).map(|unsent| self.requeue(unsent)).is_some()
     }
@@ -144,7 +145,7 @@ impl<IO> Wire<IO> {
         self.piped = Some(piped);
     }
 
-    /// True where another piece of body can be taken.
+    /// Whether another body chunk can be queued.
     pub fn has_capacity(&self) -> bool {
         self.body.is_empty()
             && self.tail.is_empty()
@@ -188,7 +189,7 @@ impl<IO: Socket> Wire<IO> {
         poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut self.read)
     }
 
-    /// Reads once, without holding memory while nothing comes.
+    /// Reads once, and allocates a buffer only if data arrives.
     pub fn poll_fill_lazy(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
@@ -211,7 +212,7 @@ impl<IO: Socket> Wire<IO> {
         self.io.get().plain_tcp().is_some()
     }
 
-    /// True where a head waits with what came in the same, full read: more is likely to be there, and can share its packet.
+    /// Whether a head is queued with body bytes that filled a read, so that more is probably available to share its packet.
     pub(super) fn expects_splice(&self) -> bool {
         self.written == 0
             && (SCRATCH_BYTES / 2..=SCRATCH_BYTES).contains(&self.body.len())
@@ -343,7 +344,7 @@ pub fn poll_first_bytes(
     polled
 }
 
-/// The socket, if a read would certainly wait for it. Most reads do, and this is much cheaper than to try one.
+/// The socket, if a read would certainly block. Most would, and this check is much cheaper than an attempt.
 #[inline]
 fn unreadable_socket(io: &impl Socket) -> Option<&TcpStream> {
     io.unbuffered_tcp().filter(|socket| socket.try_io(Interest::READABLE, || Ok(())).is_err())

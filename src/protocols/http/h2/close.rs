@@ -1,4 +1,4 @@
-//! The last steps of a connection, after its last request.
+//! Closes an HTTP/2 connection after its last request.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use super::output::Output;
 use crate::socket::Socket;
 use crate::{Drain, linger};
 
-/// What arrives after our last frame is discarded for so long, because a reset could take that frame away from the client.
+/// How long input is discarded after our last frame, because a reset could destroy that frame before the client reads it.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// And no more than this: bodies that were in flight.
+/// The most input that is discarded while lingering: request bodies that were in flight.
 const LINGER_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Two GOAWAY frames, a PING and the end of TLS. A client that has vanished never acknowledges them, and misses no response.
 const CLOSING_BYTES: usize = 256;

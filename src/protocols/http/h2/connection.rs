@@ -1,5 +1,4 @@
-//! A client's connection with all its requests: reads what has come, polls the requests that can go on, and writes what
-//! they have left, all at once.
+//! The event loop of an HTTP/2 connection: reads frames, polls the ready streams, and writes their output together.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -34,7 +33,7 @@ use crate::{Body, Informational, Response};
 pub(super) const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
 /// How long that answer is awaited while no request is in flight. An idle connection in a client's pool is not read, so it never comes.
 const SHUTDOWN_PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Times that requests and client are looked at before other connections get their turn.
+/// Iterations of the event loop before the task yields to other connections.
 const ITERATIONS_MAX: usize = 32;
 /// Times that requests are polled which others have woken, before all of it is written.
 const PASSES_MAX: usize = 4;
@@ -89,20 +88,20 @@ pub(super) struct Connection<IO, S, F> {
     slots: Vec<usize>,
 }
 
-/// A request that was removed.
+/// A stream that was removed from the connection.
 pub(super) struct ClosedStream {
     pub(super) begun: Instant,
     /// It had no response yet.
     pub(super) was_awaited: bool,
 }
 
-/// A head whose end has not come.
+/// A header block that still awaits CONTINUATION frames.
 pub(super) struct PartialHeaders {
     pub(super) opening: HeadersInfo,
     pub(super) block: Vec<u8>,
 }
 
-/// What a HEADERS frame says beside its fields.
+/// The properties of a HEADERS frame, apart from its header block.
 #[derive(Clone, Copy)]
 pub(super) struct HeadersInfo {
     pub(super) stream: u32,
@@ -293,7 +292,7 @@ where
         }
     }
 
-    /// The client knows of the end: what has come by now was the last.
+    /// Accepts no further streams, once the client has seen the first GOAWAY.
     pub(super) fn send_final_goaway(&mut self) {
         if self.ending.is_some() && self.last_taken.is_none() {
             self.last_taken = Some(self.last);

@@ -1,8 +1,8 @@
-//! Windows (RFC 9113, 5.2): what the client may still send, and what we may.
+//! Flow control windows for both directions (RFC 9113, 5.2).
 
 use super::frame::WINDOW_MAX;
 
-/// What we may still send. A setting of the client's can make it negative.
+/// The bytes that we may still send. A SETTINGS frame can make it negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SendWindow(pub(super) i64);
 
@@ -16,7 +16,7 @@ impl SendWindow {
         if self.0 > WINDOW_MAX { Err(Overflow) } else { Ok(()) }
     }
 
-    /// Bytes that can be sent now.
+    /// The bytes that can be sent now.
     pub(super) fn available(self) -> usize {
         usize::try_from(self.0).unwrap_or(0)
     }
@@ -26,7 +26,7 @@ impl SendWindow {
     }
 }
 
-/// What the client may still send. It is told of room in large steps, not for each frame.
+/// The bytes that the client may still send. Window updates are sent in large steps, not per frame.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     window: u32,
@@ -56,7 +56,7 @@ impl ReceiveWindow {
         Ok(())
     }
 
-    /// Notes what was used up. Gives what the client is to be told, once that is at least `step`.
+    /// Releases consumed bytes. Returns the increment for a `WINDOW_UPDATE` once it is at least `step`.
     pub(super) fn release_capacity(&mut self, bytes: usize, step: u32) -> Option<u32> {
         self.owed = self.owed.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
         if self.owed < step {

@@ -1,4 +1,4 @@
-//! Frames (RFC 9113, 4 and 6): their heads as they are read and written, and the codes of errors.
+//! Frame headers, frame types, flags, settings and error codes (RFC 9113, 4 and 6).
 
 use std::fmt;
 use std::ops::Range;
@@ -56,7 +56,7 @@ impl fmt::Debug for Code {
     }
 }
 
-/// What a client has done wrong, and what ends because of it.
+/// A connection error or stream error that the client has caused (RFC 9113, 5.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProtocolError {
     Connection(Code, &'static str),
@@ -110,7 +110,7 @@ impl Head {
     }
 }
 
-/// Four bytes at `at`; zero where they are not there.
+/// The big-endian integer at offset `at`, or zero if that is out of bounds.
 pub(super) fn read_u32(payload: &[u8], at: usize) -> u32 {
     let bytes = payload.get(at..).and_then(<[u8]>::first_chunk::<4>);
     bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes))

@@ -1,4 +1,4 @@
-//! What must hold for any bytes that a client of HTTP/2 sends (`pontoon_fuzzing`).
+//! Invariants that hold for arbitrary input from an HTTP/2 client (`pontoon_fuzzing`).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -1,6 +1,6 @@
-//! Limits on frames and requests that cost work and bring no progress.
+//! Flood protection: limits frames and requests that cause work without making progress.
 //!
-//! Ordinary clients send empty frames, ping and cancel, some all day long. None does it thousands of times a second.
+//! Legitimate clients also send empty frames, pings and cancellations, but not thousands per second.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const BYTES_PER_UPDATE: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flood;
 
-/// What a client has cost.
+/// Counts the unproductive frames and canceled requests of one connection.
 pub(super) struct FloodGuard {
     idle_frames: u32,
     since: Instant,

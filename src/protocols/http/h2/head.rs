@@ -1,18 +1,18 @@
-//! The head of a response as HTTP/2 and HTTP/3 want it.
+//! Adapts response headers to HTTP/2 and HTTP/3.
 
 use ::http::header::{CONNECTION, CONTENT_LENGTH, DATE, HeaderMap, HeaderName, HeaderValue};
 
 use crate::date;
 use crate::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
 
-/// What the head of a response has already.
+/// Which of the automatically added headers a response already has.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PresentHeaders {
     pub(super) is_dated: bool,
     pub(super) is_measured: bool,
 }
 
-/// Removes what is only for HTTP/1 (RFC 9113, 8.2.2; RFC 9114, 4.2), and tells what is there.
+/// Removes connection-specific headers (RFC 9113, 8.2.2; RFC 9114, 4.2), and reports which others are present.
 pub(super) fn sanitize(headers: &mut HeaderMap) -> PresentHeaders {
     let (mut known, mut has_foreign) = (PresentHeaders::default(), false);
     for name in headers.keys() {
@@ -42,7 +42,7 @@ pub(crate) fn complete(headers: &mut HeaderMap, length: Option<u64>) {
     }
 }
 
-/// Removes what is only for HTTP/1.
+/// Removes the headers that are valid only in HTTP/1.
 pub(crate) fn remove_connection_specific(headers: &mut HeaderMap) {
     let listed: Vec<HeaderName> = headers
         .get_all(CONNECTION)

@@ -1,10 +1,10 @@
-//! HTTP/2 from clients (RFC 9113), after ALPN or by prior knowledge: a codec for this one side.
+//! The HTTP/2 server (RFC 9113), selected by ALPN or by prior knowledge.
 //!
-//! One task has the connection and all its requests: what has come is read, the requests that can go on are polled, and
-//! all that they leave is written at once. A request whose client has gone is dropped on the spot.
+//! One task owns the connection and all its streams. It reads the available frames, polls the ready streams, and writes
+//! their output together. A request is dropped as soon as its client disconnects.
 //!
-//! What a client costs is bounded here: windows for bodies, a table for heads, a count of frames that bring nobody
-//! further (`guard.rs`). A malformed request gets a 400 and a reset, and the others go on. Responses take turns
+//! A client's resource use is bounded by flow control, the HPACK table size, and flood protection (`guard.rs`). A malformed
+//! request gets a 400 and a stream reset, without affecting other streams. Responses are scheduled round-robin
 //! (`streams.rs`).
 //!
 //! Extended CONNECT (RFC 8441) is not offered, as in Traefik; CONNECT is answered 501 in front of all routers. Responses

@@ -1,4 +1,4 @@
-//! What is on its way to the client: frames are gathered here and written all at once.
+//! The output queue of an HTTP/2 connection: frames are buffered here and written together.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use super::frame::{self, Code, HEAD_BYTES, Head};
 
 /// Bodies up to this size are copied behind the head of their frame: cheaper than a slice of their own.
 const COPIED_MAX: usize = 1024;
-/// No more is taken from responses while so much waits.
+/// Response bodies are not polled while this many bytes are queued.
 const HIGH_WATER_MARK: usize = 64 * 1024;
 /// The client is not read while so much waits, because its frames ask for more: acknowledgements, resets, window updates.
 const READ_MAX: usize = 2 * HIGH_WATER_MARK;
@@ -22,11 +22,11 @@ const KEPT_MAX: usize = READ_MAX;
 const SLICES_MAX: usize = 32;
 
 thread_local! {
-    /// Passes from one connection to the next, so that it stays in the cache and does not grow again each time.
+    /// Reused from one connection to the next, so that it stays in the CPU cache and keeps its capacity.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// A large piece of a body.
+/// A body chunk that is too large to be copied.
 struct Chunk {
     /// How much of `flat` comes before it.
     behind: usize,
@@ -46,12 +46,12 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// True where a response may go on.
+    /// Whether a response may queue more data.
     pub(super) fn has_capacity(&self) -> bool {
         self.waiting < HIGH_WATER_MARK
     }
 
-    /// True where the client takes the answers that it asks for.
+    /// False while the client leaves too many of our frames unread, since its own frames would queue more.
     pub(super) fn allows_reading(&self) -> bool {
         self.waiting < READ_MAX
     }

@@ -1,5 +1,5 @@
-//! Which requests of a connection are to be polled. A request keeps the waker of its place, and the next one has it
-//! again: in the common case waking costs no memory, and no way through the runtime.
+//! The queue of streams that need polling. Each stream slot has a waker that later streams reuse, so waking normally neither
+//! allocates nor involves the runtime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::task::{Context, Wake, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Places that were woken.
+/// The slots whose streams were woken.
 #[derive(Default)]
 pub(super) struct ReadyQueue(Mutex<State>);
 
@@ -23,7 +23,7 @@ impl ReadyQueue {
         self.0.lock()
     }
 
-    /// The connection is being polled.
+    /// Marks the connection as being polled, so that waking a stream need not wake its task.
     pub(super) fn begin_poll(&self) {
         self.lock().connection = None;
     }
@@ -34,7 +34,7 @@ impl ReadyQueue {
         std::mem::swap(&mut self.lock().slots, slots);
     }
 
-    /// False where there is something to do already. Otherwise the connection is woken with the next place.
+    /// False if a stream is already ready. Otherwise the next stream that is woken wakes the connection.
     pub(super) fn try_sleep(&self, cx: &Context<'_>) -> bool {
         let mut state = self.lock();
         if state.slots.is_empty() {
@@ -44,7 +44,7 @@ impl ReadyQueue {
     }
 }
 
-/// Wakes one place.
+/// The waker of one stream slot.
 pub(super) struct StreamWaker {
     slot: usize,
     has_rung: AtomicBool,
@@ -56,7 +56,7 @@ impl StreamWaker {
         Arc::new(Self { slot, has_rung: AtomicBool::new(false), ready })
     }
 
-    /// It can ring again. Before the place is looked at, so that nothing is missed.
+    /// Clears the notified flag. Called before the stream is polled, so that no wake-up is lost.
     pub(super) fn clear_notified(&self) {
         self.has_rung.store(false, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! What comes from the client, frame by frame (RFC 9113, 5.1 and 6).
+//! Processes the frames that a client sends (RFC 9113, 5.1 and 6).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,11 +29,11 @@ use crate::{Body, Informational, Response, h1, pinned};
 const BODY_READ: usize = 32 * 1024;
 /// Read at once through the stack otherwise, so that a connection that waits holds no buffer.
 const HEAD_READ: usize = 4096;
-/// Bytes after which the requests get their turn.
+/// Bytes that are read before the streams are polled.
 const READ_BUDGET_BYTES: usize = 256 * 1024;
-/// A part of a head that is smaller than this brings it no further than an empty one.
+/// A smaller header block fragment counts as an empty frame for flood protection.
 const FRAGMENT_BYTES_MIN: usize = 512;
-/// Streams that were reset a moment ago: the client may not know it yet.
+/// How many reset streams are remembered, since frames for them may still be in flight.
 const RECENT_RESETS_MAX: usize = 256;
 
 const fn protocol_error(reason: &'static str) -> ProtocolError {
@@ -126,7 +126,7 @@ where
         Ok(())
     }
 
-    /// The client has done something wrong with one stream: it alone ends.
+    /// Resets the stream on which the client has caused an error. The connection stays open.
     fn on_stream_error(&mut self, id: u32, code: Code, reason: &'static str) -> Result<(), Error> {
         debug!(stream = id, ?code, reason, "request reset");
         let cost = match self.remove(id) {
@@ -151,7 +151,7 @@ where
         self.resets.push_back(id);
     }
 
-    /// Whether the frame may come now.
+    /// Checks that the frame is allowed at this point of the connection.
     fn check_sequence(&mut self, head: Head) -> Result<(), ProtocolError> {
         if !std::mem::replace(&mut self.has_begun, true)
             && (head.kind != frame::SETTINGS || head.has(frame::ACK))
@@ -425,7 +425,7 @@ where
         }
     }
 
-    /// The client does not want a response any more.
+    /// Handles the client's cancellation of a stream.
     fn on_reset(&mut self, id: u32) -> Result<(), ProtocolError> {
         match self.remove(id) {
             Some(ClosedStream { begun, was_awaited: true }) => self.shared.guard.canceled(begun)?,

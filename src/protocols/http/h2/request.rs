@@ -1,6 +1,6 @@
-//! A request's head from its fields, by the rules of RFC 9113, 8.2 and 8.3.
+//! Builds a request from decoded header fields, and validates it (RFC 9113, 8.2 and 8.3).
 //!
-//! What is not a request is answered on its stream, and the connection goes on. A target is read as over HTTP/1.1.
+//! A malformed request fails only its own stream. The request target is parsed as in HTTP/1.1.
 
 use ::http::header::{COOKIE, HOST};
 use ::http::request::Parts;
@@ -14,7 +14,7 @@ use crate::{h1, path};
 /// What most requests have.
 const USUAL_FIELDS: usize = 16;
 
-/// A request that is answered without a handler.
+/// The error response to a request that is rejected before it reaches a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rejection {
     pub(super) status: StatusCode,

@@ -1,4 +1,4 @@
-//! What the requests of a connection share of it: the way out, and the windows of the whole connection.
+//! The state that the streams of a connection share: the output queue and the connection-level flow control windows.
 
 use ::http::header::{CONTENT_LENGTH, DATE};
 use ::http::response::Parts;
@@ -19,10 +19,10 @@ use crate::date;
 const UNREAD_MAX: u32 = 4 * upload::WINDOW_BYTES;
 /// The connection's window holds a small one for so many streams, at most.
 const SMALL_WINDOWS_MAX: u32 = 1000;
-/// A client's windows before it has said anything (RFC 9113, 6.9.2).
+/// The initial window size, before any SETTINGS frame (RFC 9113, 6.9.2).
 pub(super) const DEFAULT_WINDOW: u32 = 65_535;
 
-/// A connection as its requests see it.
+/// The part of a connection that its streams use.
 pub(super) struct Shared {
     pub(super) output: Output,
     /// What the client takes of all responses.
@@ -52,7 +52,7 @@ impl Shared {
         }
     }
 
-    /// The client has room again for `bytes`, whatever the request.
+    /// Returns `bytes` to the connection's receive window.
     pub(super) fn release_capacity(&mut self, bytes: usize) {
         if let Some(room) = self.receive_window.release_capacity(bytes, upload::WINDOW_BYTES / 2) {
             self.output.put_window(0, room);
@@ -119,7 +119,7 @@ impl Shared {
         });
     }
 
-    /// Bytes that a frame can carry now, for a stream that has `room`.
+    /// The payload size that a DATA frame can have now, given the stream's window `room`.
     pub(super) fn available(&self, room: SendWindow) -> usize {
         room.available().min(self.send_window.available()).min(self.quota).min(frame::PAYLOAD_MAX)
     }

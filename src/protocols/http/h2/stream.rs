@@ -1,4 +1,4 @@
-//! One request of a connection: waits for its response and sends it.
+//! One HTTP/2 stream: awaits the handler's response and sends it.
 
 use std::error::Error as StdError;
 use std::future::Future;
@@ -22,8 +22,8 @@ use super::upload::Upload;
 use crate::interim::Interim;
 use crate::{Body, BodyError, Late, Response, plain_text, reason};
 
-/// How long a client that has its response may pause in sending a body that nobody reads, and how long it may take for
-/// all of it. Some lose a response when a reset comes with it.
+/// How long a client may pause while sending an unread body after its response, and how long it may take in total. Some
+/// clients lose a response that is directly followed by a reset.
 const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -40,7 +40,7 @@ pub(super) enum Progress {
     Failed(Code),
 }
 
-/// What a response waits for.
+/// What keeps a response from sending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockedOn {
     /// Room in the output, for headers or whatever comes next.
@@ -75,7 +75,7 @@ enum ResponseState<F> {
     Sent(Instant),
 }
 
-/// A body on its way to the client.
+/// A response body that is being sent.
 struct OutgoingBody {
     body: Body,
     /// Taken from the body, waiting for a window.
@@ -96,7 +96,7 @@ impl<F: Future<Output = Response>> Stream<F> {
         Self::from_state(id, ResponseState::Pending(response, interim), is_head, limit)
     }
 
-    /// For a request that no handler sees.
+    /// A stream whose request is rejected without calling a handler.
     pub(super) fn rejected(
         id: u32,
         refusal: Rejection,
@@ -127,7 +127,7 @@ impl<F: Future<Output = Response>> Stream<F> {
         Self { upload, ..self }
     }
 
-    /// True where the client has not got a response yet.
+    /// Whether no response has been sent yet.
     pub(super) fn awaits_response(&self) -> bool {
         matches!(self.answer, ResponseState::Pending(..) | ResponseState::Ready(_))
     }
@@ -224,8 +224,8 @@ impl<F: Future<Output = Response>> Stream<F> {
         }
     }
 
-    /// The response is on its way. Where the client still sends its body, it may go on for a while: some servers answer first
-    /// and read then.
+    /// Called once the response is queued. A client that is still uploading may continue for a while, because some upstreams
+    /// respond before they read.
     fn on_response_sent(&mut self, shared: &mut Shared) {
         self.answer = ResponseState::Sent(coarse_now() + LINGER_TIMEOUT);
         if self.upload.is_open {
@@ -237,7 +237,7 @@ impl<F: Future<Output = Response>> Stream<F> {
         }
     }
 
-    /// The client has sent more of its body.
+    /// Called when more of the request body has arrived.
     pub(super) fn on_upload_progress(&mut self) {
         if let ResponseState::Sent(until) = self.answer {
             // While somebody reads it, a pause may be the reader's.

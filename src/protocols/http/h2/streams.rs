@@ -1,6 +1,7 @@
-//! The requests of a connection, each in a place of its own that a later one has again, and the order in which they send.
+//! The streams of a connection, stored in reusable slots, and the scheduling of their output.
 //!
-//! While responses compete for the connection they take turns, one DATA frame each. Headers and trailers need no window, and go first.
+//! Responses that compete for the connection are served round-robin, one DATA frame each. Headers and trailers are not
+//! flow-controlled, and go first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -92,7 +93,7 @@ impl<F> Streams<F> {
         self.slots.get_mut(slot)?.stream.as_mut()
     }
 
-    /// The request at a place that has rung, to be polled.
+    /// The stream in a slot that was woken, for polling.
     pub(super) fn at(&mut self, slot: usize) -> Option<(&mut Stream<F>, &Waker)> {
         let slot = self.slots.get_mut(slot)?;
         slot.stream_waker.clear_notified();
@@ -195,5 +196,5 @@ impl<F> Streams<F> {
     }
 }
 
-/// Places that a connection keeps while it is idle.
+/// The slots that an idle connection keeps allocated.
 const IDLE_SLOTS_MAX: usize = 1;

@@ -1,4 +1,4 @@
-//! A client of h2 against the server, over memory.
+//! Tests the server with the `h2` crate's client over an in-memory pipe.
 
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their test")]
 

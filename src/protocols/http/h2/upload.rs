@@ -1,7 +1,7 @@
-//! The body of a request: how it comes, and how it is read. Whoever reads it may be another task.
+//! Passes an HTTP/2 request body from the connection to its reader, which may be another task.
 //!
-//! Where nobody reads it, it is taken all the same and thrown away, within bounds, for as long as the client sends: the
-//! response reaches some clients only then (RFC 9113, 8.1), and the other requests need the room.
+//! An unread body is received and discarded, up to a limit: some clients read the response only after sending everything
+//! (RFC 9113, 8.1), and other streams need the connection's window.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -22,14 +22,14 @@ use crate::{BodyError, Late};
 
 /// Bytes of a request's body that a client may send ahead.
 pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;
-/// The reader has taken so much that the client should know.
+/// Consumed bytes that justify a `WINDOW_UPDATE`.
 const WINDOW_UPDATE_MIN: usize = WINDOW_BYTES as usize / 4;
 /// Smaller pieces are copied together: each would hold the memory of all that was read with it.
 const COPIED_MAX: usize = 4096;
 /// Of a body that nobody reads, no more is taken.
 const DISCARDED_MAX: usize = 64 * 1024 * 1024;
 
-/// Why a body ends early.
+/// Why a request body ended prematurely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReadError {
     #[error("the client aborted the request")]
@@ -38,7 +38,7 @@ pub(super) enum ReadError {
     Closed,
 }
 
-/// What connection and reader share.
+/// The state that the connection shares with the body's reader.
 #[derive(Default)]
 pub(super) struct SharedState(Mutex<State>);
 
@@ -217,7 +217,7 @@ impl Upload {
         Ok(())
     }
 
-    /// The client has room again for `bytes`.
+    /// Returns `bytes` to the client's flow control windows.
     fn release_capacity(&mut self, id: u32, bytes: usize, shared: &mut Shared) {
         if bytes == 0 {
             return;
@@ -227,7 +227,7 @@ impl Upload {
         self.update_window(id, bytes, shared);
     }
 
-    /// Adds `bytes` to the stream's window, and tells the client once there is enough to tell.
+    /// Adds `bytes` to the stream's window, and sends a `WINDOW_UPDATE` once the increment is large enough.
     pub(super) fn update_window(&mut self, id: u32, bytes: usize, shared: &mut Shared) {
         if self.is_open
             && self.discarded < DISCARDED_MAX
@@ -237,7 +237,7 @@ impl Upload {
         }
     }
 
-    /// Looks what the reader has done. True where the client is to get a 100.
+    /// Applies the reader's progress. True if the client should get a 100 (Continue).
     pub(super) fn sync_with_reader(&mut self, id: u32, shared: &mut Shared) -> bool {
         let Some(Writer(cell)) = &self.writer else { return false };
         let mut state = cell.lock();
@@ -275,13 +275,13 @@ impl Upload {
         self.writer.is_some()
     }
 
-    /// True where more was thrown away than is reasonable.
+    /// Whether too much of an unread body was discarded.
     pub(super) fn exceeds_discard_limit(&self) -> bool {
         self.discarded >= DISCARDED_MAX
     }
 }
 
-/// The reader's end: a body that must come within its time.
+/// The reader's half of a request body, which enforces the read timeout.
 pub(super) struct RequestBody {
     cell: Arc<SharedState>,
     /// Wakes the connection for this request.
@@ -296,7 +296,7 @@ pub(super) struct RequestBody {
 }
 
 impl RequestBody {
-    /// Has the connection look, unless it does so by itself when the one who reads has been polled.
+    /// Wakes the connection, unless it is polling the reader and will see the change anyway.
     fn wake_connection(&self, cx: &Context<'_>) {
         if !self.request.will_wake(cx.waker()) {
             self.request.wake_by_ref();

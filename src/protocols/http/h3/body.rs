@@ -1,4 +1,4 @@
-//! A request's body as it comes, with its trailers.
+//! Streams an HTTP/3 request body and its trailers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::{Shared, code, head};
 use crate::interim::Interim;
 use crate::{Body, BodyError, Late, h1};
 
-/// The body of request `id`, which must be sent within its time; `length` is what its head says.
+/// The body of request `id`, subject to the read timeout. `length` is its `Content-Length`.
 pub(super) async fn request_body(
     incoming: Incoming,
     length: Option<u64>,

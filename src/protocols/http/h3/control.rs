@@ -1,4 +1,4 @@
-//! Streams that no request has: each side's control stream, and the client's two of QPACK (RFC 9114, 6.2).
+//! Unidirectional streams: both control streams, and the client's QPACK encoder and decoder streams (RFC 9114, 6.2).
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -22,7 +22,7 @@ const SETTINGS_BYTES_MAX: u64 = 4096;
 /// Of the other frames of a control stream, which hold one integer.
 const FRAME_BYTES_MAX: u64 = varint::BYTES_MAX as u64;
 
-/// Which of its streams a client has opened: there is one of each kind.
+/// Which critical streams the client has opened. Only one of each type is allowed.
 #[derive(Debug, Default)]
 pub(super) struct OpenedStreams(std::sync::atomic::AtomicU8);
 

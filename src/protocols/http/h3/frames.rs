@@ -1,5 +1,4 @@
-//! Frames of a client's stream (RFC 9114, 7), read piece by piece: no frame is gathered but heads, and those within
-//! limits.
+//! Reads the frames of a client's stream incrementally (RFC 9114, 7). Only field sections are buffered, up to a limit.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -64,13 +63,13 @@ pub(super) struct Head {
     pub(super) length: u64,
 }
 
-/// True for frames that requests may not hold, and for those of HTTP/2 that HTTP/3 does not have.
+/// Whether the frame type is forbidden on request streams, or reserved because HTTP/2 uses it.
 pub(super) fn is_unexpected(kind: u64) -> bool {
     let of_http2 = matches!(kind, 0x2 | 0x6 | 0x8 | 0x9);
     of_http2 || matches!(kind, CANCEL_PUSH | SETTINGS | PUSH_PROMISE | GOAWAY | MAX_PUSH_ID)
 }
 
-/// What comes on a stream.
+/// Reads frames from a QUIC stream.
 pub(super) struct FrameReader {
     stream: RecvStream,
     /// Received, not taken yet.
@@ -215,7 +214,7 @@ impl Incoming {
         read(&mut self.lock().frames)
     }
 
-    /// Nobody reads any more.
+    /// Marks the request body as having no reader.
     pub(super) fn abandon(&self) {
         let mut state = self.lock();
         state.unread = true;

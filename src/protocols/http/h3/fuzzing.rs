@@ -1,4 +1,4 @@
-//! What must hold for any head that a client of HTTP/3 sends (`pontoon_fuzzing`).
+//! Invariants that hold for any field section from an HTTP/3 client (`pontoon_fuzzing`).
 
 use ::http::header::{CONTENT_LENGTH, HOST};
 use ::http::{Method, Version};

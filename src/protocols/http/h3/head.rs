@@ -1,4 +1,4 @@
-//! Heads: a request's from its fields, with the rules of RFC 9114, 4.2 and 4.3, and a response's as fields.
+//! Decodes and validates request headers (RFC 9114, 4.2 and 4.3), and encodes response headers.
 
 use std::str::FromStr;
 

@@ -1,8 +1,8 @@
-//! HTTP/3 from clients (RFC 9114): quinn does QUIC, this module the frames, the fields and the answers.
+//! The HTTP/3 server (RFC 9114). quinn implements QUIC; this module implements framing, QPACK and request handling.
 //!
-//! One task has the connection and all its requests, as with HTTP/2; a request that panics ends alone. There is no
-//! dynamic table, and no push. What a client sends is read piece by piece and only as fast as it is used;
-//! heads are gathered within a budget that the connection's requests share.
+//! One task owns the connection and all its requests, as in HTTP/2; a panic fails only its request. The dynamic table and
+//! server push are not supported. Input is read only as fast as it is consumed, and partial headers count against a
+//! per-connection budget.
 //!
 //! As in Traefik, `keepAliveMaxRequests` and `keepAliveMaxTime` do not end HTTP/3 connections: browsers lose the requests that
 //! they are about to send when a busy connection ends.
@@ -53,7 +53,7 @@ pub const PROTOCOL: &[u8] = b"h3";
 
 /// Requests under way on one connection, at most. Traefik has the same.
 const STREAMS_MAX: u32 = 100;
-/// Streams of a client's that belong to no request: three are needed, unknown ones come and go.
+/// Concurrent unidirectional streams of a client. Three are required; the rest allow for unknown types.
 const UNI_STREAMS_MAX: u32 = 16;
 /// Of unknown kind, over a connection's life.
 const UNKNOWN_STREAMS_MAX: u32 = 100;
@@ -65,20 +65,20 @@ const RECEIVE_WINDOW_BYTES: u32 = 24 * STREAM_WINDOW_BYTES;
 const SEND_WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Of heads that have come in part, at least: for all requests of a connection. At most it is one of the longest.
 const HEADS_BYTES_MIN: usize = 64 * 1024;
-/// Silence after which a client is taken for dead, and what keeps a living one from being silent.
+/// A client that sends nothing for this long is considered dead. Pings keep a live one from reaching it.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// A connection that ends takes requests for two round trips more, since some are on their way.
+/// A closing connection accepts requests for two more round trips, since some are in flight.
 const GOAWAY_GRACE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(20)..=Duration::from_secs(1);
-/// In a drain, browsers are told after so long without a request: what they are about to send just then would be lost.
+/// While draining, GOAWAY waits for this long without a request, because browsers lose requests that they are about to send.
 const DRAIN_QUIET_PERIOD: Duration = Duration::from_millis(100);
-/// Where there is no such time, responses are held back for so long.
+/// How long responses are held back to create a quiet period on a busy connection.
 const DRAIN_PAUSE: Duration = Duration::from_millis(100);
-/// And it stays so long after its last response, unless its client closes it: browsers forget a response with its connection
-/// that the page has not read yet.
+/// How long a connection stays open after its last response, unless the client closes it. Browsers discard unread responses
+/// of a closed connection.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(300);
-/// The id of a GOAWAY that says only that the connection will end.
+/// The id in a GOAWAY that announces the shutdown without rejecting any request.
 const STREAM_ID_MAX: u64 = (1 << 62) - 4;
 
 /// Limits of a client's HTTP/3 connection. `None`: no limit.
@@ -184,7 +184,7 @@ struct Server<S> {
     timer: Timer,
 }
 
-/// A connection that takes no more requests, or soon will not.
+/// The stage of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ShutdownState {
     /// Responses are held back until then.
@@ -315,7 +315,7 @@ where
         self.timer.set(time);
     }
 
-    /// Does what its time has come for.
+    /// Takes the steps whose deadlines have passed.
     fn on_timeout(&mut self) {
         match self.ending {
             Some(ShutdownState::Announced(_)) => {

@@ -1,7 +1,7 @@
-//! Responses that wait for a moment, so that a busy client is told of the end while it has nothing else to send.
+//! Holds responses back briefly, so that a busy client receives GOAWAY while it has no request to send.
 //!
-//! Browsers lose requests that they have given to a connection, and not sent yet, when GOAWAY comes. Most requests follow from a
-//! response: who waits for all of its responses is about to send none.
+//! Browsers lose requests that are assigned to a connection but still unsent when GOAWAY arrives. Most requests are
+//! triggered by a response, so a client that awaits all its responses has none pending.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,7 +24,7 @@ impl Pause {
         self.over.notify_waiters();
     }
 
-    /// Ready when responses may be sent. All who use this are polled by the connection's task.
+    /// Completes when responses may be sent. Callers must be polled by the connection's task.
     pub(super) async fn resumed(&self) {
         if self.is_on.load(Ordering::Relaxed) {
             // In a box: a request holds no memory for it.

@@ -1,4 +1,4 @@
-//! One request of a connection: reads its head, waits for its response and sends it.
+//! One HTTP/3 request stream: reads the headers, awaits the handler's response and sends it.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -29,7 +29,7 @@ pub(super) enum Outcome {
     Cancelled,
 }
 
-/// Answers one request, from its first byte until the client has acknowledged the last one of its response.
+/// Handles one request, from its first byte until the client has acknowledged the whole response.
 pub(super) async fn serve_request<S, F>(
     shared: Arc<Shared>,
     service: Arc<S>,
@@ -155,8 +155,7 @@ async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Re
     Ok(head::request(&section, bytes_max)?)
 }
 
-/// Our side of a request's stream. Unless the response was sent to its end, a drop tells the client that it is not
-/// whole.
+/// The sending half of a request stream. Dropping it before the response is complete resets the stream.
 struct ResponseStream<'a> {
     stream: SendStream,
     turns: &'a WriteScheduler,
@@ -183,7 +182,7 @@ enum Failure {
 }
 
 impl ResponseStream<'_> {
-    /// Tells the client what is wrong with its request.
+    /// Reports an invalid request to the client.
     fn reject(mut self, shared: &Shared, error: &Error) -> Outcome {
         debug!(%error, "request rejected");
         match error {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{SendStream, WriteError};
 
-/// The writers of one connection.
+/// Schedules the writers of one connection round-robin.
 pub(super) struct WriteScheduler {
     queue: Arc<Queue>,
     waker: Waker,

@@ -1,7 +1,6 @@
-//! Requests that are answered before they are sent: the rest goes on, whatever becomes of the answer.
+//! Keeps sending a request body after the upstream has responded, whatever happens to the response.
 //!
-//! Many servers acknowledge first and read then, and some answer while they read. Go's transport goes on for 50 ms after
-//! the answer, and keeps the client waiting for it meanwhile.
+//! Many servers respond before or while they read. Go's transport continues for 50 ms, and delays the client meanwhile.
 //!
 //! Differs: a server that has answered gets the rest of the request for up to 30 seconds and 64 MiB, not for 50 ms.
 
@@ -22,7 +21,7 @@ use super::{
     RoundTrip,
 };
 
-/// Sends what is left of a request whose response is through.
+/// Sends the remainder of a request whose response is complete.
 pub(super) async fn finish_request<IO, G>(mut round_trip: RoundTrip<IO>, give_back: Option<G>)
 where
     IO: Socket + Send + 'static,
@@ -84,7 +83,7 @@ where
 
 type Item = Result<Frame<Bytes>, BodyError>;
 
-/// Passes the response on to its end, as fast as it is taken.
+/// Forwards the response body to its end, with backpressure.
 fn poll_forward<IO, G>(
     receiving: &mut ResponseBody<IO, G>,
     sender: &mut PollSender<Item>,
@@ -112,7 +111,7 @@ where
     }
 }
 
-/// The other end.
+/// The receiving half of a response body that a task forwards.
 struct ForwardedBody {
     frames: mpsc::Receiver<Item>,
     /// Bytes that are still to come, where that is known.

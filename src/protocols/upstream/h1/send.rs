@@ -1,4 +1,4 @@
-//! The request on its way to the server.
+//! Writes an HTTP/1 request to the upstream.
 
 use std::task::{Context, Poll};
 
@@ -12,7 +12,7 @@ use pontoon_http::{Body, Connection as Client, HeaderCase, forwarded};
 use super::Error;
 use crate::outbound::AbsoluteForm;
 
-/// What of a request is still to be sent.
+/// Writes a request, and tracks what remains to be sent.
 pub(super) struct RequestWriter {
     body: Body,
     /// A second copy of a body that is in memory, for another try.
@@ -129,7 +129,7 @@ impl RequestWriter {
         self.held
     }
 
-    /// Stops holding the body back.
+    /// Starts sending a body that was held back for a 100 (Continue).
     pub(super) fn resume_body(&mut self) {
         self.held = false;
     }
@@ -152,12 +152,12 @@ impl RequestWriter {
         self.sent && self.failed.is_none()
     }
 
-    /// True while there is more to send, and a server that takes it.
+    /// Whether there is more to send, and the server still accepts it.
     pub(super) fn is_sending(&self) -> bool {
         !self.sent && !self.stopped && self.failed.is_none()
     }
 
-    /// The body as it was before anything of it was sent, if that still exists.
+    /// The original body, if it is still available for a retry.
     pub(super) fn replayable_body(&mut self) -> Option<Body> {
         if self.touched { self.again.take() } else { Some(std::mem::take(&mut self.body)) }
     }

@@ -1,4 +1,4 @@
-//! The client's connection against a server that is a script.
+//! Tests the HTTP/1 client against a scripted server.
 #![expect(clippy::disallowed_methods, reason = "a test waits for the tasks that it starts")]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the requests on one connection do to it, and whether it should get new ones.
+//! Tracks the streams, blocked uploads and cancellations of an HTTP/2 connection, to decide whether it gets new requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -55,7 +55,7 @@ impl Slot {
     }
 }
 
-/// A response that has not ended. Dropping it resets the stream, which counts as a cancel.
+/// Held until a response ends. Dropping it earlier counts as a cancellation, since the stream is reset.
 pub(super) struct CancelGuard(Option<Arc<Slot>>);
 
 impl CancelGuard {

@@ -44,7 +44,7 @@ fn is_trust_domain(text: &str) -> bool {
     (1..=TRUST_DOMAIN_BYTES_MAX).contains(&text.len()) && text.bytes().all(allowed)
 }
 
-/// The id in a leaf: its only URI, and the leaf signs no others.
+/// The id of a leaf certificate, which must have exactly one URI and must not be a CA.
 pub(super) fn from_certificate(der: &[u8]) -> Option<Id> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     if parsed.is_ca() {
@@ -59,7 +59,7 @@ pub(super) fn from_certificate(der: &[u8]) -> Option<Id> {
     uris.next().is_none().then_some(id)
 }
 
-/// Which servers are talked to.
+/// Which SPIFFE ids an upstream may have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Authorizer {
     Any,

@@ -1,7 +1,6 @@
-//! The client of the Workload API: one call, whose stream says who we are whenever that changes.
+//! The Workload API client: one streaming call that delivers each new SVID.
 //!
-//! SPIFFE Workload API, X.509-SVID profile: service and messages are the standard's. gRPC is spoken over h2 itself: one
-//! call without arguments needs no client library.
+//! It implements the X.509-SVID profile. A single call without arguments needs no gRPC library, so it uses h2 directly.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,7 +23,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Svid, id};
 
-/// Longest wait for the connection and for the first answer; later ones come when they come.
+/// The timeout for connecting and for the first response. Later updates have none.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest message, as gRPC's clients have it.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -170,7 +169,7 @@ async fn stream_updates(
     Err(Error::Ended)
 }
 
-/// An error where gRPC's status is one.
+/// Fails if the gRPC status is an error.
 fn check_status(headers: &HeaderMap) -> Result<(), Error> {
     match grpc::Status::new(headers, None).failure() {
         Some(grpc::Failure { code, message }) => Err(Error::Refused { code, message }),

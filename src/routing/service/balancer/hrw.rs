@@ -1,8 +1,8 @@
-//! `hrw`: rendezvous hashing (highest random weight) by client address: a client stays where it is as long as that
-//! member is up, and all peers choose alike.
+//! `hrw`: rendezvous hashing (highest random weight) by client address. A client keeps its member while that is up, and all
+//! peers make the same choice.
 //!
-//! Traefik's hash to the letter, so that a client keeps its server when Traefik is replaced. It mixes its last byte
-//! badly: names that differ in nothing else (`app-1`, `app-2`) get nearly equal hashes, which blurs unequal weights.
+//! The hash is exactly Traefik's, so that clients keep their servers after a migration. It mixes the last byte poorly: names
+//! that differ only there (`app-1`, `app-2`) get similar hashes, which distorts unequal weights.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! `leasttime`: the member that is expected to answer first: latency × (1 + in flight) / weight. Those that are equal
-//! take turns as in `wrr`.
+//! `leasttime`: picks the member with the lowest latency × (1 + requests in flight) / weight. Ties are broken as in `wrr`.
 
 use super::{Balancer, Member, Phases, Wrr};
 

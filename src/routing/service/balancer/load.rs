@@ -1,4 +1,4 @@
-//! What a server has to do: requests in flight, and how fast it answered of late.
+//! The load of a server: its requests in flight and its recent latency.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -46,7 +46,7 @@ impl Load {
         InFlight(Arc::clone(self))
     }
 
-    /// Notes that a response's head came after `time`.
+    /// Records that response headers arrived after `time`.
     pub(crate) fn record_latency(&self, time: Duration) {
         let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let latency = self.latency.get_or_init(Box::default);

@@ -1,4 +1,4 @@
-//! Balancers: each picks one of several members. One file each, and the registry of `strategy`'s values.
+//! Load balancing strategies, one per file, and the registry of the values of `strategy`.
 
 mod hrw;
 mod leasttime;
@@ -41,12 +41,12 @@ pub trait Balancer: Send + Sync {
     /// The index of the member for a request of `client`, among those that are `usable`.
     fn pick(&self, client: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize>;
 
-    /// True where requests in flight decide, so that they have to be counted.
+    /// Whether the balancer needs requests in flight to be counted.
     fn uses_load(&self) -> bool {
         false
     }
 
-    /// True where the time until the head of answers decides, so that it has to be measured.
+    /// Whether the balancer needs the time to response headers to be measured.
     fn uses_latency(&self) -> bool {
         false
     }
@@ -86,7 +86,7 @@ pub(crate) fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
         .fold(hash, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// Where FNV-1a starts.
+/// The initial value of FNV-1a.
 pub(crate) const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The active check: asks every server of a service, each in its own rhythm.
+//! Active health checks: probes each server of a service on its own schedule.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +20,20 @@ use super::probe::HttpProbe;
 /// Probes of one service that run at the same time.
 const PROBES_MAX: usize = 32;
 
-/// Asks one server how it is.
+/// Checks the health of one server.
 #[async_trait]
 pub trait Probe: Send + Sync {
     /// The server as configured.
     fn server(&self) -> &Arc<str>;
 
-    /// Asks once; an error says why the server is not healthy.
+    /// Probes once. The error is the reason why the server is unhealthy.
     async fn check(&self) -> Result<(), String>;
 }
 
-/// Who asks a server, and what it is asked about.
+/// A server's probe, and the health state that it updates.
 pub type Target = (Box<dyn Probe>, Arc<Health>);
 
-/// The times of a health check as they are configured, over HTTP or TCP.
+/// The configured intervals and timeout of an HTTP or TCP health check.
 pub struct Timing {
     pub interval: value::Duration,
     pub unhealthy_interval: Option<value::Duration>,
@@ -42,7 +42,7 @@ pub struct Timing {
     pub fall: u32,
 }
 
-/// How often servers are asked, and how long they may take.
+/// The intervals and timeout of a health check, with defaults applied.
 pub struct Schedule {
     interval: Duration,
     unhealthy_interval: Duration,
@@ -110,7 +110,7 @@ impl Checker {
         Ok(Self::with_probes(service, targets, &schedule))
     }
 
-    /// A checker that asks by any means.
+    /// A checker with probes of any protocol.
     pub fn with_probes(service: &str, targets: Vec<Target>, schedule: &Schedule) -> Self {
         Self {
             service: service.into(),

@@ -1,6 +1,6 @@
-//! Health of servers: what probes found, and what requests made of it.
+//! The health of servers, from active probes and from failed requests (passive checks).
 //!
-//! Each peer judges for itself. The state belongs to the server's URL and survives changes of the configuration.
+//! Each peer decides independently. The state is keyed by the server's URL, and survives configuration changes.
 
 mod checker;
 mod probe;
@@ -32,7 +32,7 @@ pub struct Health {
     checked: Mutex<Option<ProbeResult>>,
 }
 
-/// What the last probe found.
+/// The result of the last probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResult {
     /// In words.
@@ -85,7 +85,7 @@ impl Health {
         self.checked.lock().clone()
     }
 
-    /// Keeps what a probe was told. `news`: the server was otherwise before.
+    /// Stores a probe's result. `news` is true if it changed the server's state.
     fn record_probe(&self, said: &str, news: bool) {
         let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);

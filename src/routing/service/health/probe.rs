@@ -1,4 +1,4 @@
-//! One probe of one server: what is asked, and which answers are healthy.
+//! HTTP and gRPC health probes: the request, and which responses count as healthy.
 //!
 //! Differs: each probe makes a connection of its own, where Traefik keeps one whose answers have no body. Options with
 //! which no probe can succeed (a `path` to another host, a `method` that is none) disable the service; in Traefik they
@@ -18,7 +18,7 @@ use super::super::BuildError;
 use super::super::options::HealthCheck;
 use super::checker::Probe;
 
-/// Longest answer of a gRPC server.
+/// The size limit of a gRPC response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// `grpc.health.v1.HealthCheckResponse` with status `SERVING`: field 1, varint 1.
@@ -135,7 +135,7 @@ impl Probe for HttpProbe {
     }
 }
 
-/// Whether an answer is a healthy one.
+/// Fails unless the response shows a healthy server.
 fn check_response(mode: Mode, answer: &Response<Bytes>) -> Result<(), String> {
     let status = answer.status().as_u16();
     match mode {

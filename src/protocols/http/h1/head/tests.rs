@@ -1,4 +1,4 @@
-//! What is accepted as a head, what is refused, and what it is understood to say.
+//! Tests which heads are accepted or rejected, and how they are interpreted.
 
 use proptest::prelude::*;
 

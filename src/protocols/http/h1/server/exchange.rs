@@ -1,4 +1,4 @@
-//! One request and its response.
+//! Handles one HTTP/1 request: calls the handler, feeds it the body, and writes the response.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -201,8 +201,8 @@ impl<IO: Socket> Connection<'_, IO> {
         Ok(false)
     }
 
-    /// Takes the rest of a request that nobody reads, while its response is written: a client that looks at the response
-    /// only when all is sent would else wait for us, and we for it.
+    /// Discards an unread request body while the response is written. A client that reads only after sending everything
+    /// would otherwise deadlock with us.
     fn poll_unread_body(&mut self, cx: &mut Context<'_>) {
         match self.poll_discard(cx, &mut 0, u64::MAX) {
             Poll::Ready(true) => self.set_timer(),
@@ -222,7 +222,7 @@ impl<IO: Socket> Connection<'_, IO> {
         Ok(true)
     }
 
-    /// Looks whether the client has gone. What it sends ahead is read once; then the look-out ends.
+    /// Detects that the client has disconnected. Detection stops after one read of pipelined data.
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         if self.wire.read.is_empty() {
             match self.wire.poll_fill_lazy(cx) {
@@ -322,7 +322,7 @@ impl<IO: Socket> Connection<'_, IO> {
         (encoder, keep_alive)
     }
 
-    /// False where the connection's limits are reached, or where the rest of the request is in the way.
+    /// False if the connection has reached its limits, or the unread request body prevents reuse.
     fn may_keep_alive(&self) -> bool {
         let settings = &self.session.settings;
         let unread = if self.decoder.is_done() {
@@ -412,7 +412,8 @@ impl<IO: Socket> Connection<'_, IO> {
         Ok(Disposition::KeepAlive)
     }
 
-    /// Gives the rest of the body to whoever still reads it, for a while: many servers acknowledge first and read then.
+    /// Keeps feeding the request body to its reader after the response, for a limited time: many upstreams respond before
+    /// they read.
     async fn forward_remaining_body(&mut self, keep_alive: bool) {
         self.cell.lock().lingers = true;
         let latest = Instant::now() + FORWARD_BODY_TIMEOUT;
@@ -431,7 +432,7 @@ impl<IO: Socket> Connection<'_, IO> {
         poll_fn(|cx| self.poll_forward_body(cx)).await;
     }
 
-    /// True once nobody reads on, false where that takes too long.
+    /// True once the reader has finished; false on timeout.
     fn poll_forward_body(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         loop {
             let wanted = {
@@ -476,7 +477,7 @@ impl<IO: Socket> Connection<'_, IO> {
         }
     }
 
-    /// Puts the head that ends HTTP on this connection.
+    /// Queues the response head that switches protocols.
     fn put_upgrade_head(&mut self, response: &Response) -> Result<(), CloseReason> {
         // What follows the body could not be told from the new protocol.
         if !self.decoder.is_done() {
@@ -498,7 +499,7 @@ impl<IO: Socket> Connection<'_, IO> {
         Ok(())
     }
 
-    /// Writes it.
+    /// Writes the response head that switches protocols.
     async fn finish_upgrade(
         &mut self,
         upgrade: upgrade::Sender,
@@ -519,7 +520,7 @@ fn bad_gateway() -> Response {
     response
 }
 
-/// A line of `Connection`.
+/// Whether a `Connection` value contains `close`.
 fn has_close_option(value: &HeaderValue) -> bool {
     let mut options = value.as_bytes().split(|&byte| byte == b',');
     options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))

@@ -1,4 +1,4 @@
-//! A connection between two requests, when it holds no more than its socket, its timer and a few counters.
+//! An idle keep-alive connection, which holds only its socket, its timer and a few counters.
 
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -60,7 +60,7 @@ impl Session {
         self.timer.set_after(self.settings.read_timeout.or(self.settings.idle_timeout));
     }
 
-    /// Leaves the next request less time.
+    /// Reduces the time that is left for the next request.
     pub(super) fn shorten_timeout(&mut self, grace: Duration) {
         self.hurried = true;
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());

@@ -1,4 +1,4 @@
-//! The server's connection over a pipe in memory: what goes in, what comes out.
+//! Tests the HTTP/1 server over an in-memory pipe.
 #![expect(clippy::disallowed_methods, reason = "a test waits for the tasks that it starts")]
 
 mod batched;

@@ -1,5 +1,5 @@
-//! Fields of responses: from the static table where that has them, and as they are where it has not. Nothing is kept
-//! for a client, and no text is coded: both cost more time than the bytes are worth.
+//! The HPACK encoder for responses. It uses only the static table and literals: a dynamic table and Huffman coding would
+//! cost more CPU time than the saved bytes are worth.
 
 use ::http::{HeaderName, StatusCode};
 
@@ -39,7 +39,7 @@ pub(in crate::h2) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8
     put_string(out, value);
 }
 
-/// Where names that responses have stand in the static table; 0 for all others.
+/// The index of a response header name in the static table, or 0.
 fn static_index(name: &str) -> u8 {
     match name {
         "accept-ranges" => 18,

@@ -1,7 +1,6 @@
-//! HPACK (RFC 7541): fields of requests, with a dynamic table that costs the client its bound and no more, and fields
-//! of responses, which need no table.
+//! HPACK (RFC 7541): a decoder with a bounded dynamic table for requests, and a stateless encoder for responses.
 //!
-//! What a table holds is checked once: a field that a client names again by its place is copied as it is.
+//! A field is validated once, when it enters the table. Later references to its index only copy it.
 
 mod encode;
 mod table;

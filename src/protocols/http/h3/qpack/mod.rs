@@ -1,5 +1,5 @@
-//! Field sections (RFC 9204) without a dynamic table: none is offered to clients and none of theirs is used, so that
-//! no request waits for another one, and nobody holds memory of ours.
+//! QPACK (RFC 9204) without a dynamic table in either direction, so that no stream blocks on another and clients occupy no
+//! table memory.
 
 mod table;
 

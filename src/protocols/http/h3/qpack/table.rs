@@ -105,7 +105,7 @@ static ENTRIES: [(&str, &str); 99] = [
     ("x-frame-options", "sameorigin"),
 ];
 
-/// Where each name stands.
+/// The indices of each name.
 static INDICES: LazyLock<HashMap<&'static str, Vec<usize>>> = LazyLock::new(|| {
     let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
     for (place, (name, _)) in ENTRIES.iter().enumerate() {
@@ -119,7 +119,7 @@ pub(super) fn get(index: u64) -> Option<(&'static str, &'static str)> {
     ENTRIES.get(usize::try_from(index).ok()?).copied()
 }
 
-/// What the table has of a field.
+/// How much of a field the static table contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Match {
     /// Its name and its value, at this index.

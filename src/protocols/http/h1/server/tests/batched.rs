@@ -1,4 +1,4 @@
-//! Batched responses over real sockets that have little room.
+//! Tests batched responses over real sockets with small buffers.
 
 use super::*;
 use crate::batch;
