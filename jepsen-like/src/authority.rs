@@ -16,17 +16,17 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::serial::{Orders, Serial};
+use self::serial::{Orders, SerializingProxy};
 use crate::http::{self, Request};
 
 /// Longest wait until both programs listen, and for an answer of the DNS server.
-const START_MAX: Duration = Duration::from_secs(30);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Both are in Debian's package `pebble`.
 const PROGRAMS: [&str; 2] = ["pebble", "pebble-challtestsrv"];
 
 /// Whether both programs are here.
-pub(crate) fn is_here() -> bool {
+pub(crate) fn is_installed() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let there =
         |program: &&str| std::env::split_paths(&path).any(|one| one.join(program).is_file());
@@ -108,17 +108,20 @@ impl Authority {
         let dns_server = start("pebble-challtestsrv", &[&off[..], &on].concat())?;
         let pebble =
             start("pebble", &["-config", "pebble.json", "-strict", "-dnsserver", dns.as_str()])?;
-        let deadline = Instant::now() + START_MAX;
+        let deadline = Instant::now() + START_TIMEOUT;
         for address in [&api, &names] {
             while TcpStream::connect(address).await.is_err() {
-                ensure!(Instant::now() < deadline, "pebble is not listening after {START_MAX:?}");
+                ensure!(
+                    Instant::now() < deadline,
+                    "pebble is not listening after {START_TIMEOUT:?}"
+                );
                 sleep(Duration::from_millis(20)).await;
             }
         }
         let directory = format!("https://{}/dir", listener.local_addr()?);
         let mut serial = JoinSet::new();
         let orders = Orders::default();
-        serial.spawn(Serial::new(folder.path(), api, orders.clone())?.run(listener));
+        serial.spawn(SerializingProxy::new(folder.path(), api, orders.clone())?.run(listener));
         Ok(Arc::new(Self {
             folder,
             directory,
@@ -146,11 +149,15 @@ impl Authority {
     }
 
     /// From now on `name` is at these addresses.
-    pub(crate) async fn locate(&self, name: &str, addresses: &[String]) -> anyhow::Result<()> {
+    pub(crate) async fn set_addresses(
+        &self,
+        name: &str,
+        addresses: &[String],
+    ) -> anyhow::Result<()> {
         let body = json!({"host": format!("{name}."), "addresses": addresses}).to_string();
         let (host, body) = (self.names.as_str(), body.as_bytes());
         let request = Request { method: "POST", target: "/add-a", host, headers: &[], body };
-        let answer = http::once(host, &request, ANSWER_MAX).await?;
+        let answer = http::once(host, &request, RESPONSE_TIMEOUT).await?;
         if answer.status != 200 {
             bail!("the DNS server rejects {name}: {} {}", answer.status, answer.text());
         }

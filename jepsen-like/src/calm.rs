@@ -10,16 +10,16 @@ use crate::history::Span;
 use crate::journal::Calm;
 use crate::output;
 use crate::peers::Peers;
-use crate::workload::{Setting, Workload, certificates, limits};
+use crate::workload::{RunContext, Workload, certificates, limits};
 
 const LENGTH_MIN: Duration = Duration::from_secs(10);
 /// Pause between two attempts, or two looks at a peer.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs one phase. The caller holds [`Setting::quiet`].
+/// Runs one phase. The caller holds [`RunContext::quiet`].
 pub(crate) async fn run(
     peers: &mut Peers,
-    setting: &Setting,
+    setting: &RunContext,
     authority: Option<&Authority>,
 ) -> anyhow::Result<()> {
     let clock = setting.clock;
@@ -44,20 +44,20 @@ pub(crate) async fn run(
 }
 
 /// Waits until a write succeeds and every peer is ready and has applied it; false if that takes too long.
-pub(crate) async fn recover(peers: &mut Peers, setting: &Setting) -> anyhow::Result<bool> {
+pub(crate) async fn recover(peers: &mut Peers, setting: &RunContext) -> anyhow::Result<bool> {
     peers.wait_up().await?;
     let client = &setting.client;
     let recovery = async {
         let written = loop {
             match client.probe(0, setting.clock.now().0 / 1000).await {
                 Some(revision) => break revision,
-                None => sleep(PAUSE).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         };
         for peer in 0..setting.peers() {
-            while !matches!(client.look(peer).await, (Some(200), Some(status)) if status.revision >= written)
+            while !matches!(client.sample(peer).await, (Some(200), Some(status)) if status.revision >= written)
             {
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     };

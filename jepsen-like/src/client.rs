@@ -14,14 +14,14 @@ use crate::http::{self, Error, Request, Response};
 use crate::peers::Address;
 
 /// Longest wait for an answer of the API: longer than a peer waits for the others.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the status of a peer that may stand still.
-const STATUS_MAX: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait for a readiness check, as a load balancer would allow.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an object of the set-up is put again while there is no quorum, and the pause between.
-const PUT_MAX: Duration = Duration::from_mins(1);
-const PUT_PAUSE: Duration = Duration::from_millis(200);
+const PUT_TIMEOUT: Duration = Duration::from_mins(1);
+const PUT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Changes that are asked for at once; peers keep about as many.
 const CHANGES_MAX: usize = 1000;
 /// The service of all routers.
@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// This user, who knows only one peer that is none of the usual ones.
-    pub(crate) fn of_guest(guest: Address, others: &Self) -> Self {
+    pub(crate) fn for_guest(guest: Address, others: &Self) -> Self {
         Self { peers: [guest].into(), authorization: others.authorization.clone() }
     }
 
@@ -101,7 +101,7 @@ impl Client {
     }
 
     pub(crate) async fn call(&self, peer: usize, call: Call<'_>) -> Result<Response, Error> {
-        self.call_within(ANSWER_MAX, peer, call).await
+        self.call_within(RESPONSE_TIMEOUT, peer, call).await
     }
 
     async fn call_within(
@@ -134,7 +134,7 @@ impl Client {
             headers.push(("Idempotency-Key", key.to_owned()));
         }
         let body = router(&host(write.register), write.value).to_string();
-        written(
+        write_outcome(
             self.call(peer, Call { headers, ..Call::new("PUT", &target, &body) }).await,
             write.value,
         )
@@ -144,7 +144,7 @@ impl Client {
     pub(crate) async fn probe(&self, peer: usize, value: u64) -> Option<u64> {
         let target = format!("/api/config/http/routers/probe-{peer}");
         let body = router(&format!("probe-{peer}.test"), value).to_string();
-        match written(self.call(peer, Call::new("PUT", &target, &body)).await, value) {
+        match write_outcome(self.call(peer, Call::new("PUT", &target, &body)).await, value) {
             Outcome::Ok { revision, .. } => Some(revision),
             Outcome::Fail { .. } | Outcome::Unknown { .. } | Outcome::Wrong { .. } => None,
         }
@@ -152,9 +152,9 @@ impl Client {
 
     /// The status code of `/ready`, and then the peer's status. Revisions only rise, so a status that is stale was
     /// already stale when `/ready` responded.
-    pub(crate) async fn look(&self, peer: usize) -> (Option<u16>, Option<Status>) {
-        let ready = self.call_within(LOOK_MAX, peer, Call::new("GET", "/ready", "")).await;
-        (ready.ok().map(|ready| ready.status), self.status_within(LOOK_MAX, peer).await)
+    pub(crate) async fn sample(&self, peer: usize) -> (Option<u16>, Option<Status>) {
+        let ready = self.call_within(READINESS_TIMEOUT, peer, Call::new("GET", "/ready", "")).await;
+        (ready.ok().map(|ready| ready.status), self.status_within(READINESS_TIMEOUT, peer).await)
     }
 
     async fn status_within(&self, limit: Duration, peer: usize) -> Option<Status> {
@@ -220,7 +220,7 @@ impl Client {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut newest = None;
         for peer in 0..self.peers.len() {
-            let Some(status) = self.status_within(STATUS_MAX, peer).await else { continue };
+            let Some(status) = self.status_within(STATUS_TIMEOUT, peer).await else { continue };
             let position = |name: &String| self.peers.iter().position(|peer| peer.name == *name);
             let leader = status.leader.as_ref().and_then(position);
             newest = newest.max(leader.map(|leader| (status.term, leader)));
@@ -236,7 +236,7 @@ impl Client {
             (format!("element-{element}-b")): router,
         });
         let body = json!({ "http": { "routers": parts } }).to_string();
-        written(self.call(peer, Call::new("PATCH", "/api/config", &body)).await, element)
+        write_outcome(self.call(peer, Call::new("PATCH", "/api/config", &body)).await, element)
     }
 
     /// The set: elements that are there, and those of which only a part is. `None`: no answer, or none that counts.
@@ -248,14 +248,14 @@ impl Client {
     /// Puts an object that is no register, and waits until every peer follows it.
     pub(crate) async fn put(&self, peer: usize, path: &str, body: &Value) -> anyhow::Result<()> {
         let target = format!("/api/config/{path}?wait=all");
-        let deadline = Instant::now() + PUT_MAX;
+        let deadline = Instant::now() + PUT_TIMEOUT;
         let response = loop {
             let answer = self.call(peer, Call::new("PUT", &target, &body.to_string())).await?;
             // A busy machine may have no leader for a moment.
             if answer.status != 503 || Instant::now() > deadline {
                 break answer;
             }
-            sleep(PUT_PAUSE).await;
+            sleep(PUT_RETRY_INTERVAL).await;
         };
         let (status, text) = (response.status, response.text());
         anyhow::ensure!(matches!(status, 200 | 201), "PUT {target}: {status} {text}");
@@ -283,7 +283,7 @@ fn reason(response: &Response) -> String {
 }
 
 /// What docs/API.md says that an answer to a write means.
-fn written(answer: Result<Response, Error>, value: u64) -> Outcome {
+fn write_outcome(answer: Result<Response, Error>, value: u64) -> Outcome {
     let response = match answer {
         Ok(response) => response,
         Err(error) if error.before_sending() => {
@@ -374,10 +374,10 @@ mod tests {
     #[test]
     fn only_a_connection_that_was_refused_is_sure_to_have_failed() {
         let refused = Error::Connect(std::io::ErrorKind::ConnectionRefused.into());
-        assert!(matches!(written(Err(refused), 1), Outcome::Fail { .. }));
+        assert!(matches!(write_outcome(Err(refused), 1), Outcome::Fail { .. }));
         let reset = Error::Broken(std::io::ErrorKind::ConnectionReset.into());
-        assert!(matches!(written(Err(reset), 1), Outcome::Unknown { .. }));
-        assert!(matches!(written(Err(Error::Timeout), 1), Outcome::Unknown { .. }));
+        assert!(matches!(write_outcome(Err(reset), 1), Outcome::Unknown { .. }));
+        assert!(matches!(write_outcome(Err(Error::Timeout), 1), Outcome::Unknown { .. }));
     }
 
     #[test]

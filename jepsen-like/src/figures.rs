@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::checker::{self, limits};
-use crate::journal::{History, Trouble};
+use crate::journal::{FaultPeriod, History};
 use crate::workload::Workload;
 
 pub(crate) fn figures(history: &History) -> Vec<String> {
@@ -13,7 +13,7 @@ pub(crate) fn figures(history: &History) -> Vec<String> {
         figures.push(format!("{found} acknowledged writes were looked up in the history"));
     }
     if let Some(fullest) =
-        limits::fullest(&history.passed, &history.outages, checker::limit(history))
+        limits::peak_window(&history.passed, &history.outages, checker::limit(history))
     {
         let above = fullest.above;
         figures.push(format!("rate limit: at most {above:.1} more than the average in any window"));
@@ -51,13 +51,13 @@ pub(crate) fn figures(history: &History) -> Vec<String> {
 /// How long it took until a write was accepted again, where the leader alone was killed. A kill is only counted, not timed, if
 /// the next fault began before that write.
 fn failover(history: &History) -> Option<String> {
-    let time_of = |kill: &Trouble| {
+    let time_of = |kill: &FaultPeriod| {
         let after = history
             .operations
             .iter()
             .filter(|operation| operation.acknowledged().is_some() && operation.start > kill.from);
         let end = after.map(|operation| operation.end).min()?;
-        let interferes = |other: &Trouble| kill.from < other.from && other.from < end;
+        let interferes = |other: &FaultPeriod| kill.from < other.from && other.from < end;
         (!history.troubles.iter().any(interferes)).then(|| end.since(kill.from))
     };
     let kills = history.troubles.iter().filter(|trouble| trouble.leader_alone);
@@ -77,22 +77,22 @@ fn failover(history: &History) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Action, Condition, Moment, Operation, Outcome};
+    use crate::history::{Action, Condition, Operation, Outcome, Timestamp};
 
     #[test]
     fn a_failover_that_another_fault_interrupts_is_not_timed() {
-        let fault = |(second, leader_alone)| Trouble {
-            from: Moment::second(second),
+        let fault = |(second, leader_alone)| FaultPeriod {
+            from: Timestamp::second(second),
             leader_alone,
-            ..Trouble::default()
+            ..FaultPeriod::default()
         };
         let write = |second| Operation {
             client: 0,
             peer: 0,
             register: 0,
             action: Action::Write { value: second, condition: Condition::Any },
-            start: Moment::second(second - 1),
-            end: Moment::second(second),
+            start: Timestamp::second(second - 1),
+            end: Timestamp::second(second),
             outcome: Outcome::Ok { revision: second, value: second },
         };
         let history = History {

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 /// Time since the run began, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Moment(pub(crate) u64);
+pub(crate) struct Timestamp(pub(crate) u64);
 
-impl Moment {
+impl Timestamp {
     #[cfg(test)]
     pub(crate) fn second(second: u64) -> Self {
         Self(second * 1_000_000)
@@ -31,7 +31,7 @@ impl Moment {
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for Timestamp {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:.3}s", Duration::from_micros(self.0).as_secs_f64())
     }
@@ -40,8 +40,8 @@ impl fmt::Display for Moment {
 /// A stretch of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Span {
-    pub(crate) from: Moment,
-    pub(crate) to: Moment,
+    pub(crate) from: Timestamp,
+    pub(crate) to: Timestamp,
 }
 
 impl Span {
@@ -49,7 +49,7 @@ impl Span {
         self.to.since(self.from)
     }
 
-    pub(crate) fn contains(self, moment: Moment) -> bool {
+    pub(crate) fn contains(self, moment: Timestamp) -> bool {
         self.from <= moment && moment <= self.to
     }
 
@@ -59,7 +59,7 @@ impl Span {
     }
 
     /// The parts into which the ascending `moments` cut it.
-    pub(crate) fn gaps(self, moments: impl Iterator<Item = Moment>) -> Vec<Self> {
+    pub(crate) fn gaps(self, moments: impl Iterator<Item = Timestamp>) -> Vec<Self> {
         let mut from = self.from;
         let ends = moments.filter(|moment| self.contains(*moment)).chain([self.to]);
         ends.map(|to| Self { from: std::mem::replace(&mut from, to), to }).collect()
@@ -67,8 +67,8 @@ impl Span {
 
     /// In whole seconds.
     #[cfg(test)]
-    pub(crate) fn of(from: u64, to: u64) -> Self {
-        Self { from: Moment::second(from), to: Moment::second(to) }
+    pub(crate) fn from_seconds(from: u64, to: u64) -> Self {
+        Self { from: Timestamp::second(from), to: Timestamp::second(to) }
     }
 }
 
@@ -87,13 +87,13 @@ impl Clock {
         Self(Instant::now())
     }
 
-    pub(crate) fn now(self) -> Moment {
+    pub(crate) fn now(self) -> Timestamp {
         self.at(Instant::now())
     }
 
-    pub(crate) fn at(self, instant: Instant) -> Moment {
+    pub(crate) fn at(self, instant: Instant) -> Timestamp {
         let since = instant.saturating_duration_since(self.0);
-        Moment(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+        Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
     }
 }
 
@@ -138,8 +138,8 @@ pub(crate) struct Operation {
     pub(crate) peer: usize,
     pub(crate) register: usize,
     pub(crate) action: Action,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) outcome: Outcome,
 }
 
@@ -187,16 +187,16 @@ impl fmt::Display for Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outage {
     pub(crate) peer: usize,
-    pub(crate) from: Moment,
+    pub(crate) from: Timestamp,
     /// `None` while it lasts.
-    pub(crate) to: Option<Moment>,
+    pub(crate) to: Option<Timestamp>,
     /// It was asked to end, and finishes what is under way.
     pub(crate) graceful: bool,
 }
 
 impl Outage {
     /// Whether some of the time from `start` to `end` lies in it.
-    pub(crate) fn touches(&self, start: Moment, end: Moment) -> bool {
+    pub(crate) fn overlaps(&self, start: Timestamp, end: Timestamp) -> bool {
         self.from <= end && self.to.is_none_or(|to| start <= to)
     }
 }
@@ -205,10 +205,10 @@ impl Outage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Loss {
     pub(crate) peer: usize,
-    pub(crate) start: Moment,
+    pub(crate) start: Timestamp,
     /// When its beginning was on its way; `None` if it never was.
     #[serde(default)]
-    pub(crate) sent: Option<Moment>,
-    pub(crate) end: Moment,
+    pub(crate) sent: Option<Timestamp>,
+    pub(crate) end: Timestamp,
     pub(crate) reason: String,
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::server::{self, Asked};
+use crate::server::{self, ReceivedRequest};
 
 const CLIENT: &str = "jepsen";
 const SECRET: &str = "a-secret-that-protects-nothing-at-all";
@@ -40,7 +40,7 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn respond(issuer: &str, asked: &Asked) -> Value {
+fn respond(issuer: &str, asked: &ReceivedRequest) -> Value {
     let form = String::from_utf8_lossy(&asked.body);
     let Some(code) = parameter(&form, "code") else {
         return json!({

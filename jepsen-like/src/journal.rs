@@ -9,20 +9,20 @@ use anyhow::Context as _;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::checker::agreement::End;
-use crate::checker::changes::Merged;
+use crate::checker::agreement::FinalState;
+use crate::checker::changes::MergedHistory;
 use crate::client::Status;
-use crate::history::{Loss, Moment, Operation, Outage, Outcome, Span};
-use crate::nemesis::lasting::{Harm, Lasting};
+use crate::history::{Loss, Operation, Outage, Outcome, Span, Timestamp};
+use crate::nemesis::lasting::{Impairment, LastingFault};
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
 use crate::workload::revocations::Revocation;
 
 /// A fault, from when it began until it was repaired.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Trouble {
-    pub(crate) from: Moment,
-    pub(crate) to: Moment,
+pub(crate) struct FaultPeriod {
+    pub(crate) from: Timestamp,
+    pub(crate) to: Timestamp,
     /// Name of its kind.
     pub(crate) fault: String,
     /// Peers that it was about.
@@ -45,7 +45,7 @@ pub(crate) struct Calm {
 /// A liveness round: a fault that lasts on a minority, and what the peers did meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Round {
-    pub(crate) fault: Lasting,
+    pub(crate) fault: LastingFault,
     pub(crate) span: Span,
     /// Peers without a fault.
     pub(crate) majority: Vec<usize>,
@@ -54,7 +54,7 @@ pub(crate) struct Round {
     /// In the order of their ends.
     pub(crate) writes: Vec<Probe>,
     /// From just before the fault until the peers have recovered from it.
-    pub(crate) looks: Vec<Look>,
+    pub(crate) looks: Vec<StatusSample>,
     /// As [`Calm::recovered`], after the fault.
     pub(crate) recovered: bool,
 }
@@ -70,9 +70,9 @@ pub(crate) struct Probe {
 
 /// What a peer said on `/ready`, and then on `/api/cluster`; `None` where it did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Look {
+pub(crate) struct StatusSample {
     pub(crate) peer: usize,
-    pub(crate) at: Moment,
+    pub(crate) at: Timestamp,
     pub(crate) ready: Option<u16>,
     pub(crate) status: Option<Status>,
 }
@@ -82,17 +82,17 @@ pub(crate) struct Look {
 pub(crate) struct Add {
     pub(crate) peer: usize,
     pub(crate) element: u64,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) outcome: Outcome,
 }
 
 /// The set, as a linearizable read showed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Listed {
+pub(crate) struct SetRead {
     pub(crate) peer: usize,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) elements: Vec<u64>,
     /// Elements of which only one of their two parts was there.
     pub(crate) halves: Vec<u64>,
@@ -100,10 +100,10 @@ pub(crate) struct Listed {
 
 /// What one who watches changes was told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Told {
+pub(crate) struct WatchEvent {
     pub(crate) watcher: usize,
     pub(crate) peer: usize,
-    pub(crate) at: Moment,
+    pub(crate) at: Timestamp,
     pub(crate) revision: u64,
     /// Names of the routers that were changed; `None`: all before this revision is compacted away, and was not told.
     pub(crate) routers: Option<Vec<String>>,
@@ -111,15 +111,15 @@ pub(crate) struct Told {
 
 /// A request that the shared limit let pass, at some time between the two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Passed {
+pub(crate) struct Admission {
     pub(crate) peer: usize,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
 }
 
 /// A load below the limit, in a calm phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Offer {
+pub(crate) struct OfferedLoad {
     pub(crate) span: Span,
     pub(crate) sent: usize,
     pub(crate) passed: usize,
@@ -127,7 +127,7 @@ pub(crate) struct Offer {
 
 /// A session that began while faults were injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Learned {
+pub(crate) struct LearnedSession {
     pub(crate) session: usize,
     /// The only peer that it used during `span`.
     pub(crate) peer: usize,
@@ -137,18 +137,18 @@ pub(crate) struct Learned {
 
 /// Which server a session came to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Visit {
+pub(crate) struct SessionRequest {
     pub(crate) session: usize,
     pub(crate) peer: usize,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) server: String,
 }
 
 /// A peer has taken or lost a floating address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holding {
-    pub(crate) at: Moment,
+pub(crate) struct AddressChange {
+    pub(crate) at: Timestamp,
     pub(crate) peer: String,
     pub(crate) address: String,
     pub(crate) holds: bool,
@@ -156,10 +156,10 @@ pub(crate) struct Holding {
 
 /// The version of the provider's configuration that a peer showed, where it was another one than before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct VersionChange {
     pub(crate) peer: usize,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) version: u64,
 }
 
@@ -210,11 +210,11 @@ pub(crate) struct Deadline {
 
 /// A peer that joined, and went.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stay {
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+pub(crate) struct GuestMembership {
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     /// From when it had its vote until it began to go.
-    pub(crate) settled: Option<(Moment, Moment)>,
+    pub(crate) settled: Option<(Timestamp, Timestamp)>,
     /// In which way it went.
     pub(crate) how: String,
     /// What did not come to its end.
@@ -227,8 +227,8 @@ pub(crate) struct Completion {
     pub(crate) team: usize,
     pub(crate) peer: usize,
     pub(crate) stream: bool,
-    pub(crate) start: Moment,
-    pub(crate) end: Moment,
+    pub(crate) start: Timestamp,
+    pub(crate) end: Timestamp,
     pub(crate) delivery: Delivery,
 }
 
@@ -263,18 +263,18 @@ pub(crate) enum Delivery {
 
 /// What came of the requests through the plugin, or through the firewall.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Guarded {
+pub(crate) struct GuardResults {
     /// Harmless requests that were served, and forbidden ones that were refused, by peer.
     pub(crate) served: Vec<u64>,
     pub(crate) refused: Vec<u64>,
     pub(crate) losses: Vec<Loss>,
     /// What reached the server and should not have.
-    pub(crate) breaches: Vec<(Moment, String)>,
+    pub(crate) breaches: Vec<(Timestamp, String)>,
 }
 
 /// What came of the purges, or of the logouts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Revoked {
+pub(crate) struct RevocationResults {
     /// Acknowledged revocations of what had worked at every peer.
     pub(crate) effective: u64,
     /// Attempts to use something after its revocation, and those of them that have succeeded.
@@ -296,71 +296,71 @@ pub(crate) struct Survivor {
 #[serde(rename_all = "camelCase")]
 enum Record {
     Plan(Plan),
-    Trouble(Trouble),
+    Trouble(FaultPeriod),
     Outage(Outage),
     Operation(Operation),
-    Changes(Merged),
+    Changes(MergedHistory),
     Answered(Vec<u64>),
     Loss(Loss),
     Add(Add),
-    Listed(Listed),
-    Told(Told),
-    Passed(Passed),
-    Visit(Visit),
-    Seen(Seen),
+    Listed(SetRead),
+    Told(WatchEvent),
+    Passed(Admission),
+    Visit(SessionRequest),
+    Seen(VersionChange),
     Certificates(Certificates),
-    Stay(Stay),
-    Holding(Holding),
+    Stay(GuestMembership),
+    Holding(AddressChange),
     Completion(Completion),
-    Guarded(Guard, Guarded),
-    Revoked(Revocation, Revoked),
+    Guarded(Guard, GuardResults),
+    Revoked(Revocation, RevocationResults),
     Stall(Span),
     Calm(Calm),
     Round(Round),
-    Offer(Offer),
-    Learned(Learned),
-    BeforeRestart(End),
-    End(End),
+    Offer(OfferedLoad),
+    Learned(LearnedSession),
+    BeforeRestart(FinalState),
+    End(FinalState),
 }
 
 /// All records of a run, by kind.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct History {
     pub(crate) plan: Plan,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) troubles: Vec<FaultPeriod>,
     pub(crate) outages: Vec<Outage>,
     pub(crate) operations: Vec<Operation>,
-    pub(crate) changes: Merged,
+    pub(crate) changes: MergedHistory,
     /// Proxied requests that were answered, by peer.
     pub(crate) answered: Vec<u64>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) adds: Vec<Add>,
-    pub(crate) lists: Vec<Listed>,
-    pub(crate) told: Vec<Told>,
-    pub(crate) passed: Vec<Passed>,
-    pub(crate) visits: Vec<Visit>,
-    pub(crate) seen: Vec<Seen>,
+    pub(crate) lists: Vec<SetRead>,
+    pub(crate) told: Vec<WatchEvent>,
+    pub(crate) passed: Vec<Admission>,
+    pub(crate) visits: Vec<SessionRequest>,
+    pub(crate) seen: Vec<VersionChange>,
     pub(crate) certificates: Certificates,
-    pub(crate) stays: Vec<Stay>,
-    pub(crate) holdings: Vec<Holding>,
+    pub(crate) stays: Vec<GuestMembership>,
+    pub(crate) holdings: Vec<AddressChange>,
     /// In the order of their ends.
     pub(crate) completions: Vec<Completion>,
-    pub(crate) guarded: BTreeMap<Guard, Guarded>,
-    pub(crate) revoked: BTreeMap<Revocation, Revoked>,
+    pub(crate) guarded: BTreeMap<Guard, GuardResults>,
+    pub(crate) revoked: BTreeMap<Revocation, RevocationResults>,
     /// When this program did not run.
     pub(crate) stalls: Vec<Span>,
     pub(crate) calms: Vec<Calm>,
     pub(crate) rounds: Vec<Round>,
-    pub(crate) offers: Vec<Offer>,
-    pub(crate) learned: Vec<Learned>,
+    pub(crate) offers: Vec<OfferedLoad>,
+    pub(crate) learned: Vec<LearnedSession>,
     /// What the peers agreed on after the load, before all were restarted.
-    pub(crate) before_restart: Vec<End>,
-    pub(crate) ends: Vec<End>,
+    pub(crate) before_restart: Vec<FinalState>,
+    pub(crate) ends: Vec<FinalState>,
 }
 
 impl History {
     /// When the last record ended.
-    pub(crate) fn end(&self) -> Moment {
+    pub(crate) fn end(&self) -> Timestamp {
         let operations = self.operations.iter().map(|operation| operation.end);
         let troubles = self.troubles.iter().map(|trouble| trouble.to);
         let passed = self.passed.iter().map(|passed| passed.end);
@@ -369,7 +369,7 @@ impl History {
 
     /// When a peer could not respond: its outages, and the liveness rounds for all of which it was paused.
     pub(crate) fn absences(&self) -> Vec<Outage> {
-        let paused = self.rounds.iter().filter(|round| round.fault.harm == Harm::Pause);
+        let paused = self.rounds.iter().filter(|round| round.fault.harm == Impairment::Pause);
         let pauses = paused.flat_map(|round| {
             let (from, to) = (round.span.from, Some(round.span.to));
             round.unreachable.iter().map(move |&peer| Outage { peer, from, to, graceful: false })
@@ -514,7 +514,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("history.jsonl");
         let journal = Journal::new(Plan::default());
-        let (start, end) = (Moment(3), Moment(9));
+        let (start, end) = (Timestamp(3), Timestamp(9));
         journal.open().operations.push(Operation {
             client: 1,
             peer: 2,
@@ -524,9 +524,9 @@ mod tests {
             end,
             outcome: Outcome::Fail { reason: "412 </script>".to_owned(), current: Some(5) },
         });
-        journal.open().passed.push(Passed { peer: 1, start, end });
+        journal.open().passed.push(Admission { peer: 1, start, end });
         let routers = Some(vec!["register-1".to_owned()]);
-        journal.open().told.push(Told { watcher: 0, peer: 1, at: end, revision: 8, routers });
+        journal.open().told.push(WatchEvent { watcher: 0, peer: 1, at: end, revision: 8, routers });
         let history = journal.open().clone();
         history.clone().write(&path).unwrap();
         assert_eq!(History::read(&path).unwrap(), history);

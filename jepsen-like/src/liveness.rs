@@ -11,22 +11,22 @@ use tokio::time::sleep;
 use crate::authority::Authority;
 use crate::checker::liveness::{self as checker, FAILOVER_MAX};
 use crate::history::Span;
-use crate::journal::{Look, Probe, Round, Trouble};
-use crate::nemesis::lasting::Lasting;
+use crate::journal::{FaultPeriod, Probe, Round, StatusSample};
+use crate::nemesis::lasting::LastingFault;
 use crate::nemesis::names;
 use crate::peers::Peers;
-use crate::workload::{Setting, certificates};
+use crate::workload::{RunContext, certificates};
 use crate::{calm, output};
 
-const WRITE_PAUSE: Duration = Duration::from_millis(100);
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Peers are watched for so long after they have recovered: one that has returned must not unseat the leader.
-const AFTERMATH: Duration = Duration::from_secs(2);
+const POST_RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 
-/// Runs the rounds of the plan. The caller holds [`Setting::quiet`].
+/// Runs the rounds of the plan. The caller holds [`RunContext::quiet`].
 pub(crate) async fn run(
     peers: &mut Peers,
-    setting: &Setting,
+    setting: &RunContext,
     authority: Option<&Authority>,
 ) -> anyhow::Result<()> {
     let plan = setting.journal.open().plan.clone();
@@ -49,18 +49,18 @@ pub(crate) async fn run(
 }
 
 async fn round(
-    fault: Lasting,
+    fault: LastingFault,
     length: Duration,
     peers: &mut Peers,
-    setting: &Setting,
+    setting: &RunContext,
     authority: Option<&Authority>,
 ) -> anyhow::Result<Round> {
     let clock = setting.clock;
-    let sides = fault.sides(leader(peers, setting).await?, peers.count());
+    let sides = fault.roles(leader(peers, setting).await?, peers.count());
     let (writes, looks) = (Arc::default(), Arc::new(Mutex::new(Vec::new())));
     let (mut writers, mut watchers) = (JoinSet::new(), JoinSet::new());
     for peer in 0..peers.count() {
-        let first = look(peer, setting).await;
+        let first = sample(peer, setting).await;
         looks.lock().push(first);
         watchers.spawn(watch(peer, setting.clone(), looks.clone()));
     }
@@ -78,9 +78,9 @@ async fn round(
     writers.shutdown().await;
     let span = Span { from, to: clock.now() };
     for repair in repairs {
-        repair.carry_out(peers).await?;
+        repair.apply(peers).await?;
     }
-    setting.journal.open().troubles.push(Trouble {
+    setting.journal.open().troubles.push(FaultPeriod {
         from,
         to: clock.now(),
         fault: fault.harm.kind().name().to_owned(),
@@ -89,14 +89,14 @@ async fn round(
         leader_alone: false,
     });
     let recovered = calm::recover(peers, setting).await?;
-    peers.pause(AFTERMATH).await?;
+    peers.pause(POST_RECOVERY_PERIOD).await?;
     watchers.shutdown().await;
     let (writes, looks) = (std::mem::take(&mut *writes.lock()), std::mem::take(&mut *looks.lock()));
     let (majority, unreachable) = (sides.majority, sides.unreachable);
     Ok(Round { fault, span, majority, unreachable, writes, looks, recovered })
 }
 
-async fn leader(peers: &mut Peers, setting: &Setting) -> anyhow::Result<usize> {
+async fn leader(peers: &mut Peers, setting: &RunContext) -> anyhow::Result<usize> {
     if let Some(leader) = setting.client.leader().await {
         return Ok(leader);
     }
@@ -104,25 +104,25 @@ async fn leader(peers: &mut Peers, setting: &Setting) -> anyhow::Result<usize> {
     setting.client.leader().await.context("there is no leader, although nothing is broken")
 }
 
-async fn look(peer: usize, setting: &Setting) -> Look {
+async fn sample(peer: usize, setting: &RunContext) -> StatusSample {
     let at = setting.clock.now();
-    let (ready, status) = setting.client.look(peer).await;
-    Look { peer, at, ready, status }
+    let (ready, status) = setting.client.sample(peer).await;
+    StatusSample { peer, at, ready, status }
 }
 
-async fn watch(peer: usize, setting: Setting, looks: Arc<Mutex<Vec<Look>>>) {
+async fn watch(peer: usize, setting: RunContext, looks: Arc<Mutex<Vec<StatusSample>>>) {
     loop {
-        let look = look(peer, &setting).await;
+        let look = sample(peer, &setting).await;
         looks.lock().push(look);
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn write(peer: usize, setting: Setting, writes: Arc<Mutex<Vec<Probe>>>) {
+async fn write(peer: usize, setting: RunContext, writes: Arc<Mutex<Vec<Probe>>>) {
     loop {
         let from = setting.clock.now();
         let revision = setting.client.probe(peer, from.0 / 1000).await;
         writes.lock().push(Probe { peer, span: Span { from, to: setting.clock.now() }, revision });
-        sleep(WRITE_PAUSE).await;
+        sleep(WRITE_INTERVAL).await;
     }
 }

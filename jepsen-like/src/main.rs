@@ -31,10 +31,10 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 
 use journal::History;
-use nemesis::lasting::{HARMS, Lasting};
+use nemesis::lasting::{IMPAIRMENTS, LastingFault};
 use nemesis::{KINDS, Kind};
 use random::Random;
-use schedule::{Distance, Length, Plan};
+use schedule::{BaselineNetwork, Length, Plan};
 use workload::{WORKLOADS, Workload};
 
 /// Starts real peers of Pontoon, puts them under load, injects faults, and checks their guarantees.
@@ -92,7 +92,7 @@ struct RunArguments {
     /// Lasting faults on a minority at the end, one round each, as comma-separated NAME:leader or NAME:follower
     /// [default: one that the seed chooses]
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
-    liveness: Vec<Lasting>,
+    liveness: Vec<LastingFault>,
     /// How long each of them lasts
     #[arg(long, value_name = "NUMBER", default_value_t = 60, value_parser = clap::value_parser!(u64).range(15..=600))]
     liveness_seconds: u64,
@@ -150,7 +150,8 @@ impl RunArguments {
     fn plan(self) -> anyhow::Result<(Plan, Option<PathBuf>)> {
         let faults = if self.faults.is_empty() {
             let all = KINDS.iter().map(|(kind, ..)| *kind);
-            all.filter(|kind| self.all || available(kind.name(), kind.lacks())).collect()
+            all.filter(|kind| self.all || available(kind.name(), kind.missing_requirement()))
+                .collect()
         } else {
             self.faults
         };
@@ -158,7 +159,8 @@ impl RunArguments {
             let all = WORKLOADS.iter().map(|(workload, ..)| *workload);
             // Floating addresses need short round trips and move the run into a network namespace.
             let is_default = |workload: &Workload| {
-                *workload != Workload::Floating && available(workload.name(), workload.lacks())
+                *workload != Workload::Floating
+                    && available(workload.name(), workload.missing_requirement())
             };
             all.filter(|workload| self.all || is_default(workload)).collect()
         } else {
@@ -169,12 +171,12 @@ impl RunArguments {
         let seed = self.seed.unwrap_or_else(new_seed);
         let (peers, liveness_seconds) = (self.peers, self.liveness_seconds);
         let liveness = if self.all {
-            Lasting::all(peers)
+            LastingFault::all(peers)
         } else if self.liveness.is_empty() && !self.no_liveness {
-            let mut possible = Lasting::all(peers);
-            possible.retain(|fault| fault.harm.kind().lacks().is_none());
+            let mut possible = LastingFault::all(peers);
+            possible.retain(|fault| fault.harm.kind().missing_requirement().is_none());
             possible
-                .get(Random::of(seed, 5200).below(possible.len()))
+                .get(Random::for_client(seed, 5200).below(possible.len()))
                 .copied()
                 .into_iter()
                 .collect()
@@ -184,7 +186,7 @@ impl RunArguments {
         for fault in &liveness {
             ensure!(fault.fits(peers), "the liveness fault `{fault}` needs `--peers 5`");
         }
-        let distance = Distance {
+        let distance = BaselineNetwork {
             round_trip_ms: self.round_trip,
             uneven: self.uneven,
             kilobits_per_second: self.bandwidth.unwrap_or(0),
@@ -206,17 +208,20 @@ fn available(name: &str, lacks: Option<&str>) -> bool {
 fn list() {
     output::line("workloads");
     for (workload, name, what) in WORKLOADS {
-        let lacks = workload.lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
+        let lacks =
+            workload.missing_requirement().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("faults");
     for (kind, name, what) in KINDS {
-        let lacks = kind.lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
+        let lacks =
+            kind.missing_requirement().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("liveness faults");
-    for (harm, name, what) in HARMS {
-        let lacks = harm.kind().lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
+    for (harm, name, what) in IMPAIRMENTS {
+        let lacks =
+            harm.kind().missing_requirement().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("checkers");
@@ -227,12 +232,12 @@ fn list() {
 
 fn start(plan: Plan, folder: Option<PathBuf>) -> anyhow::Result<bool> {
     for kind in plan.kinds() {
-        if let Some(lacks) = kind.lacks() {
+        if let Some(lacks) = kind.missing_requirement() {
             bail!("the fault `{}` needs {lacks}", kind.name());
         }
     }
     for workload in &plan.workloads {
-        if let Some(lacks) = workload.lacks() {
+        if let Some(lacks) = workload.missing_requirement() {
             bail!("the workload `{}` needs {lacks}", workload.name());
         }
     }
@@ -247,10 +252,10 @@ fn start(plan: Plan, folder: Option<PathBuf>) -> anyhow::Result<bool> {
 
 fn check(path: &Path) -> anyhow::Result<bool> {
     let history = History::read(path)?;
-    let wrong = checker::judge(&history);
-    run::tell(&history, &wrong);
+    let wrong = checker::check_all(&history);
+    run::print_verdict(&history, &wrong);
     let folder = path.parent().context("the history file has no parent directory")?;
-    run::keep(history, &wrong, folder)?;
+    run::save(history, &wrong, folder)?;
     Ok(wrong.is_empty())
 }
 
@@ -295,10 +300,10 @@ mod tests {
         assert_eq!((plan.peers, plan.liveness.len(), plan.liveness_seconds), (3, 1, 60));
         let plan = parse("--all --peers 5 --round-trip 300 --uneven --bandwidth 2000").unwrap();
         let counts = (plan.faults.len(), plan.workloads.len(), plan.liveness.len());
-        assert_eq!(counts, (KINDS.len(), WORKLOADS.len(), 2 * HARMS.len()));
+        assert_eq!(counts, (KINDS.len(), WORKLOADS.len(), 2 * IMPAIRMENTS.len()));
         assert_eq!(
             plan.distance,
-            Distance { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 }
+            BaselineNetwork { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 }
         );
     }
 

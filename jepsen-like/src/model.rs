@@ -5,7 +5,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use crate::server::{Asked, Reply};
+use crate::server::{ReceivedRequest, Reply};
 
 /// What each question costs: less than a peer estimates from its bytes.
 const PROMPT_TOKENS: usize = 10;
@@ -15,14 +15,14 @@ const TOKENS_MAX: usize = 1000;
 
 /// A request to count.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Question {
+pub(crate) struct Prompt {
     /// How far.
     pub(crate) tokens: usize,
     pub(crate) max_tokens: Option<usize>,
     pub(crate) stream: bool,
 }
 
-impl Question {
+impl Prompt {
     pub(crate) fn body(self) -> Vec<u8> {
         let messages = json!([{ "role": "user", "content": self.tokens.to_string() }]);
         let mut body = json!({ "model": "counter", "messages": messages, "stream": self.stream });
@@ -58,7 +58,7 @@ impl Question {
 }
 
 /// The model's answer. It obeys the request's limit, which a peer may have lowered.
-pub(crate) fn answer(asked: &Asked) -> Reply {
+pub(crate) fn respond(asked: &ReceivedRequest) -> Reply {
     let request: Value = serde_json::from_slice(&asked.body).unwrap_or_default();
     let wanted: usize = text_at(&request, "/messages/0/content").parse().unwrap_or(0);
     let limit = |name| usize::try_from(request.get(name)?.as_u64()?).ok();
@@ -112,8 +112,12 @@ fn text_at<'a>(value: &'a Value, place: &str) -> &'a str {
 mod tests {
     use super::*;
 
-    fn answered(question: Question) -> String {
-        match answer(&Asked { target: String::new(), headers: Vec::new(), body: question.body() }) {
+    fn answered(question: Prompt) -> String {
+        match respond(&ReceivedRequest {
+            target: String::new(),
+            headers: Vec::new(),
+            body: question.body(),
+        }) {
             Reply::Headed(_, body) => String::from_utf8(body).unwrap(),
             Reply::Events(events) => events.concat(),
         }
@@ -123,7 +127,7 @@ mod tests {
     fn the_model_counts_as_far_as_it_may() {
         for stream in [false, true] {
             for (max_tokens, tokens) in [(None, 5), (Some(9), 5), (Some(2), 2)] {
-                let question = Question { tokens: 5, max_tokens, stream };
+                let question = Prompt { tokens: 5, max_tokens, stream };
                 let delivered = question.delivered(&answered(question)).unwrap();
                 assert_eq!(delivered, PROMPT_TOKENS + tokens);
             }
@@ -133,7 +137,7 @@ mod tests {
     #[test]
     fn text_that_is_doubled_lost_or_cut_without_a_reason_is_found() {
         for stream in [false, true] {
-            let question = Question { tokens: 3, max_tokens: None, stream };
+            let question = Prompt { tokens: 3, max_tokens: None, stream };
             let good = answered(question);
             for (from, to) in [("001 ", "001 001 "), ("001 ", ""), ("002 ", ""), ("stop", "")] {
                 assert!(question.delivered(&good.replace(from, to)).is_err(), "{from}: {to}");

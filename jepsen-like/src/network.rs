@@ -23,11 +23,11 @@ use crate::peers::PEERS_MAX;
 use crate::random::Random;
 
 /// What is read at once.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// Pieces on their way in one direction of a connection.
-const PIECES_MAX: usize = 256;
+const CHUNKS_MAX: usize = 256;
 /// How long TCP waits until it sends again what was lost, at first.
-const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One direction of the link between two peers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -177,7 +177,7 @@ impl Network {
             busy: self.busy.clone(),
             processes: self.processes.clone(),
             connections: self.connections.clone(),
-            random: Random::of(self.seed, 5000 + u64::try_from(to).unwrap_or(0)),
+            random: Random::for_client(self.seed, 5000 + u64::try_from(to).unwrap_or(0)),
         };
         if let Some(relays) = self.relays.get_mut(to) {
             relays.spawn(relay.run(listener));
@@ -186,7 +186,7 @@ impl Network {
     }
 
     /// Whose connections are those of a peer from now on.
-    pub(crate) fn runs(&self, peer: usize, process: Option<u32>) {
+    pub(crate) fn register_process(&self, peer: usize, process: Option<u32>) {
         let mut processes = self.processes.lock();
         if let Some(known) = processes.get_mut(peer) {
             *known = process;
@@ -201,7 +201,7 @@ impl Network {
         if let Some(route) = self.routes.get_mut(to) {
             *route = None;
         }
-        self.runs(to, None);
+        self.register_process(to, None);
     }
 }
 
@@ -228,27 +228,28 @@ impl Relay {
             // Nobody's connection: its process has ended, or it is this program that looks.
             let own = stream.local_addr();
             // All other links would stand still while the peers' open files are listed.
-            let owner = spawn_blocking(move || owner::of(client, own.ok()?, &processes));
+            let owner = spawn_blocking(move || owner::find(client, own.ok()?, &processes));
             let from = owner.await.ok().flatten();
-            let way = Way { from, to: self.to, links: self.links.clone(), busy: self.busy.clone() };
+            let way =
+                Route { from, to: self.to, links: self.links.clone(), busy: self.busy.clone() };
             let random = Random::new(self.random.next());
             let mut connections = self.connections.lock();
             while connections.try_join_next().is_some() {}
-            connections.spawn(carry(stream, self.address.clone(), way, random));
+            connections.spawn(relay_connection(stream, self.address.clone(), way, random));
         }
     }
 }
 
 /// Who is connected, and what lies between them.
 #[derive(Clone)]
-struct Way {
+struct Route {
     from: Option<usize>,
     to: usize,
     links: watch::Receiver<Links>,
     busy: Busy,
 }
 
-impl Way {
+impl Route {
     fn link(&mut self, back: bool) -> Link {
         let Some(from) = self.from else { return Link::default() };
         let (from, to) = if back { (self.to, from) } else { (from, self.to) };
@@ -271,7 +272,7 @@ impl Way {
     }
 
     /// Waits until the link is refused.
-    async fn refusal(&mut self) {
+    async fn until_refused(&mut self) {
         while !self.link(false).refused {
             if self.links.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -280,7 +281,7 @@ impl Way {
     }
 
     /// Waits while the link is cut.
-    async fn passable(&mut self, back: bool) {
+    async fn until_open(&mut self, back: bool) {
         loop {
             let now = Instant::now();
             let state = self.link(back).cut.map_or(State::Open, |cut| cut.state(now));
@@ -302,7 +303,7 @@ impl Way {
 }
 
 /// Carries a connection until one side has ended it, or both have no more to say.
-async fn carry(client: TcpStream, address: String, mut way: Way, mut random: Random) {
+async fn relay_connection(client: TcpStream, address: String, mut way: Route, mut random: Random) {
     // Where nobody listens yet the client's connection ends, which is the closest to a refusal that is left.
     let Ok(server) = TcpStream::connect(&address).await else { return };
     if client.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
@@ -311,37 +312,37 @@ async fn carry(client: TcpStream, address: String, mut way: Way, mut random: Ran
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let (one, other) = (Random::new(random.next()), Random::new(random.next()));
-    let there = pass(from_client, to_server, way.clone(), false, one);
-    let back = pass(from_server, to_client, way.clone(), true, other);
+    let there = forward(from_client, to_server, way.clone(), false, one);
+    let back = forward(from_server, to_client, way.clone(), true, other);
     tokio::select! {
         biased;
-        () = way.refusal() => {}
+        () = way.until_refused() => {}
         // An error on either side ends both.
         _ended = async { tokio::try_join!(there, back) } => {}
     }
 }
 
 /// Passes on what one side sends, as the link allows.
-async fn pass(
+async fn forward(
     mut from: OwnedReadHalf,
     to: OwnedWriteHalf,
-    mut way: Way,
+    mut way: Route,
     back: bool,
     mut random: Random,
 ) -> std::io::Result<()> {
-    let (pieces, waiting) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
+    let (pieces, waiting) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
     let reading = {
         let mut way = way.clone();
         async move {
             let mut arrives = Instant::now();
             loop {
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
+                let mut piece = Vec::with_capacity(CHUNK_BYTES);
                 if from.read_buf(&mut piece).await? == 0 {
                     return std::io::Result::Ok(());
                 }
                 let link = way.link(back);
                 let mut delay = link.delay + random.up_to(link.jitter);
-                let mut again = SENT_AGAIN_AFTER;
+                let mut again = RETRANSMISSION_TIMEOUT;
                 while random.percent(link.lost_percent.min(90)) {
                     delay += again;
                     again *= 2;
@@ -361,17 +362,17 @@ async fn pass(
 async fn deliver(
     mut waiting: mpsc::Receiver<(Instant, Vec<u8>)>,
     mut to: OwnedWriteHalf,
-    way: &mut Way,
+    way: &mut Route,
     back: bool,
 ) -> std::io::Result<()> {
     while let Some((arrives, piece)) = waiting.recv().await {
         sleep_until(arrives).await;
-        way.passable(back).await;
+        way.until_open(back).await;
         way.transmit(back, piece.len()).await;
         to.write_all(&piece).await?;
     }
     // That one side has no more to say is lost with the packets, too.
-    way.passable(back).await;
+    way.until_open(back).await;
     to.shutdown().await
 }
 
@@ -397,7 +398,7 @@ mod tests {
         drop(held);
         let mut network = Network::new(1, &Links::default());
         network.open(1, &relay, &address).await.unwrap();
-        network.runs(0, Some(std::process::id()));
+        network.register_process(0, Some(std::process::id()));
         (network, relay)
     }
 
@@ -447,7 +448,7 @@ mod tests {
         let start = Instant::now();
         assert!(said(&mut stream, 6 * PATIENCE).await);
         // Nine of ten such pieces are lost at least once; this seed's is.
-        assert!(start.elapsed() >= SENT_AGAIN_AFTER);
+        assert!(start.elapsed() >= RETRANSMISSION_TIMEOUT);
     }
 
     #[tokio::test]

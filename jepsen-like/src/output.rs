@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use crate::history::Moment;
+use crate::history::Timestamp;
 
 /// A reader that has gone, as `head` does, is no reason to end a run.
 pub(crate) fn line(text: &str) {
@@ -10,6 +10,6 @@ pub(crate) fn line(text: &str) {
 }
 
 /// A line with the time of the run before it.
-pub(crate) fn progress(now: Moment, text: &str) {
+pub(crate) fn progress(now: Timestamp, text: &str) {
     line(&format!("{:>10}  {text}", now.to_string()));
 }

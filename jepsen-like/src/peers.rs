@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail, ensure};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::history::{Clock, Moment, Outage};
-use crate::nemesis::outside::Outside;
+use crate::history::{Clock, Outage, Timestamp};
+use crate::nemesis::outside::ExternalServices;
 use crate::nemesis::{clock, damage, disk, packets};
 use crate::network::{Links, Network};
 use crate::workload::floating;
@@ -18,11 +18,11 @@ use crate::workload::floating;
 /// The largest cluster, without the guest.
 pub(crate) const PEERS_MAX: usize = 5;
 /// Longest wait until a peer listens.
-pub(crate) const START_MAX: Duration = Duration::from_mins(1);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longest time that a peer takes to finish what it does when it is asked to end.
-const STOP_MAX: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a condition is looked at that is waited for.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Lines of a log that are shown when its peer has ended by itself.
 const LOG_LINES: usize = 30;
 
@@ -65,13 +65,13 @@ impl Peer {
 
 /// What peers are started with.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Surroundings {
+pub(crate) struct Environment {
     pub(crate) seed: u64,
     /// The links while there is no fault.
     pub(crate) links: Links,
     /// What else stands in the startup configuration of each: providers, resolvers.
     pub(crate) more: String,
-    pub(crate) outside: Outside,
+    pub(crate) outside: ExternalServices,
     /// By which the clock of each peer can be changed.
     pub(crate) clocks: Option<PathBuf>,
     /// Each store has a small disk of its own.
@@ -89,7 +89,7 @@ pub(crate) struct Peers {
     clock: Clock,
     outages: Vec<Outage>,
     network: Network,
-    surroundings: Surroundings,
+    surroundings: Environment,
 }
 
 /// The program to test: `PONTOON_BIN`, or the one beside this program.
@@ -111,7 +111,7 @@ pub(crate) fn program() -> anyhow::Result<PathBuf> {
 }
 
 /// What the program prints for `arguments`.
-async fn printed(program: &Path, arguments: &[&str]) -> anyhow::Result<String> {
+async fn command_output(program: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
     let output = output.with_context(|| format!("running {}", program.display()))?;
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -229,12 +229,12 @@ impl Peers {
         program: PathBuf,
         clock: Clock,
         addresses: &[Address],
-        surroundings: Surroundings,
+        surroundings: Environment,
     ) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("pontoon-jepsen-").tempdir()?;
-        let secret = printed(&program, &["cluster", "secret"]).await?;
+        let secret = command_output(&program, &["cluster", "secret"]).await?;
         std::fs::write(folder.path().join("secret"), secret)?;
-        let tokens = printed(&program, &["token", "jepsen", "--role", "admin"]).await?;
+        let tokens = command_output(&program, &["token", "jepsen", "--role", "admin"]).await?;
         let (token, line) = token(&tokens).context("`pontoon token` prints no token")?;
         std::fs::write(folder.path().join("tokens"), line + "\n")?;
 
@@ -270,7 +270,7 @@ impl Peers {
             text += &floating::startup(&address.name);
         }
         std::fs::write(home.join("pontoon.yml"), text)?;
-        std::fs::write(home.join("clock"), clock::RIGHT)?;
+        std::fs::write(home.join("clock"), clock::NO_SKEW)?;
         Ok(home)
     }
 
@@ -312,7 +312,7 @@ impl Peers {
         &mut self.network
     }
 
-    pub(crate) fn outside(&self) -> &Outside {
+    pub(crate) fn outside(&self) -> &ExternalServices {
         &self.surroundings.outside
     }
 
@@ -341,7 +341,7 @@ impl Peers {
     }
 
     /// From now on a peer may be down.
-    fn falls(&mut self, index: usize, from: Moment, graceful: bool) {
+    fn begin_outage(&mut self, index: usize, from: Timestamp, graceful: bool) {
         if self.up(index) {
             self.outages.push(Outage { peer: index, from, to: None, graceful });
         }
@@ -349,10 +349,10 @@ impl Peers {
 
     /// Kills peers at once with SIGKILL, and waits until they are gone.
     pub(crate) async fn kill(&mut self, victims: &[usize]) -> anyhow::Result<()> {
-        self.look()?;
+        self.poll()?;
         let now = self.clock.now();
         for &index in victims {
-            self.falls(index, now, false);
+            self.begin_outage(index, now, false);
         }
         for &index in victims {
             if let Some(child) = self.child(index) {
@@ -367,12 +367,12 @@ impl Peers {
 
     /// Asks a peer to end, and waits until it has; how long that took.
     pub(crate) async fn stop(&mut self, index: usize) -> anyhow::Result<Duration> {
-        self.look()?;
+        self.poll()?;
         let (now, begin) = (self.clock.now(), Instant::now());
-        self.falls(index, now, true);
+        self.begin_outage(index, now, true);
         self.signal(index, "TERM").await?;
-        if timeout(STOP_MAX, self.wait_end(index)).await.is_err() {
-            bail!("{} has not exited {STOP_MAX:?} after SIGTERM", self.name(index));
+        if timeout(STOP_TIMEOUT, self.wait_end(index)).await.is_err() {
+            bail!("{} has not exited {STOP_TIMEOUT:?} after SIGTERM", self.name(index));
         }
         Ok(begin.elapsed())
     }
@@ -410,13 +410,13 @@ impl Peers {
         self.network.open(index, &peer.address.relay, &peer.address.cluster).await?;
         let clocks = self.surroundings.clocks.as_deref();
         let child = start(&self.program, &peer.home, clocks)?;
-        self.network.runs(index, child.id());
+        self.network.register_process(index, child.id());
         peer.child = Some(child);
         Ok(())
     }
 
     /// Waits until a peer that was started listens, or has ended by itself: then what it said.
-    pub(crate) async fn refusal(
+    pub(crate) async fn startup_error(
         &mut self,
         index: usize,
         within: Duration,
@@ -439,12 +439,12 @@ impl Peers {
             if Instant::now() > deadline {
                 bail!("{} is not listening and has not exited after {within:?}", peer.address.name);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Notes which peers listen by now. Fails if one has ended that nobody killed.
-    pub(crate) fn look(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn poll(&mut self) -> anyhow::Result<()> {
         for (index, peer) in self.all.iter_mut().enumerate() {
             let Some(child) = &mut peer.child else { continue };
             if let Some(status) = child.try_wait()? {
@@ -465,32 +465,32 @@ impl Peers {
     pub(crate) async fn pause(&mut self, time: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + time;
         loop {
-            self.look()?;
+            self.poll()?;
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(());
             }
-            sleep(left.min(LOOK)).await;
+            sleep(left.min(POLL_INTERVAL)).await;
         }
     }
 
     /// Waits until all peers listen.
     pub(crate) async fn wait_up(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_MAX;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            self.look()?;
+            self.poll()?;
             let Some(index) = (0..self.count()).find(|&index| !self.up(index)) else {
                 return Ok(());
             };
             if Instant::now() > deadline {
                 let log = self.all.get(index).map(|peer| last_lines(&peer.home, LOG_LINES));
                 bail!(
-                    "{} is not listening after {START_MAX:?}\n{}",
+                    "{} is not listening after {START_TIMEOUT:?}\n{}",
                     self.name(index),
                     log.unwrap_or_default()
                 );
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

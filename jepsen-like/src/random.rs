@@ -12,7 +12,7 @@ impl Random {
     }
 
     /// The sequence of one user of a run, which does not depend on how often others draw.
-    pub(crate) fn of(seed: u64, user: u64) -> Self {
+    pub(crate) fn for_client(seed: u64, user: u64) -> Self {
         let mut mixed = Self(seed ^ user.wrapping_mul(0xd6e8_feb8_6659_fd93));
         Self(mixed.next())
     }
@@ -56,8 +56,8 @@ mod tests {
 
     #[test]
     fn users_draw_different_sequences() {
-        assert_ne!(Random::of(7, 1).next(), Random::of(7, 2).next());
-        assert_ne!(Random::of(7, 1).next(), Random::of(8, 1).next());
+        assert_ne!(Random::for_client(7, 1).next(), Random::for_client(7, 2).next());
+        assert_ne!(Random::for_client(7, 1).next(), Random::for_client(8, 1).next());
     }
 
     #[test]

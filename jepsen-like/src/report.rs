@@ -1,6 +1,6 @@
 //! The report of a run: one page of HTML that needs nothing else, with what went wrong, when, and what was done meanwhile.
 
-use crate::history::{Moment, Outcome};
+use crate::history::{Outcome, Timestamp};
 use crate::journal::History;
 use crate::nemesis::KINDS;
 
@@ -87,7 +87,7 @@ pub(crate) fn page(history: &History, wrong: &[String], figures: &[String]) -> S
 }
 
 /// What was done in a row of the timeline: when, and how it ended.
-type Work<'a> = (&'a str, Vec<(Moment, &'static str)>);
+type Activity<'a> = (&'a str, Vec<(Timestamp, &'static str)>);
 
 fn class(outcome: &Outcome) -> &'static str {
     match outcome {
@@ -97,7 +97,7 @@ fn class(outcome: &Outcome) -> &'static str {
     }
 }
 
-fn works(history: &History) -> Vec<Work<'static>> {
+fn activities(history: &History) -> Vec<Activity<'static>> {
     let operations = history.operations.iter().map(|one| (one.end, class(&one.outcome)));
     let adds = history.adds.iter().map(|one| (one.end, class(&one.outcome)));
     let told = history.told.iter().map(|one| (one.at, "ok"));
@@ -108,7 +108,7 @@ fn works(history: &History) -> Vec<Work<'static>> {
         .completions
         .iter()
         .map(|one| (one.end, if one.tokens() > 0 { "ok" } else { "fail" }));
-    let mut works: Vec<Work<'static>> = vec![
+    let mut works: Vec<Activity<'static>> = vec![
         ("registers", operations.collect()),
         ("sets", adds.collect()),
         ("changes watched", told.collect()),
@@ -122,12 +122,17 @@ fn works(history: &History) -> Vec<Work<'static>> {
 }
 
 fn timeline(history: &History) -> String {
-    let works = works(history);
+    let works = activities(history);
     let end = history.end().0.max(1);
-    let place = |moment: Moment| NAMES + (moment.0.min(end) as f64 / end as f64) * (WIDTH - NAMES);
+    let place =
+        |moment: Timestamp| NAMES + (moment.0.min(end) as f64 / end as f64) * (WIDTH - NAMES);
     let height = history.plan.peers as f64 * PEER_ROW + works.len() as f64 * WORK_ROW + 20.0;
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\">\n");
-    let bar = |from: Moment, to: Moment, (top, high): (f64, f64), class: &str, title: &str| {
+    let bar = |from: Timestamp,
+               to: Timestamp,
+               (top, high): (f64, f64),
+               class: &str,
+               title: &str| {
         let (left, right) = (place(from), place(to));
         format!(
             "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{high:.1}\" class=\"{class}\"><title>{}</title></rect>\n",
@@ -139,7 +144,7 @@ fn timeline(history: &History) -> String {
         let top = peer as f64 * PEER_ROW + 4.0;
         svg.push_str(&name(&format!("peer {}", peer + 1), top + 14.0));
         for outage in history.outages.iter().filter(|outage| outage.peer == peer) {
-            let to = outage.to.unwrap_or(Moment(end));
+            let to = outage.to.unwrap_or(Timestamp(end));
             svg.push_str(&bar(outage.from, to, (top + 10.0, 9.0), "down", "not listening"));
         }
         for trouble in history.troubles.iter().filter(|trouble| trouble.peers.contains(&peer)) {
@@ -181,7 +186,7 @@ fn key(page: &mut String, class: &str, what: &str) {
 }
 
 /// How much was done in each slice of the time, by how it ended.
-fn slices(done: &[(Moment, &'static str)], end: u64, top: f64) -> String {
+fn slices(done: &[(Timestamp, &'static str)], end: u64, top: f64) -> String {
     const CLASSES: [&str; 3] = ["ok", "fail", "unknown"];
     let mut counts = vec![[0_u32; CLASSES.len()]; SLICES];
     for (moment, class) in done {
@@ -213,16 +218,16 @@ fn slices(done: &[(Moment, &'static str)], end: u64, top: f64) -> String {
 mod tests {
     use super::*;
     use crate::history::{Loss, Outage};
-    use crate::journal::Trouble;
+    use crate::journal::FaultPeriod;
 
     #[test]
     fn a_page_holds_what_happened_and_nothing_that_others_wrote_is_markup() {
         let evil = "<script>alert('1')</script>\" onload=\"x\u{0}";
         let mut history = History::default();
-        let (start, end, to) = (Moment(1), Moment(2_000_000), Moment(900_000));
+        let (start, end, to) = (Timestamp(1), Timestamp(2_000_000), Timestamp(900_000));
         history.losses.push(Loss { peer: 0, start, sent: None, end, reason: evil.to_owned() });
         history.outages.push(Outage { peer: 0, from: start, to: None, graceful: false });
-        history.troubles.push(Trouble {
+        history.troubles.push(FaultPeriod {
             from: start,
             to,
             fault: "kill".to_owned(),

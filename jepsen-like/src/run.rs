@@ -12,31 +12,31 @@ use tokio_util::sync::CancellationToken;
 
 use crate::authority::Authority;
 use crate::checker;
-use crate::checker::agreement::{self, End};
+use crate::checker::agreement::{self, FinalState};
 use crate::client::{self, Client};
 use crate::figures::figures;
 use crate::history::{Clock, Condition, Operation, Outcome};
 use crate::interrupt::Interrupt;
-use crate::journal::{History, Journal, Trouble};
-use crate::nemesis::outside::Outside;
-use crate::nemesis::{Begun, Kind, Repair, clock};
-use crate::peers::{self, Address, Peers, Surroundings};
+use crate::journal::{FaultPeriod, History, Journal};
+use crate::nemesis::outside::ExternalServices;
+use crate::nemesis::{ActiveFault, Kind, Repair, clock};
+use crate::peers::{self, Address, Environment, Peers};
 use crate::random::Random;
 use crate::schedule::{Length, Plan, Step};
 use crate::workload::guards::{self, Guard};
 use crate::workload::revocations::{self, Revocation};
 use crate::workload::{
-    Setting, Workload, budgets, certificates, changes, documents, floating, limits as limited,
+    RunContext, Workload, budgets, certificates, changes, documents, floating, limits as limited,
     members, provider, sessions, sets, traffic, watch,
 };
 use crate::{calm, liveness, output, report, server, stalls};
 
 /// Longest wait until all peers agree, once nothing changes any more.
-const AGREE_MAX: Duration = Duration::from_mins(1);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Pause between two looks at that.
-const AGREE_LOOK: Duration = Duration::from_millis(100);
+const CONVERGENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The load goes on for so long before the first fault.
-const LEAD_IN: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_secs(1);
 /// A calm phase follows so many steps, and the last one.
 const CALM_EVERY: usize = 30;
 /// Violations that are printed for each checker.
@@ -48,12 +48,12 @@ struct Load {
     /// Those who watch see the end of what the others do.
     watchers: JoinSet<()>,
     watched: CancellationToken,
-    setting: Setting,
+    setting: RunContext,
 }
 
 impl Load {
     /// Starts what the plan names. Changes are watched from `revision` on.
-    fn start(plan: &Plan, setting: &Setting, servers: &[String], revision: u64) -> Self {
+    fn start(plan: &Plan, setting: &RunContext, servers: &[String], revision: u64) -> Self {
         let (mut tasks, mut watchers) = (JoinSet::new(), JoinSet::new());
         let watched = CancellationToken::new();
         for workload in &plan.workloads {
@@ -117,7 +117,7 @@ impl Load {
 
     /// Waits until all who watch have been told of the newest write.
     async fn end_watching(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + AGREE_MAX;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
             let done = {
                 let history = self.setting.journal.open();
@@ -133,7 +133,7 @@ impl Load {
             if done || Instant::now() > deadline {
                 break;
             }
-            sleep(AGREE_LOOK).await;
+            sleep(CONVERGENCE_POLL_INTERVAL).await;
         }
         self.watched.cancel();
         while let Some(ended) = self.watchers.join_next().await {
@@ -157,14 +157,14 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     let mut addresses = network(&plan, clock, &journal, &mut servers).await?;
     let guest = addresses.pop();
     let authority = authority(&plan, &addresses).await?;
-    let outside = Outside {
+    let outside = ExternalServices {
         half: Arc::default(),
         authority: authority.as_ref().and_then(|authority| authority.process()),
     };
     let mut more = authority.as_ref().map(|authority| authority.resolver()).unwrap_or_default();
     if plan.has(Workload::Provider) {
         let source = provider::Source::new(clock, stop.clone(), outside.half.clone());
-        let address = server::start(&mut servers, move |_| source.answer()).await?;
+        let address = server::start(&mut servers, move |_| source.respond()).await?;
         more += &provider::startup(&address);
     }
     if plan.has(Workload::Plugin) {
@@ -173,7 +173,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     if plan.has(Workload::Sessions) {
         more += sessions::STARTUP;
     }
-    let surroundings = Surroundings {
+    let surroundings = Environment {
         seed: plan.seed,
         links: plan.distance.links(plan.seed),
         more,
@@ -183,7 +183,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         floating: plan.has(Workload::Floating),
     };
     let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
-    let setting = Setting {
+    let setting = RunContext {
         client: Client::new(peers.addresses(), peers.token()),
         clock,
         seed: plan.seed,
@@ -194,8 +194,8 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         absence: Arc::default(),
         quiet: Arc::default(),
     };
-    let others = Others { servers, authority, guest };
-    let work = work(&plan, &mut peers, &setting, others);
+    let others = Fixtures { servers, authority, guest };
+    let work = execute(&plan, &mut peers, &setting, others);
     let worked = interrupt.at_once.run_until_cancelled(work).await;
     let result = worked.unwrap_or_else(|| Err(anyhow!("interrupted")));
     let mut history = std::mem::take(&mut *journal.open());
@@ -206,18 +206,18 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         .map_or(Vec::new(), |error| vec![format!("the run was aborted: {error:#}")]);
     // Of a run that broke off before the load began there is nothing more to say.
     if result.is_ok() || history.operations.len() > documents::REGISTERS {
-        wrong.extend(checker::judge(&history));
+        wrong.extend(checker::check_all(&history));
     }
     if let Some(kept) = peers.end(!wrong.is_empty()).await {
         output::line(&format!("logs and stores of the peers are kept in {}", kept.display()));
     }
-    tell(&history, &wrong);
-    keep(history, &wrong, folder)?;
+    print_verdict(&history, &wrong);
+    save(history, &wrong, folder)?;
     Ok(wrong.is_empty())
 }
 
 /// Who takes part in a run beside peers and users.
-struct Others {
+struct Fixtures {
     /// What is behind the peers; it ends with this.
     servers: JoinSet<()>,
     authority: Option<Arc<Authority>>,
@@ -257,7 +257,7 @@ async fn authority(plan: &Plan, addresses: &[Address]) -> anyhow::Result<Option<
 }
 
 /// Prints the verdict.
-pub(crate) fn tell(history: &History, wrong: &[String]) {
+pub(crate) fn print_verdict(history: &History, wrong: &[String]) {
     let checker = |text: &String| text.split(':').next().map(ToOwned::to_owned);
     for own in wrong.chunk_by(|one, other| checker(one) == checker(other)) {
         for text in own.iter().take(SHOWN_MAX) {
@@ -275,7 +275,7 @@ pub(crate) fn tell(history: &History, wrong: &[String]) {
 }
 
 /// Writes the report and the history.
-pub(crate) fn keep(history: History, wrong: &[String], folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn save(history: History, wrong: &[String], folder: &Path) -> anyhow::Result<()> {
     let page: PathBuf = folder.join("report.html");
     let text = report::page(&history, wrong, &figures(&history));
     std::fs::write(&page, text).with_context(|| format!("writing {}", page.display()))?;
@@ -288,13 +288,13 @@ pub(crate) fn keep(history: History, wrong: &[String], folder: &Path) -> anyhow:
 }
 
 /// The run itself.
-async fn work(
+async fn execute(
     plan: &Plan,
     peers: &mut Peers,
-    setting: &Setting,
-    mut others: Others,
+    setting: &RunContext,
+    mut others: Fixtures,
 ) -> anyhow::Result<()> {
-    let Setting { client, clock, journal, .. } = setting;
+    let RunContext { client, clock, journal, .. } = setting;
     peers.wait_up().await?;
     wait_leader(client).await?;
     let servers = &mut others.servers;
@@ -313,7 +313,7 @@ async fn work(
         load.tasks.spawn(members::run(peers.guest(guest)?, setting.clone()));
     }
     let authority = others.authority.as_deref();
-    peers.pause(LEAD_IN).await?;
+    peers.pause(WARM_UP).await?;
     nemesis(plan, peers, setting, authority).await?;
     peers.wait_up().await?;
     let _quiet = setting.quiet.write().await;
@@ -324,7 +324,7 @@ async fn work(
     }
     liveness::run(peers, setting, authority).await?;
     load.end().await?;
-    let before_restart = agreed(peers, client).await?;
+    let before_restart = await_convergence(peers, client).await?;
     journal.open().before_restart = before_restart;
     if plan.has(Workload::Budgets) {
         output::progress(clock.now(), "the last quotas are spent");
@@ -337,7 +337,7 @@ async fn work(
         peers.spawn(peer).await?;
     }
     peers.wait_up().await?;
-    let ends = agreed(peers, client).await?;
+    let ends = await_convergence(peers, client).await?;
     journal.open().ends = ends;
     load.end_watching().await?;
     last_reads(plan, setting).await?;
@@ -345,7 +345,7 @@ async fn work(
         budgets::spend_rest(setting).await?;
     }
     if let Some(authority) = authority {
-        certificates::last_look(authority, setting).await?;
+        certificates::record_final_state(authority, setting).await?;
     }
     output::progress(clock.now(), &journal.progress());
     Ok(())
@@ -354,12 +354,12 @@ async fn work(
 /// Stores what the load works on: the server, a router that stays, and each register, once.
 async fn set_up(
     plan: &Plan,
-    setting: &Setting,
+    setting: &RunContext,
     homes: &[String],
     servers: &mut JoinSet<()>,
 ) -> anyhow::Result<()> {
     let client = &setting.client;
-    let origin = server::start(servers, traffic::answer).await?;
+    let origin = server::start(servers, traffic::respond).await?;
     let service = json!({ "loadBalancer": { "servers": [{ "url": format!("http://{origin}") }] } });
     client.put(0, &format!("http/services/{}", client::SERVICE), &service).await?;
     client.put(1, "http/routers/traffic", &client::router(traffic::HOST, 1)).await?;
@@ -391,7 +391,7 @@ async fn set_up(
 }
 
 async fn wait_leader(client: &Client) -> anyhow::Result<()> {
-    let deadline = Instant::now() + AGREE_MAX;
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     for peer in 0..client.peers.len() {
         loop {
             let status = client.status(peer).await;
@@ -399,9 +399,12 @@ async fn wait_leader(client: &Client) -> anyhow::Result<()> {
                 break;
             }
             if Instant::now() > deadline {
-                bail!("peer {} knows no leader after {AGREE_MAX:?}: {status:?}", peer + 1);
+                bail!(
+                    "peer {} knows no leader after {CONVERGENCE_TIMEOUT:?}: {status:?}",
+                    peer + 1
+                );
             }
-            sleep(AGREE_LOOK).await;
+            sleep(CONVERGENCE_POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -411,7 +414,7 @@ async fn wait_leader(client: &Client) -> anyhow::Result<()> {
 async fn nemesis(
     plan: &Plan,
     peers: &mut Peers,
-    setting: &Setting,
+    setting: &RunContext,
     authority: Option<&Authority>,
 ) -> anyhow::Result<()> {
     let mut random = Random::new(plan.seed);
@@ -430,17 +433,17 @@ async fn nemesis(
             calm::run(peers, setting, authority).await?;
         }
         let step = Step::next(&mut random, &plan.faults, plan.peers);
-        carry_out(&step, number, peers, setting).await?;
+        run_step(&step, number, peers, setting).await?;
     }
     Ok(())
 }
 
 /// One step. At its end all peers run, but may not listen yet.
-async fn carry_out(
+async fn run_step(
     step: &Step,
     number: usize,
     peers: &mut Peers,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<()> {
     let clock = setting.clock;
     if !step.haste {
@@ -451,21 +454,22 @@ async fn carry_out(
     let mut lasting = Vec::new();
     for fault in &step.faults {
         let (from, calm) = (clock.now(), lasting.is_empty() && peers.all_up());
-        let Begun { peers: about, text, repair } = fault.begin(peers, &setting.client).await?;
+        let ActiveFault { peers: about, text, repair } =
+            fault.begin(peers, &setting.client).await?;
         output::progress(clock.now(), &format!("{number}: {text}"));
         let leader_alone = fault.kind() == Kind::Kill
             && calm
             && step.faults.len() == 1
             && leader.is_some_and(|leader| about == [leader]);
         let fault = fault.kind().name().to_owned();
-        let trouble = Trouble { from, to: from, fault, peers: about, leader_alone, text };
+        let trouble = FaultPeriod { from, to: from, fault, peers: about, leader_alone, text };
         lasting.push((trouble, repair));
     }
     peers.pause(step.lasts).await?;
     for (mut trouble, repair) in lasting {
         let forgets = matches!(repair, Repair::PutBack(_));
         let _absent = if forgets { Some(setting.absence.lock().await) } else { None };
-        repair.carry_out(peers).await?;
+        repair.apply(peers).await?;
         trouble.to = clock.now();
         setting.journal.open().troubles.push(trouble);
     }
@@ -476,25 +480,25 @@ async fn carry_out(
 }
 
 /// Waits until all peers tell the same, and gives what they tell in any case.
-async fn agreed(peers: &mut Peers, client: &Client) -> anyhow::Result<Vec<End>> {
+async fn await_convergence(peers: &mut Peers, client: &Client) -> anyhow::Result<Vec<FinalState>> {
     wait_leader(client).await?;
-    let deadline = Instant::now() + AGREE_MAX;
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
-        peers.look()?;
+        peers.poll()?;
         let mut ends = Vec::new();
         for peer in 0..peers.count() {
             let status = client.status(peer).await?;
-            ends.push(End { status, document: client.document(peer).await? });
+            ends.push(FinalState { status, document: client.document(peer).await? });
         }
         if agreement::check(&ends).is_empty() || Instant::now() > deadline {
             return Ok(ends);
         }
-        sleep(AGREE_LOOK).await;
+        sleep(CONVERGENCE_POLL_INTERVAL).await;
     }
 }
 
 /// Reads everything once more through every peer.
-async fn last_reads(plan: &Plan, setting: &Setting) -> anyhow::Result<()> {
+async fn last_reads(plan: &Plan, setting: &RunContext) -> anyhow::Result<()> {
     let mut user = documents::User::new(documents::CLIENTS + 1, setting.clone());
     for register in 0..documents::REGISTERS {
         for peer in 0..plan.peers {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::nemesis::lasting::Lasting;
+use crate::nemesis::lasting::LastingFault;
 use crate::nemesis::{Fault, Kind};
 use crate::network::Links;
 use crate::random::Random;
@@ -13,7 +13,7 @@ use crate::workload::Workload;
 /// Longest time between two steps.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// Longest time between two steps where the next faults come while peers are still starting.
-const HASTE_MAX: Duration = Duration::from_millis(400);
+const SHORT_WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// How long a run goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub(crate) enum Length {
 
 /// What lies between the peers while there is no fault.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Distance {
+pub(crate) struct BaselineNetwork {
     pub(crate) round_trip_ms: u32,
     /// Only the first two peers are that far apart; the seed gives each other pair a quarter of it or more.
     pub(crate) uneven: bool,
@@ -34,13 +34,13 @@ pub(crate) struct Distance {
     pub(crate) kilobits_per_second: u32,
 }
 
-impl Distance {
+impl BaselineNetwork {
     pub(crate) fn links(self, seed: u64) -> Links {
         let one_way = Duration::from_millis(self.round_trip_ms.into()) / 2;
         let mut links = Links::default();
         for (from, row) in (0_u64..).zip(&mut links) {
             for (to, link) in (0_u64..).zip(row) {
-                let mut random = Random::of(seed, 5100 + 10 * from.min(to) + from.max(to));
+                let mut random = Random::for_client(seed, 5100 + 10 * from.min(to) + from.max(to));
                 let nearer = self.uneven && from + to > 1;
                 link.delay =
                     if nearer { one_way / 4 + random.up_to(one_way * 3 / 4) } else { one_way };
@@ -56,12 +56,12 @@ impl Distance {
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) peers: usize,
-    pub(crate) distance: Distance,
+    pub(crate) distance: BaselineNetwork,
     pub(crate) length: Length,
     pub(crate) faults: Vec<Kind>,
     pub(crate) workloads: Vec<Workload>,
     /// The faults of the liveness rounds, and how long each lasts.
-    pub(crate) liveness: Vec<Lasting>,
+    pub(crate) liveness: Vec<LastingFault>,
     pub(crate) liveness_seconds: u64,
 }
 
@@ -70,7 +70,7 @@ impl Default for Plan {
         Self {
             seed: 0,
             peers: 3,
-            distance: Distance::default(),
+            distance: BaselineNetwork::default(),
             length: Length::Steps(0),
             faults: Vec::new(),
             workloads: Vec::new(),
@@ -114,7 +114,7 @@ impl Step {
             faults.extend(fault.filter(|new| !faults.iter().any(|old| old.excludes(new))));
         }
         let haste = random.percent(20);
-        let wait = random.up_to(if haste { HASTE_MAX } else { WAIT_MAX });
+        let wait = random.up_to(if haste { SHORT_WAIT_MAX } else { WAIT_MAX });
         let longest = faults.iter().map(|fault| fault.kind().longest()).max().unwrap_or_default();
         Self { wait, haste, faults, lasts: random.up_to(longest) }
     }
@@ -132,13 +132,14 @@ mod tests {
 
     #[test]
     fn uneven_links_are_symmetric_and_one_has_the_whole_round_trip() {
-        let distance = Distance { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 };
+        let distance =
+            BaselineNetwork { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 };
         let links = distance.links(1);
         assert_eq!(links[0][1].delay + links[1][0].delay, Duration::from_millis(300));
         assert_eq!(links[0][1].bytes_per_second, 250_000);
         assert_eq!(links[1][2], links[2][1]);
         assert!(links[1][2].delay < links[0][1].delay && links[1][2] != links[0][2]);
-        let even = Distance { uneven: false, ..distance }.links(1);
+        let even = BaselineNetwork { uneven: false, ..distance }.links(1);
         assert_eq!(even[3][4], links[0][1]);
     }
 

@@ -15,18 +15,18 @@ const CONNECTIONS_MAX: usize = 4096;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Events that are sent at once, and the pause after them.
-const EVENTS_AT_ONCE: usize = 16;
+const EVENTS_PER_WRITE: usize = 16;
 const EVENTS_PAUSE: Duration = Duration::from_millis(10);
 
 /// A request.
-pub(crate) struct Asked {
+pub(crate) struct ReceivedRequest {
     pub(crate) target: String,
     /// Names are in lower case.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Asked {
+impl ReceivedRequest {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -46,16 +46,16 @@ impl From<Vec<u8>> for Reply {
     }
 }
 
-type Answer = Arc<dyn Fn(&Asked) -> Reply + Send + Sync>;
+type Handler = Arc<dyn Fn(&ReceivedRequest) -> Reply + Send + Sync>;
 
 /// Starts a server on a port of its own; gives its address. It ends with `tasks`.
 pub(crate) async fn start<R: Into<Reply>>(
     tasks: &mut JoinSet<()>,
-    answer: impl Fn(&Asked) -> R + Send + Sync + 'static,
+    answer: impl Fn(&ReceivedRequest) -> R + Send + Sync + 'static,
 ) -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    let answer: Answer = Arc::new(move |asked| answer(asked).into());
+    let answer: Handler = Arc::new(move |asked| answer(asked).into());
     tasks.spawn(async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
@@ -69,12 +69,12 @@ pub(crate) async fn start<R: Into<Reply>>(
 }
 
 /// Ends with the connection, whatever ended it.
-async fn serve(stream: TcpStream, answer: Answer) {
+async fn serve(stream: TcpStream, answer: Handler) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
     let mut stream = BufReader::new(stream);
-    while let Ok(Some(asked)) = asked(&mut stream).await {
+    while let Ok(Some(asked)) = read_request(&mut stream).await {
         if send(stream.get_mut(), answer(&asked)).await.is_err() {
             return;
         }
@@ -93,7 +93,7 @@ async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
         Reply::Events(events) => {
             let head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n";
             stream.write_all(head.as_bytes()).await?;
-            for chunk in events.chunks(EVENTS_AT_ONCE).map(<[String]>::concat) {
+            for chunk in events.chunks(EVENTS_PER_WRITE).map(<[String]>::concat) {
                 stream.write_all(format!("{:x}\r\n{chunk}\r\n", chunk.len()).as_bytes()).await?;
                 sleep(EVENTS_PAUSE).await;
             }
@@ -103,7 +103,7 @@ async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
 }
 
 /// The next request; `None` at the end, or where it is none.
-async fn asked(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Asked>> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Option<ReceivedRequest>> {
     let (mut target, mut bytes, mut length, mut chunked) = (None, 0, 0, false);
     let mut headers = Vec::new();
     loop {
@@ -141,7 +141,7 @@ async fn asked(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Asked>> {
     } else {
         take(stream, length, &mut body).await?;
     }
-    Ok(target.map(|target| Asked { target, headers, body }))
+    Ok(target.map(|target| ReceivedRequest { target, headers, body }))
 }
 
 async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {

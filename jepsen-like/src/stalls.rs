@@ -11,7 +11,7 @@ use crate::journal::Journal;
 
 const TICK: Duration = Duration::from_millis(50);
 /// A tick that is later than this is a stall.
-const LATE_MAX: Duration = Duration::from_millis(250);
+const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// Runs until it is dropped.
 pub(crate) async fn record(clock: Clock, journal: Arc<Journal>) {
@@ -19,7 +19,7 @@ pub(crate) async fn record(clock: Clock, journal: Arc<Journal>) {
         let from = clock.now().after(TICK);
         sleep(TICK).await;
         let late = Span { from, to: clock.now() };
-        if late.length() > LATE_MAX {
+        if late.length() > STALL_THRESHOLD {
             journal.open().stalls.push(late);
         }
     }

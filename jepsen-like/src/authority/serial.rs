@@ -22,12 +22,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 const CONNECTIONS_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Of a connection; longer than peers wait for an answer.
-const TIME_MAX: Duration = Duration::from_mins(1);
+const CONNECTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The first name of each order, by the order's id.
 pub(super) type Orders = Arc<parking_lot::Mutex<BTreeMap<String, String>>>;
 
-pub(super) struct Serial {
+pub(super) struct SerializingProxy {
     orders: Orders,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
@@ -35,7 +35,7 @@ pub(super) struct Serial {
     pebble: Mutex<String>,
 }
 
-impl Serial {
+impl SerializingProxy {
     /// With the certificates that pebble has in `folder`.
     pub(super) fn new(folder: &Path, pebble: String, orders: Orders) -> anyhow::Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -61,12 +61,12 @@ impl Serial {
             while connections.try_join_next().is_some() {}
             if connections.len() < CONNECTIONS_MAX {
                 // What fails is a lost request to the peer, as with any authority.
-                connections.spawn(timeout(TIME_MAX, serial.clone().pass_on(stream)));
+                connections.spawn(timeout(CONNECTION_TIMEOUT, serial.clone().forward(stream)));
             }
         }
     }
 
-    async fn pass_on(self: Arc<Self>, stream: TcpStream) -> anyhow::Result<()> {
+    async fn forward(self: Arc<Self>, stream: TcpStream) -> anyhow::Result<()> {
         stream.set_nodelay(true)?;
         let mut peer = self.acceptor.accept(stream).await?;
         let request = last_request(&mut peer).await?;

@@ -7,13 +7,13 @@ use crate::client::Status;
 
 /// What one peer ended with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct FinalState {
     pub(crate) status: Status,
     pub(crate) document: Value,
 }
 
 /// What is wrong with the ends of all peers.
-pub(crate) fn check(ends: &[End]) -> Vec<String> {
+pub(crate) fn check(ends: &[FinalState]) -> Vec<String> {
     let mut wrong = Vec::new();
     let Some((first, others)) = ends.split_first() else {
         return vec!["no peer reported its final state".to_owned()];
@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
 
-    fn end() -> End {
+    fn end() -> FinalState {
         let status = Status {
             name: "edge".to_owned(),
             leader: Some("edge-1".to_owned()),
@@ -59,7 +59,7 @@ mod tests {
             revision: 9,
             plan_digest: "ab".to_owned(),
         };
-        End { status, document: json!({ "http": {} }) }
+        FinalState { status, document: json!({ "http": {} }) }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::excuses::Tally;
 use crate::journal::{Completion, Delivery, History};
 use crate::workload::budgets::{LIMIT, denies};
-use lapse::Lapse;
+use lapse::StateLoss;
 use share::Shares;
 
 const TOKENS_MAX: usize = LIMIT + LIMIT / 50;
@@ -45,9 +45,9 @@ impl<'a> Quota<'a> {
     }
 
     /// The lapses in which some of it may have been forgotten while it was still asked for.
-    fn lapses<'b>(&self, lapses: &'b [Lapse]) -> Vec<&'b Lapse> {
+    fn state_losses<'b>(&self, lapses: &'b [StateLoss]) -> Vec<&'b StateLoss> {
         let end = self.0.last().map(|last| last.end).unwrap_or_default();
-        let forgets = |lapse: &Lapse| self.0.iter().any(|one| lapse.forgets(one));
+        let forgets = |lapse: &StateLoss| self.0.iter().any(|one| lapse.forgets(one));
         lapses.iter().filter(|lapse| lapse.from <= end && forgets(lapse)).collect()
     }
 
@@ -61,12 +61,12 @@ impl<'a> Quota<'a> {
     }
 
     /// The first completion with which too many tokens were delivered that the cluster had to know of, and how many.
-    fn overshoot(&self, lapses: &[Lapse], shares: &Shares) -> Option<(&Completion, usize)> {
+    fn overshoot(&self, lapses: &[StateLoss], shares: &Shares) -> Option<(&Completion, usize)> {
         let (bound, tokens) = (self.bound(shares), self.tokens());
         if tokens <= bound {
             return None;
         }
-        let lapses = if self.denies() { Vec::new() } else { self.lapses(lapses) };
+        let lapses = if self.denies() { Vec::new() } else { self.state_losses(lapses) };
         let known = self.0.iter().find_map(|&last| {
             let forgotten =
                 |one| lapses.iter().any(|lapse| lapse.from <= last.end && lapse.forgets(one));
@@ -80,7 +80,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Whether it was spent without any fault or failure on the way.
-    fn spent_calmly(&self, history: &History) -> bool {
+    fn spent_without_faults(&self, history: &History) -> bool {
         let Some((first, spent)) = self.0.first().zip(self.spent()) else { return false };
         let failed = |one: &&Completion| {
             one.start <= spent.end && matches!(one.delivery, Delivery::Lost | Delivery::NoQuorum)
@@ -93,7 +93,7 @@ impl<'a> Quota<'a> {
 
 /// What is wrong with the completions of a run.
 pub(crate) fn check(history: &History) -> Vec<String> {
-    let (quotas, lapses) = (Quota::all(history), Lapse::all(history));
+    let (quotas, lapses) = (Quota::all(history), StateLoss::all(history));
     let shares = Shares::new(history);
     let mut wrong = Vec::new();
     for (team, quota) in &quotas {
@@ -102,7 +102,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             wrong.push(format!("{last} received {tokens} tokens, but `{mode}` allows {bound}"));
         }
         let tokens = quota.tokens();
-        if tokens < TOKENS_MIN && quota.spent_calmly(history) {
+        if tokens < TOKENS_MIN && quota.spent_without_faults(history) {
             wrong.push(format!("team {team} was rejected after {tokens} of {LIMIT} tokens"));
         }
     }
@@ -112,7 +112,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         if let Delivery::Wrong(reason) = &one.delivery {
             wrong.push(format!("{one}: {reason}"));
         } else if one.delivery == Delivery::Lost
-            && !outages.any(|outage| outage.touches(one.start, one.end))
+            && !outages.any(|outage| outage.overlaps(one.start, one.end))
         {
             wrong.push(format!("{one} got no complete response from a peer that was up"));
         }
@@ -139,7 +139,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
 
 /// The quotas that can have an excuse, and those that hold only because tokens may have been forgotten.
 pub(crate) fn tally(history: &History) -> Tally {
-    let (lapses, shares) = (Lapse::all(history), Shares::new(history));
+    let (lapses, shares) = (StateLoss::all(history), Shares::new(history));
     let quotas: Vec<_> =
         Quota::all(history).into_values().filter(|quota| !quota.denies()).collect();
     let excused = |quota: &&Quota<'_>| {

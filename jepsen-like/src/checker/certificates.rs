@@ -38,7 +38,7 @@ fn served(known: &Name, peer: usize, outages: &[Outage]) -> Option<String> {
     for (before, now) in own().zip(own().skip(1)) {
         // A peer that starts may know less than it did.
         let fresh =
-            |outage: &Outage| outage.peer == peer && outage.touches(before.span.from, now.span.to);
+            |outage: &Outage| outage.peer == peer && outage.overlaps(before.span.from, now.span.to);
         if age(now) < age(before) && !outages.iter().any(fresh) {
             return Some(format!(
                 "[{}] peer {} went back to an older certificate, or to none",
@@ -55,10 +55,10 @@ fn served(known: &Name, peer: usize, outages: &[Outage]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Moment, Span};
+    use crate::history::{Span, Timestamp};
 
     fn served(peer: usize, second: u64, serial: Option<u64>) -> Served {
-        Served { peer, span: Span::of(second, second), serial }
+        Served { peer, span: Span::from_seconds(second, second), serial }
     }
 
     /// Two names with one renewal each; `change` is applied to `b`.
@@ -100,7 +100,7 @@ mod tests {
             let back =
                 history(|name| name.served.extend([served(1, 6, serial), served(1, 7, Some(5))]));
             finds(&back, "peer 2 went back");
-            let (from, to) = (Moment::second(4), Some(Moment::second(5)));
+            let (from, to) = (Timestamp::second(4), Some(Timestamp::second(5)));
             let outages = vec![Outage { peer: 1, from, to, graceful: false }];
             assert_eq!(check(&History { outages, ..back }), Vec::<String>::new());
         }
@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn a_certificate_that_comes_late_is_found() {
         let mut history = history(|_| {});
-        let deadline = |late| Deadline { name: "b".to_owned(), span: Span::of(1, 31), late };
+        let deadline =
+            |late| Deadline { name: "b".to_owned(), span: Span::from_seconds(1, 31), late };
         history.certificates.deadlines = vec![deadline(Vec::new()), deadline(vec![0, 1])];
         finds(&history, "b: peer 2 did not serve it in time");
     }

@@ -9,7 +9,7 @@ use crate::history::Operation;
 
 /// The history as put together from what peers told during the run, each time only its newest part.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Merged {
+pub(crate) struct MergedHistory {
     /// Registers that were changed, by revision.
     known: BTreeMap<u64, Vec<String>>,
     /// First and last revisions of the stretches that were told without a gap.
@@ -17,7 +17,7 @@ pub(crate) struct Merged {
     wrong: Vec<String>,
 }
 
-impl Merged {
+impl MergedHistory {
     /// Adds what a peer told, oldest first.
     pub(crate) fn add(&mut self, peer: usize, changes: &[Change]) {
         let (Some(first), Some(last)) = (changes.first(), changes.last()) else { return };
@@ -87,7 +87,7 @@ impl Merged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Action, Condition, Moment, Outcome};
+    use crate::history::{Action, Condition, Outcome, Timestamp};
 
     fn told(revisions: &[(u64, usize)]) -> Vec<Change> {
         let change = |&(revision, number)| Change { revision, routers: vec![register(number)] };
@@ -97,13 +97,13 @@ mod tests {
     fn acknowledged(register: usize, revision: u64) -> Operation {
         let action = Action::Write { value: revision, condition: Condition::Any };
         let outcome = Outcome::Ok { revision, value: revision };
-        let (start, end) = (Moment(0), Moment(1));
+        let (start, end) = (Timestamp(0), Timestamp(1));
         Operation { client: 0, peer: 0, register, action, start, end, outcome }
     }
 
     #[test]
     fn writes_that_stand_in_the_history_are_accepted() {
-        let mut merged = Merged::default();
+        let mut merged = MergedHistory::default();
         merged.add(0, &told(&[(5, 0), (7, 1)]));
         merged.add(1, &told(&[(7, 1), (9, 0)]));
         merged.add(2, &[]);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_write_that_is_missing_or_another_one_is_found() {
-        let mut merged = Merged::default();
+        let mut merged = MergedHistory::default();
         merged.add(0, &told(&[(5, 0), (9, 1)]));
         for operation in [acknowledged(0, 7), acknowledged(0, 9)] {
             let (wrong, _) = merged.check(&[operation]);
@@ -129,7 +129,7 @@ mod tests {
             (vec![(5, 0), (7, 2), (9, 0)], "the change 7 is"),
             (vec![(5, 0), (6, 0), (7, 1), (9, 0)], "only peer 2 has the change 6"),
         ] {
-            let mut merged = Merged::default();
+            let mut merged = MergedHistory::default();
             merged.add(0, &told(&[(5, 0), (7, 1), (9, 0)]));
             merged.add(1, &told(&second));
             let (wrong, _) = merged.check(&[acknowledged(0, 5)]);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_history_that_shows_nothing_is_refused() {
-        let (wrong, found) = Merged::default().check(&[acknowledged(0, 5)]);
+        let (wrong, found) = MergedHistory::default().check(&[acknowledged(0, 5)]);
         assert_eq!((wrong.len(), found), (1, 0));
     }
 }

@@ -1,6 +1,6 @@
 //! `excuses`: a run shows nothing if a checker excuses most of what it judges, or if this program hardly ran.
 
-use crate::history::{Moment, Span};
+use crate::history::{Span, Timestamp};
 use crate::journal::History;
 
 /// Of a hundred parts of a run, this program may stand still for so many.
@@ -21,7 +21,7 @@ pub(crate) fn check(history: &History, tallies: &[(&str, Tally)]) -> Vec<String>
             format!("`{name}` excused {excused} of {judged} checks: the run is inconclusive")
         })
         .collect();
-    let run = Span { from: Moment(0), to: history.end() };
+    let run = Span { from: Timestamp(0), to: history.end() };
     let stalled = run.covered(&history.stalls);
     if stalled * 100 > run.length() * STALLED_PERCENT_MAX {
         wrong.push(format!(
@@ -35,7 +35,7 @@ pub(crate) fn check(history: &History, tallies: &[(&str, Tally)]) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::Trouble;
+    use crate::journal::FaultPeriod;
 
     #[test]
     fn at_most_half_of_the_judgements_are_excused() {
@@ -47,11 +47,11 @@ mod tests {
 
     #[test]
     fn a_machine_that_stands_still_too_often_fails_the_run() {
-        let troubles = vec![Trouble { to: Moment::second(100), ..Trouble::default() }];
+        let troubles = vec![FaultPeriod { to: Timestamp::second(100), ..FaultPeriod::default() }];
         let mut history =
-            History { troubles, stalls: vec![Span::of(20, 30)], ..History::default() };
+            History { troubles, stalls: vec![Span::from_seconds(20, 30)], ..History::default() };
         assert_eq!(check(&history, &[]), Vec::<String>::new());
-        history.stalls.push(Span::of(40, 41));
+        history.stalls.push(Span::from_seconds(40, 41));
         assert!(check(&history, &[])[0].contains("too busy"));
     }
 }

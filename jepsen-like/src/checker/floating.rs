@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::journal::Holding;
+use crate::journal::AddressChange;
 
 /// What is wrong with the changes of `addresses`, which are in the kernel's order.
-pub(crate) fn check(addresses: &[&str], holdings: &[Holding]) -> Vec<String> {
+pub(crate) fn check(addresses: &[&str], holdings: &[AddressChange]) -> Vec<String> {
     let mut wrong = Vec::new();
     for address in addresses {
         let mut holders = BTreeSet::new();
@@ -13,7 +13,7 @@ pub(crate) fn check(addresses: &[&str], holdings: &[Holding]) -> Vec<String> {
         if changes.peek().is_none() {
             wrong.push(format!("no peer has held {address}: the run is inconclusive"));
         }
-        for Holding { at, peer, holds, .. } in changes {
+        for AddressChange { at, peer, holds, .. } in changes {
             holders.remove(peer);
             if *holds {
                 let overlap = |other| format!("[{at}] {peer} took {address} while {other} held it");
@@ -28,12 +28,12 @@ pub(crate) fn check(addresses: &[&str], holdings: &[Holding]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
 
     #[test]
     fn a_takeover_before_the_release_is_a_violation() {
-        let change = |peer: &str, address: &str, holds| Holding {
-            at: Moment(1),
+        let change = |peer: &str, address: &str, holds| AddressChange {
+            at: Timestamp(1),
             peer: peer.to_owned(),
             address: address.to_owned(),
             holds,

@@ -2,13 +2,13 @@
 
 use super::traffic;
 use crate::history::{Outage, Span};
-use crate::journal::Guarded;
+use crate::journal::GuardResults;
 use crate::workload::guards::Guard;
 
 /// What is wrong: what reached the server and should not, and what `traffic` would say of these requests.
 pub(crate) fn check(
     guard: Guard,
-    seen: &Guarded,
+    seen: &GuardResults,
     outages: &[Outage],
     stalls: &[Span],
 ) -> Vec<String> {
@@ -24,17 +24,17 @@ pub(crate) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Loss, Moment};
+    use crate::history::{Loss, Timestamp};
 
-    const DOWN: [Outage; 1] = [Outage { peer: 0, from: Moment(0), to: None, graceful: false }];
+    const DOWN: [Outage; 1] = [Outage { peer: 0, from: Timestamp(0), to: None, graceful: false }];
 
-    fn good() -> Guarded {
-        Guarded { served: vec![1; 3], refused: vec![1; 3], ..Guarded::default() }
+    fn good() -> GuardResults {
+        GuardResults { served: vec![1; 3], refused: vec![1; 3], ..GuardResults::default() }
     }
 
     #[test]
     fn no_outage_excuses_a_breach() {
-        let seen = Guarded { breaches: vec![(Moment(1), "`/1`".to_owned())], ..good() };
+        let seen = GuardResults { breaches: vec![(Timestamp(1), "`/1`".to_owned())], ..good() };
         for guard in [Guard::Plugin, Guard::Firewall] {
             assert!(check(guard, &good(), &DOWN, &[]).is_empty());
             assert_eq!(check(guard, &seen, &DOWN, &[]), ["[0.000s] the server got `/1`"]);
@@ -44,8 +44,8 @@ mod tests {
     #[test]
     fn harmless_requests_are_served_by_a_peer_that_is_up() {
         let reason = "answered 403".to_owned();
-        let loss = Loss { peer: 0, start: Moment(1), sent: None, end: Moment(2), reason };
-        let seen = Guarded { losses: vec![loss], ..good() };
+        let loss = Loss { peer: 0, start: Timestamp(1), sent: None, end: Timestamp(2), reason };
+        let seen = GuardResults { losses: vec![loss], ..good() };
         assert_eq!(check(Guard::Firewall, &seen, &[], &[]).len(), 1);
         assert_eq!(check(Guard::Firewall, &seen, &DOWN, &[]).len(), 0);
     }
@@ -53,11 +53,12 @@ mod tests {
     #[test]
     fn a_peer_that_served_or_refused_nothing_is_found() {
         assert_eq!(
-            check(Guard::Plugin, &Guarded { served: vec![1, 0, 1], ..good() }, &[], &[]).len(),
+            check(Guard::Plugin, &GuardResults { served: vec![1, 0, 1], ..good() }, &[], &[]).len(),
             1
         );
         assert_eq!(
-            check(Guard::Firewall, &Guarded { refused: vec![1, 0, 1], ..good() }, &[], &[]).len(),
+            check(Guard::Firewall, &GuardResults { refused: vec![1, 0, 1], ..good() }, &[], &[])
+                .len(),
             1
         );
     }

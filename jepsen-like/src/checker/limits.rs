@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::excuses::Tally;
-use crate::history::{Moment, Outage, Span};
-use crate::journal::{Offer, Passed};
+use crate::history::{Outage, Span, Timestamp};
+use crate::journal::{Admission, OfferedLoad};
 
 /// Of a hundred requests of a load below the limit, so many pass.
 const PASSED_PERCENT_MIN: usize = 95;
@@ -38,55 +38,59 @@ impl Limit {
 
 /// The fullest window: from, to, and how far above what the average lets pass in it.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Fullest {
-    pub(crate) from: Moment,
-    pub(crate) to: Moment,
+pub(crate) struct PeakWindow {
+    pub(crate) from: Timestamp,
+    pub(crate) to: Timestamp,
     pub(crate) above: f64,
 }
 
-fn seconds(moment: Moment) -> f64 {
+fn seconds(moment: Timestamp) -> f64 {
     moment.0 as f64 / 1e6
 }
 
 /// The most that certainly passed in any window, above what the average lets pass in it, and without what peers had
 /// forgotten.
-pub(crate) fn fullest(passed: &[Passed], outages: &[Outage], limit: Limit) -> Option<Fullest> {
-    let mut begins: Vec<Moment> = passed.iter().map(|one| one.start).collect();
+pub(crate) fn peak_window(
+    passed: &[Admission],
+    outages: &[Outage],
+    limit: Limit,
+) -> Option<PeakWindow> {
+    let mut begins: Vec<Timestamp> = passed.iter().map(|one| one.start).collect();
     begins.sort_unstable();
     begins.dedup();
-    let mut windows = Windows::new(begins.iter().map(|begin| seconds(*begin) * limit.average));
-    let until = |moment: Moment| begins.partition_point(|begin| *begin <= moment);
+    let mut windows = SegmentTree::new(begins.iter().map(|begin| seconds(*begin) * limit.average));
+    let until = |moment: Timestamp| begins.partition_point(|begin| *begin <= moment);
     // A request counts in windows that begin before it and end after it; so does a new start of a peer.
-    let mut events: Vec<(Moment, usize, f64)> =
+    let mut events: Vec<(Timestamp, usize, f64)> =
         passed.iter().map(|one| (one.end, until(one.start), 1.0)).collect();
-    for outage in outages.iter().filter(|outage| outage.from > Moment(0)) {
-        let back = outage.to.unwrap_or(Moment(u64::MAX));
+    for outage in outages.iter().filter(|outage| outage.from > Timestamp(0)) {
+        let back = outage.to.unwrap_or(Timestamp(u64::MAX));
         events.push((outage.from, until(back), -limit.forgotten()));
     }
     events.sort_by(|one, other| one.0.cmp(&other.0).then(one.2.total_cmp(&other.2)));
-    let mut most: Option<Fullest> = None;
+    let mut most: Option<PeakWindow> = None;
     for (to, windows_before, weight) in events {
         windows.add(windows_before, weight);
-        let Some((place, value)) = windows.most(until(to)) else { continue };
+        let Some((place, value)) = windows.prefix_max(until(to)) else { continue };
         let above = value - seconds(to) * limit.average;
         if weight > 0.0 && most.is_none_or(|most| above > most.above) {
             let from = begins.get(place).copied().unwrap_or_default();
-            most = Some(Fullest { from, to, above });
+            most = Some(PeakWindow { from, to, above });
         }
     }
     most
 }
 
 /// What is wrong.
-pub(crate) fn check(passed: &[Passed], outages: &[Outage], limit: Limit) -> Vec<String> {
-    let Some(fullest) = fullest(passed, outages, limit) else {
+pub(crate) fn check(passed: &[Admission], outages: &[Outage], limit: Limit) -> Vec<String> {
+    let Some(fullest) = peak_window(passed, outages, limit) else {
         return vec!["no request passed the limit: the run is inconclusive".to_owned()];
     };
     let bound = limit.burst + limit.slack();
     if fullest.above <= bound {
         return Vec::new();
     }
-    let inside = |one: &&Passed| one.start >= fullest.from && one.end <= fullest.to;
+    let inside = |one: &&Admission| one.start >= fullest.from && one.end <= fullest.to;
     let mut by_peer = vec![0_usize; limit.peers];
     for one in passed.iter().filter(inside) {
         if let Some(count) = by_peer.get_mut(one.peer) {
@@ -101,9 +105,9 @@ pub(crate) fn check(passed: &[Passed], outages: &[Outage], limit: Limit) -> Vec<
 }
 
 /// What is wrong with the loads below the limit. Shares are leased through the relays, so a stall excuses a shortfall.
-pub(crate) fn check_offers(offers: &[Offer], stalls: &[Span]) -> Vec<String> {
+pub(crate) fn check_offers(offers: &[OfferedLoad], stalls: &[Span]) -> Vec<String> {
     let wrong = offers.iter().filter(|offer| falls_short(offer) && !stalled(offer, stalls));
-    let text = |Offer { span, sent, passed }: &Offer| {
+    let text = |OfferedLoad { span, sent, passed }: &OfferedLoad| {
         format!("[{span}] only {passed} of {sent} requests below the limit passed")
     };
     let mut wrong: Vec<String> = wrong.map(text).collect();
@@ -114,18 +118,18 @@ pub(crate) fn check_offers(offers: &[Offer], stalls: &[Span]) -> Vec<String> {
 }
 
 /// The loads below the limit, and those that fell short during a stall.
-pub(crate) fn tally(offers: &[Offer], stalls: &[Span]) -> Tally {
+pub(crate) fn tally(offers: &[OfferedLoad], stalls: &[Span]) -> Tally {
     let excused =
         offers.iter().filter(|offer| falls_short(offer) && stalled(offer, stalls)).count();
     Tally { judged: offers.len(), excused }
 }
 
-fn falls_short(offer: &Offer) -> bool {
+fn falls_short(offer: &OfferedLoad) -> bool {
     offer.passed * 100 < offer.sent * PASSED_PERCENT_MIN
 }
 
 /// Whether the requests during stalls, and while leases were renewed after them, explain the shortfall.
-fn stalled(offer: &Offer, stalls: &[Span]) -> bool {
+fn stalled(offer: &OfferedLoad, stalls: &[Span]) -> bool {
     let covered =
         |stall: &Span| offer.span.covered(&[Span { to: stall.to.after(RENEWAL), ..*stall }]);
     let share = stalls.iter().map(covered).sum::<Duration>().div_duration_f64(offer.span.length());
@@ -134,14 +138,14 @@ fn stalled(offer: &Offer, stalls: &[Span]) -> bool {
 }
 
 /// Values of windows by their beginning: adds to all before a place, and finds the largest of them (a segment tree).
-struct Windows {
+struct SegmentTree {
     leaves: usize,
     /// The largest value below each node, without what was added to the nodes above it.
     most: Vec<f64>,
     added: Vec<f64>,
 }
 
-impl Windows {
+impl SegmentTree {
     fn new(values: impl ExactSizeIterator<Item = f64>) -> Self {
         let leaves = values.len().next_power_of_two();
         let mut most = vec![f64::NEG_INFINITY; 2 * leaves];
@@ -191,11 +195,11 @@ impl Windows {
     }
 
     /// Place and value of the largest of the first `count`.
-    fn most(&self, count: usize) -> Option<(usize, f64)> {
-        self.most_below(1, 0..self.leaves, count)
+    fn prefix_max(&self, count: usize) -> Option<(usize, f64)> {
+        self.max_below(1, 0..self.leaves, count)
     }
 
-    fn most_below(&self, node: usize, leaves: Range<usize>, count: usize) -> Option<(usize, f64)> {
+    fn max_below(&self, node: usize, leaves: Range<usize>, count: usize) -> Option<(usize, f64)> {
         let Range { start: from, end: to } = leaves;
         if count <= from || self.at(node) == f64::NEG_INFINITY {
             return None;
@@ -212,11 +216,11 @@ impl Windows {
             } else {
                 (right, middle..to)
             };
-            let (place, _) = self.most_below(below.0, below.1, count)?;
+            let (place, _) = self.max_below(below.0, below.1, count)?;
             return Some((place, self.at(node)));
         }
-        let one = self.most_below(left, from..middle, count);
-        let other = self.most_below(right, middle..to, count);
+        let one = self.max_below(left, from..middle, count);
+        let other = self.max_below(right, middle..to, count);
         let (place, value) = match (one, other) {
             (Some(one), Some(other)) if other.1 > one.1 => other,
             (Some(one), _) => one,
@@ -233,14 +237,14 @@ mod tests {
 
     const LIMIT: Limit = Limit { average: 10.0, burst: 3.0, peers: 1 };
 
-    fn passed(start_ms: u64, end_ms: u64) -> Passed {
-        Passed { peer: 0, start: Moment(start_ms * 1000), end: Moment(end_ms * 1000) }
+    fn passed(start_ms: u64, end_ms: u64) -> Admission {
+        Admission { peer: 0, start: Timestamp(start_ms * 1000), end: Timestamp(end_ms * 1000) }
     }
 
     #[test]
     fn a_burst_and_the_average_are_accepted() {
         let burst = (0..3).map(|_| passed(0, 1));
-        let all: Vec<Passed> =
+        let all: Vec<Admission> =
             burst.chain((1..50).map(|number| passed(number * 100, number * 100 + 5))).collect();
         assert_eq!(check(&all, &[], LIMIT), Vec::<String>::new());
         assert_eq!(check(&[], &[], LIMIT).len(), 1);
@@ -248,36 +252,41 @@ mod tests {
 
     #[test]
     fn too_many_in_a_short_or_in_a_long_window_are_found() {
-        let burst: Vec<Passed> = (0..6).map(|_| passed(500, 501)).collect();
+        let burst: Vec<Admission> = (0..6).map(|_| passed(500, 501)).collect();
         assert!(check(&burst, &[], LIMIT)[0].contains("by peer: [6]"));
         // A little more than the average, for long.
-        let long: Vec<Passed> =
+        let long: Vec<Admission> =
             (0..200).map(|number| passed(number * 95, number * 95 + 1)).collect();
         assert_eq!(check(&long, &[], LIMIT).len(), 1);
         // Requests that took long may have passed at other times.
-        let slow: Vec<Passed> = (0..6).map(|number| passed(500, 501 + number * 100)).collect();
+        let slow: Vec<Admission> = (0..6).map(|number| passed(500, 501 + number * 100)).collect();
         assert_eq!(check(&slow, &[], LIMIT), Vec::<String>::new());
     }
 
     #[test]
     fn a_load_below_the_limit_passes() {
-        let offer = |passed| [Offer { span: Span::of(10, 20), sent: 400, passed }];
+        let offer = |passed| [OfferedLoad { span: Span::from_seconds(10, 20), sent: 400, passed }];
         assert_eq!(check_offers(&offer(380), &[]), Vec::<String>::new());
-        assert!(check_offers(&offer(379), &[Span::of(1, 9)])[0].contains("only 379 of 400"));
-        assert_eq!(check_offers(&offer(379), &[Span::of(11, 12)]), Vec::<String>::new());
-        assert_eq!(tally(&offer(379), &[Span::of(11, 12)]), Tally { judged: 1, excused: 1 });
-        assert_eq!(check_offers(&offer(299), &[Span::of(11, 12)]).len(), 1);
+        assert!(
+            check_offers(&offer(379), &[Span::from_seconds(1, 9)])[0].contains("only 379 of 400")
+        );
+        assert_eq!(check_offers(&offer(379), &[Span::from_seconds(11, 12)]), Vec::<String>::new());
+        assert_eq!(
+            tally(&offer(379), &[Span::from_seconds(11, 12)]),
+            Tally { judged: 1, excused: 1 }
+        );
+        assert_eq!(check_offers(&offer(299), &[Span::from_seconds(11, 12)]).len(), 1);
         assert!(check_offers(&[], &[])[0].contains("is inconclusive"));
     }
 
     #[test]
     fn a_peer_that_starts_again_has_forgotten_its_burst() {
-        let all: Vec<Passed> = (0..7).map(|number| passed(500 + number, 501 + number)).collect();
+        let all: Vec<Admission> = (0..7).map(|number| passed(500 + number, 501 + number)).collect();
         assert_eq!(check(&all, &[], LIMIT).len(), 1);
         let outage = |from: u64, to: u64| Outage {
             peer: 0,
-            from: Moment(from * 1000),
-            to: Some(Moment(to * 1000)),
+            from: Timestamp(from * 1000),
+            to: Some(Timestamp(to * 1000)),
             graceful: false,
         };
         assert_eq!(check(&all, &[outage(501, 503)], LIMIT), Vec::<String>::new());
@@ -288,7 +297,7 @@ mod tests {
     fn the_fullest_window_is_the_one_that_a_plain_search_finds() {
         let mut random = Random::new(5);
         for _ in 0..50 {
-            let all: Vec<Passed> = (0..40)
+            let all: Vec<Admission> = (0..40)
                 .map(|_| {
                     let start = u64::try_from(random.below(3000)).unwrap();
                     passed(start, start + u64::try_from(random.below(200)).unwrap())
@@ -302,7 +311,7 @@ mod tests {
                     most = most.max(count as f64 - LIMIT.average * window);
                 }
             }
-            let found = fullest(&all, &[], LIMIT).unwrap().above;
+            let found = peak_window(&all, &[], LIMIT).unwrap().above;
             assert!((found - most).abs() < 1e-6, "{found} / {most}");
         }
     }

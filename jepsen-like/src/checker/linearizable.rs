@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::history::{Action, Condition, Moment, Operation, Outcome};
+use crate::history::{Action, Condition, Operation, Outcome, Timestamp};
 
 /// Orders that are followed at once. More than some thousand only come of a history that is hopelessly wrong.
 const ORDERS_MAX: usize = 200_000;
@@ -14,23 +14,23 @@ const ORDERS_MAX: usize = 200_000;
 /// What an operation needs the register to hold, and what it makes of that. 0 stands for nothing.
 #[derive(Debug, Clone, Copy)]
 struct Effect {
-    needs: Needs,
+    needs: Precondition,
     writes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Needs {
+enum Precondition {
     Anything,
     Something,
     Exactly(u64),
 }
 
 impl Effect {
-    fn on(self, value: u64) -> Option<u64> {
+    fn apply(self, value: u64) -> Option<u64> {
         let met = match self.needs {
-            Needs::Anything => true,
-            Needs::Something => value != 0,
-            Needs::Exactly(wanted) => value == wanted,
+            Precondition::Anything => true,
+            Precondition::Something => value != 0,
+            Precondition::Exactly(wanted) => value == wanted,
         };
         met.then_some(self.writes.unwrap_or(value))
     }
@@ -40,7 +40,7 @@ impl Effect {
 struct Step<'a> {
     operation: &'a Operation,
     effect: Effect,
-    end: Moment,
+    end: Timestamp,
 }
 
 /// What is wrong with a history, register by register.
@@ -63,22 +63,22 @@ fn steps<'a>(operations: &[&'a Operation]) -> Vec<Step<'a>> {
         let value = |revision: u64| values.get(&revision).copied();
         match (operation.action, &operation.outcome) {
             (Action::Read, Outcome::Ok { value, .. }) => {
-                Some(Effect { needs: Needs::Exactly(*value), writes: None })
+                Some(Effect { needs: Precondition::Exactly(*value), writes: None })
             }
             (Action::Write { value: written, condition }, Outcome::Ok { .. }) => {
                 let needs = match condition {
-                    Condition::Any => Needs::Anything,
-                    Condition::Present => Needs::Something,
-                    Condition::Absent => Needs::Exactly(0),
+                    Condition::Any => Precondition::Anything,
+                    Condition::Present => Precondition::Something,
+                    Condition::Absent => Precondition::Exactly(0),
                     Condition::At(revision) => {
-                        value(revision).map_or(Needs::Anything, Needs::Exactly)
+                        value(revision).map_or(Precondition::Anything, Precondition::Exactly)
                     }
                 };
                 Some(Effect { needs, writes: Some(written) })
             }
             // Who is refused is told what is there.
             (Action::Write { .. }, Outcome::Fail { current: Some(revision), .. }) => {
-                Some(Effect { needs: Needs::Exactly(value(*revision)?), writes: None })
+                Some(Effect { needs: Precondition::Exactly(value(*revision)?), writes: None })
             }
             _ => None,
         }
@@ -89,9 +89,9 @@ fn steps<'a>(operations: &[&'a Operation]) -> Vec<Step<'a>> {
             Some(Step { operation, effect: seen(operation)?, end: operation.end })
         })
         .collect();
-    let mut first_seen: HashMap<u64, Moment> = HashMap::new();
+    let mut first_seen: HashMap<u64, Timestamp> = HashMap::new();
     for step in &known {
-        if let Needs::Exactly(value) = step.effect.needs {
+        if let Precondition::Exactly(value) = step.effect.needs {
             let first = first_seen.entry(value).or_insert(step.end);
             *first = step.end.min(*first);
         }
@@ -103,7 +103,7 @@ fn steps<'a>(operations: &[&'a Operation]) -> Vec<Step<'a>> {
             return None;
         };
         let end = *first_seen.get(&value)?;
-        let effect = Effect { needs: Needs::Anything, writes: Some(value) };
+        let effect = Effect { needs: Precondition::Anything, writes: Some(value) };
         // Seen before it began: `registers` says so.
         Some(Step { operation, effect, end: end.max(operation.start) })
     });
@@ -118,18 +118,18 @@ fn search(register: usize, steps: &[Step<'_>]) -> Option<String> {
     // At one moment all that begins comes before all that ends: they may be in any order.
     let starts = steps.iter().enumerate().map(|(index, step)| (step.operation.start, 0, index));
     let ends = steps.iter().enumerate().map(|(index, step)| (step.end, 1, index));
-    let mut events: Vec<(Moment, u8, usize)> = starts.chain(ends).collect();
+    let mut events: Vec<(Timestamp, u8, usize)> = starts.chain(ends).collect();
     events.sort_unstable();
     let mut orders: HashSet<Order> = HashSet::from([(0, Vec::new())]);
     let mut under_way: Vec<usize> = Vec::new();
     for (_, kind, index) in events {
         if kind == 0 {
             under_way.push(index);
-            orders = orders.into_iter().map(|order| settled(order, &[index], steps)).collect();
+            orders = orders.into_iter().map(|order| apply_reads(order, &[index], steps)).collect();
             continue;
         }
         let before: HashSet<u64> = orders.iter().map(|(value, _)| *value).collect();
-        let Some(after) = ended(index, orders, &under_way, steps) else {
+        let Some(after) = linearize(index, orders, &under_way, steps) else {
             return Some(format!("register {register}: too many possible orders to check"));
         };
         under_way.retain(|other| *other != index);
@@ -155,11 +155,11 @@ fn add(done: &mut Vec<usize>, index: usize) {
 }
 
 /// What only looks takes effect as soon as it can: that leaves all ways open, and there is less to try.
-fn settled(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
+fn apply_reads(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
     let (value, mut done) = order;
     for index in under_way {
         let effect = steps.get(*index).map(|step| step.effect);
-        if effect.is_some_and(|effect| effect.writes.is_none() && effect.on(value).is_some()) {
+        if effect.is_some_and(|effect| effect.writes.is_none() && effect.apply(value).is_some()) {
             add(&mut done, *index);
         }
     }
@@ -167,7 +167,7 @@ fn settled(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
 }
 
 /// All orders in which `index` has taken effect by its end. `None`: too many.
-fn ended(
+fn linearize(
     index: usize,
     orders: HashSet<Order>,
     under_way: &[usize],
@@ -183,12 +183,12 @@ fn ended(
             continue;
         }
         for next in under_way.iter().filter(|next| !done.contains(next)) {
-            let Some(value) = steps.get(*next).and_then(|step| step.effect.on(value)) else {
+            let Some(value) = steps.get(*next).and_then(|step| step.effect.apply(value)) else {
                 continue;
             };
             let mut done = done.clone();
             add(&mut done, *next);
-            let order = settled((value, done), under_way, steps);
+            let order = apply_reads((value, done), under_way, steps);
             if tried.insert(order.clone()) {
                 waiting.push(order);
             }
@@ -208,7 +208,7 @@ mod tests {
     use crate::random::Random;
 
     fn operation(action: Action, time: Range<u64>, outcome: Outcome) -> Operation {
-        let (start, end) = (Moment(time.start), Moment(time.end));
+        let (start, end) = (Timestamp(time.start), Timestamp(time.end));
         Operation { client: 0, peer: 0, register: 0, action, start, end, outcome }
     }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::excuses::Tally;
 use crate::client::Status;
-use crate::history::{Moment, Span};
-use crate::journal::{History, Look, Probe, Round};
-use crate::nemesis::lasting::Harm;
+use crate::history::{Span, Timestamp};
+use crate::journal::{History, Probe, Round, StatusSample};
+use crate::nemesis::lasting::Impairment;
 
 /// Longest time from a fault to the next write, and that an election may take.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -92,16 +92,16 @@ fn running(span: Span, stalls: &[Span]) -> Duration {
     span.length().saturating_sub(span.covered(stalls))
 }
 
-fn acknowledged(round: &Round, peer: usize) -> impl Iterator<Item = Moment> {
+fn acknowledged(round: &Round, peer: usize) -> impl Iterator<Item = Timestamp> {
     let own = round.writes.iter().filter(move |write| write.peer == peer);
     own.filter(|write| write.revision.is_some()).map(|write| write.span.to)
 }
 
-fn statuses(round: &Round) -> impl Iterator<Item = (&Look, &Status)> {
+fn statuses(round: &Round) -> impl Iterator<Item = (&StatusSample, &Status)> {
     round.looks.iter().filter_map(|look| Some((look, look.status.as_ref()?)))
 }
 
-fn steady_looks(round: &Round, peer: usize) -> impl Iterator<Item = &Look> {
+fn steady_samples(round: &Round, peer: usize) -> impl Iterator<Item = &StatusSample> {
     round.looks.iter().filter(move |look| look.peer == peer && steady(round).contains(look.at))
 }
 
@@ -126,12 +126,12 @@ fn writes(round: &Round, peer: usize, stalls: &[Span]) -> Option<String> {
 }
 
 fn readiness(round: &Round, peer: usize) -> Option<String> {
-    let (good, all) = too_few(steady_looks(round, peer).map(|look| look.ready == Some(200)))?;
+    let (good, all) = too_few(steady_samples(round, peer).map(|look| look.ready == Some(200)))?;
     Some(format!("peer {} has no fault, but was ready in only {good} of {all} checks", peer + 1))
 }
 
 fn staleness(round: &Round, peer: usize, stalls: &[Span]) -> Option<String> {
-    for look in steady_looks(round, peer).filter(|look| look.ready == Some(200)) {
+    for look in steady_samples(round, peer).filter(|look| look.ready == Some(200)) {
         let Some(status) = &look.status else { continue };
         let missed = round.writes.iter().find(|write| write.revision > Some(status.revision));
         let Some(from) = missed.map(|write| write.span.to) else { continue };
@@ -144,11 +144,11 @@ fn staleness(round: &Round, peer: usize, stalls: &[Span]) -> Option<String> {
             ));
         }
     }
-    let told = |look: &Look| match look.ready {
+    let told = |look: &StatusSample| match look.ready {
         Some(200) => look.status.is_some(),
         other => other == Some(503),
     };
-    let (good, all) = too_few(steady_looks(round, peer).map(told))?;
+    let (good, all) = too_few(steady_samples(round, peer).map(told))?;
     Some(format!("peer {} showed its state or 503 in only {good} of {all} checks", peer + 1))
 }
 
@@ -190,7 +190,7 @@ fn idle_term(round: &Round, stalls: &[Span]) -> Option<String> {
 
 fn wrong_clock_leads(round: &Round) -> Option<String> {
     let (look, _) = statuses(round).find(|(look, status)| {
-        round.fault.harm == Harm::Clock
+        round.fault.harm == Impairment::Clock
             && steady(round).contains(look.at)
             && !round.majority.contains(&look.peer)
             && status.leader.as_ref() == Some(&status.name)

@@ -1,15 +1,15 @@
 //! `members`: who joins gets its vote, and who is to go is gone, whatever breaks meanwhile. What the guest shows is judged with
 //! the reads of all others.
 
-use crate::journal::Stay;
+use crate::journal::GuestMembership;
 
 /// What is wrong.
-pub(crate) fn check(stays: &[Stay]) -> Vec<String> {
+pub(crate) fn check(stays: &[GuestMembership]) -> Vec<String> {
     let mut wrong = Vec::new();
     if stays.is_empty() {
         wrong.push("no peer has joined: the run is inconclusive".to_owned());
     }
-    for Stay { start, end, how, problem, .. } in stays {
+    for GuestMembership { start, end, how, problem, .. } in stays {
         if let Some(problem) = problem {
             wrong.push(format!("[{start} to {end}, a guest that {how}] {problem}"));
         }
@@ -20,13 +20,13 @@ pub(crate) fn check(stays: &[Stay]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
 
     #[test]
     fn a_guest_that_is_stuck_is_told_of() {
         let stay = |problem: Option<&str>| {
             let (how, problem) = ("Leaves".to_owned(), problem.map(ToOwned::to_owned));
-            Stay { start: Moment(1), end: Moment(2), settled: None, how, problem }
+            GuestMembership { start: Timestamp(1), end: Timestamp(2), settled: None, how, problem }
         };
         assert_eq!(check(&[stay(None)]), Vec::<String>::new());
         assert!(check(&[stay(None), stay(Some("has no vote"))])[0].contains("has no vote"));

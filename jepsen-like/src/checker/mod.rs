@@ -64,7 +64,7 @@ pub(crate) fn limit(history: &History) -> limits::Limit {
 }
 
 /// What all checkers say of a run, each about what it did; with the checker's name before it.
-pub(crate) fn judge(history: &History) -> Vec<String> {
+pub(crate) fn check_all(history: &History) -> Vec<String> {
     let History { operations, outages, stalls, .. } = history;
     let absences = history.absences();
     // Some things are only known at the end, which a run that broke off has not reached.

@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use super::liveness;
 use crate::history::{Outage, Span};
-use crate::journal::{History, Seen};
+use crate::journal::{History, VersionChange};
 
 /// Longest time without a new version; the source has ten a second.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
 /// What is wrong.
-pub(crate) fn check(seen: &[Seen], outages: &[Outage]) -> Vec<String> {
+pub(crate) fn check(seen: &[VersionChange], outages: &[Outage]) -> Vec<String> {
     let mut wrong = Vec::new();
-    let mut last: BTreeMap<usize, &Seen> = BTreeMap::new();
+    let mut last: BTreeMap<usize, &VersionChange> = BTreeMap::new();
     for now in seen {
         let Some(before) = last.insert(now.peer, now) else { continue };
         // A peer that starts may know less than it did.
         let fresh =
-            |outage: &Outage| outage.peer == now.peer && outage.touches(before.start, now.end);
+            |outage: &Outage| outage.peer == now.peer && outage.overlaps(before.start, now.end);
         if now.version < before.version && !outages.iter().any(fresh) {
             wrong.push(format!(
                 "[{} to {}] peer {} has gone back from version {} to {}",
@@ -58,11 +58,11 @@ pub(crate) fn check_progress(history: &History) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
     use crate::journal::Calm;
 
-    fn seen(peer: usize, at: u64, version: u64) -> Seen {
-        Seen { peer, start: Moment(at), end: Moment(at + 1), version }
+    fn seen(peer: usize, at: u64, version: u64) -> VersionChange {
+        VersionChange { peer, start: Timestamp(at), end: Timestamp(at + 1), version }
     }
 
     #[test]
@@ -71,7 +71,7 @@ mod tests {
             let rise = |peer, second: u64| seen(peer, second * 1_000_000, second);
             let others = (0..40).flat_map(|second| [rise(0, second), rise(1, second)]);
             let seen = others.chain(last.iter().map(|second| rise(2, *second))).collect();
-            let calms = vec![Calm { span: Span::of(10, to), recovered: true }];
+            let calms = vec![Calm { span: Span::from_seconds(10, to), recovered: true }];
             check_progress(&History { seen, calms, ..History::default() })
         };
         assert_eq!(found(20, &[15]), Vec::<String>::new());
@@ -88,7 +88,8 @@ mod tests {
         assert_eq!(check(&good, &[]), Vec::<String>::new());
         let back = [seen(0, 10, 3), seen(0, 20, 2)];
         assert!(check(&back, &[])[0].contains("from version 3 to 2"));
-        let outage = Outage { peer: 0, from: Moment(12), to: Some(Moment(15)), graceful: false };
+        let outage =
+            Outage { peer: 0, from: Timestamp(12), to: Some(Timestamp(15)), graceful: false };
         assert_eq!(check(&back, &[outage]), Vec::<String>::new());
         assert_eq!(check(&[], &[]).len(), 1);
     }

@@ -197,11 +197,11 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
 
     /// An operation during `time` on register 0.
     fn operation(action: Action, time: Range<u64>, outcome: Outcome) -> Operation {
-        let (start, end) = (Moment(time.start), Moment(time.end));
+        let (start, end) = (Timestamp(time.start), Timestamp(time.end));
         Operation { client: 0, peer: 0, register: 0, action, start, end, outcome }
     }
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::excuses::Tally;
-use crate::history::{Moment, Outage};
-use crate::journal::{History, Learned, Trouble, Visit};
+use crate::history::{Outage, Timestamp};
+use crate::journal::{FaultPeriod, History, LearnedSession, SessionRequest};
 use crate::nemesis::Kind;
-use crate::workload::sessions::{PASSING_NAME, SESSIONS};
+use crate::workload::sessions::{SESSIONS, TRANSIENT_PREFIX};
 
 /// A peer that dies so soon after it has learned a session may come back without it.
 const DURABLE_AFTER: Duration = Duration::from_secs(1);
@@ -16,12 +16,12 @@ const RELEARN_MAX: Duration = Duration::from_secs(30);
 
 /// What is wrong: for each session the first visit that went elsewhere.
 pub(crate) fn check(history: &History) -> Vec<String> {
-    let mut homes: BTreeMap<usize, &Visit> = BTreeMap::new();
+    let mut homes: BTreeMap<usize, &SessionRequest> = BTreeMap::new();
     let (mut wrong, mut moved, mut returned) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for visit in judged(history) {
         let first = *homes.entry(visit.session).or_insert(visit);
         // Its server is removed now and then, and the session has to move.
-        if first.server.starts_with(PASSING_NAME) {
+        if first.server.starts_with(TRANSIENT_PREFIX) {
             continue;
         }
         if first.peer != visit.peer {
@@ -53,8 +53,8 @@ pub(crate) fn tally(history: &History) -> Tally {
     Tally { judged: history.visits.len(), excused: history.visits.len() - judged(history).count() }
 }
 
-fn judged(history: &History) -> impl Iterator<Item = &Visit> {
-    let learned: BTreeMap<usize, &Learned> =
+fn judged(history: &History) -> impl Iterator<Item = &SessionRequest> {
+    let learned: BTreeMap<usize, &LearnedSession> =
         history.learned.iter().map(|one| (one.session, one)).collect();
     history.visits.iter().filter(move |visit| {
         let Some(learned) = learned.get(&visit.session) else {
@@ -66,17 +66,17 @@ fn judged(history: &History) -> impl Iterator<Item = &Visit> {
 }
 
 /// Whether the peer of a visit may have lost the session with its process, or with its data.
-fn may_be_unknown(learned: &Learned, visit: &Visit, history: &History) -> bool {
+fn may_be_unknown(learned: &LearnedSession, visit: &SessionRequest, history: &History) -> bool {
     let mut outages = history.outages.iter().filter(|outage| outage.peer == visit.peer);
     if visit.start <= learned.span.to {
-        return outages.any(|outage| outage.touches(learned.span.from, learned.span.to));
+        return outages.any(|outage| outage.overlaps(learned.span.from, learned.span.to));
     }
     let durable = learned.span.to.after(DURABLE_AFTER);
-    let lost = |from: Moment, to: Moment| {
+    let lost = |from: Timestamp, to: Timestamp| {
         from <= durable && learned.span.from <= to && visit.start <= to.after(RELEARN_MAX)
     };
     let restarted = |outage: &Outage| lost(outage.from, outage.to.unwrap_or(visit.start));
-    let put_back = |trouble: &Trouble| {
+    let put_back = |trouble: &FaultPeriod| {
         trouble.fault == Kind::Copy.name()
             && trouble.peers == [visit.peer]
             && lost(trouble.from, trouble.to)
@@ -91,22 +91,23 @@ mod tests {
 
     const NEW: usize = SESSIONS;
 
-    fn visit(session: usize, peer: usize, second: u64, server: &str) -> Visit {
-        let (start, end) = (Moment::second(second), Moment::second(second));
-        Visit { session, peer, start, end, server: server.to_owned() }
+    fn visit(session: usize, peer: usize, second: u64, server: &str) -> SessionRequest {
+        let (start, end) = (Timestamp::second(second), Timestamp::second(second));
+        SessionRequest { session, peer, start, end, server: server.to_owned() }
     }
 
     /// Session 1 is there from the start, and the new one is learned at peer 0 from second 10 to 14. Both are at `a`.
-    fn history(more: Visit) -> History {
+    fn history(more: SessionRequest) -> History {
         let mut visits = vec![visit(1, 0, 1, "a"), visit(1, 1, 2, "a"), visit(NEW, 0, 10, "a")];
         visits.extend([visit(NEW, 2, 15, "a"), visit(NEW, 0, 90, "a"), more]);
         visits.sort_by_key(|visit| visit.start);
-        let learned = vec![Learned { session: NEW, peer: 0, span: Span::of(10, 14) }];
+        let learned =
+            vec![LearnedSession { session: NEW, peer: 0, span: Span::from_seconds(10, 14) }];
         History { visits, learned, ..History::default() }
     }
 
-    fn restarted(peer: usize, second: u64, more: Visit) -> History {
-        let (from, to) = (Moment::second(second), Some(Moment::second(second + 1)));
+    fn restarted(peer: usize, second: u64, more: SessionRequest) -> History {
+        let (from, to) = (Timestamp::second(second), Some(Timestamp::second(second + 1)));
         History { outages: vec![Outage { peer, from, to, graceful: false }], ..history(more) }
     }
 
@@ -122,11 +123,11 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_excuses_nothing() {
-        let leap = Trouble {
-            to: Moment::second(40),
+        let leap = FaultPeriod {
+            to: Timestamp::second(40),
             fault: "clock".to_owned(),
             peers: vec![2],
-            ..Trouble::default()
+            ..FaultPeriod::default()
         };
         assert_eq!(
             check(&History { troubles: vec![leap], ..history(visit(1, 2, 30, "b")) }).len(),

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::Outcome;
-use crate::journal::{Add, Listed};
+use crate::journal::{Add, SetRead};
 
 /// What is wrong.
-pub(crate) fn check(adds: &[Add], lists: &[Listed]) -> Vec<String> {
+pub(crate) fn check(adds: &[Add], lists: &[SetRead]) -> Vec<String> {
     let mut wrong = Vec::new();
     if !adds.iter().any(|add| matches!(add.outcome, Outcome::Ok { .. })) || lists.is_empty() {
         wrong.push("no element was added, or none was read: the run is inconclusive".to_owned());
     }
     let by_element: BTreeMap<u64, &Add> = adds.iter().map(|add| (add.element, add)).collect();
-    for Listed { peer, start, end, elements, halves } in lists {
+    for SetRead { peer, start, end, elements, halves } in lists {
         let read = format!("[{start} to {end}, peer {}]", peer + 1);
         if !halves.is_empty() {
             wrong.push(format!("{read} partially written elements: {halves:?}"));
@@ -51,10 +51,10 @@ pub(crate) fn check(adds: &[Add], lists: &[Listed]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
 
     fn add(element: u64, outcome: Outcome) -> Add {
-        Add { peer: 0, element, start: Moment(10), end: Moment(20), outcome }
+        Add { peer: 0, element, start: Timestamp(10), end: Timestamp(20), outcome }
     }
 
     fn adds() -> Vec<Add> {
@@ -66,9 +66,9 @@ mod tests {
         ]
     }
 
-    fn listed(start: u64, elements: &[u64], halves: &[u64]) -> Listed {
+    fn listed(start: u64, elements: &[u64], halves: &[u64]) -> SetRead {
         let (elements, halves) = (elements.to_vec(), halves.to_vec());
-        Listed { peer: 1, start: Moment(start), end: Moment(start + 5), elements, halves }
+        SetRead { peer: 1, start: Timestamp(start), end: Timestamp(start + 5), elements, halves }
     }
 
     #[test]

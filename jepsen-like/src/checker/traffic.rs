@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::excuses::Tally;
 use crate::history::{Loss, Outage, Span};
-use crate::workload::traffic::ANSWER_MAX;
+use crate::workload::traffic::RESPONSE_TIMEOUT;
 
 /// A request that was sent so shortly before its peer was asked to end may not have arrived.
-const ON_ITS_WAY: Duration = Duration::from_millis(50);
+const IN_FLIGHT_GRACE: Duration = Duration::from_millis(50);
 
 /// What is wrong: requests that were lost without an excuse, and peers that never answered.
 pub(crate) fn check(
@@ -49,32 +49,32 @@ pub(crate) fn tally(
 fn excused(loss: &Loss, outages: &[Outage], stalls: &[Span]) -> bool {
     let down = |outage: &Outage| {
         // Who is asked to end finishes what is under way.
-        let early = |sent| outage.from.since(sent) > ON_ITS_WAY;
+        let early = |sent| outage.from.since(sent) > IN_FLIGHT_GRACE;
         let accepted = outage.graceful && loss.sent.is_some_and(early);
-        outage.peer == loss.peer && outage.touches(loss.start, loss.end) && !accepted
+        outage.peer == loss.peer && outage.overlaps(loss.start, loss.end) && !accepted
     };
-    stood_still(loss, stalls) || outages.iter().any(down)
+    harness_stalled(loss, stalls) || outages.iter().any(down)
 }
 
 /// The request timed out, and this program, which is also its upstream, did not run for most of the time that it had.
-fn stood_still(loss: &Loss, stalls: &[Span]) -> bool {
-    let allowed = Span { from: loss.start, to: loss.start.after(ANSWER_MAX) };
-    loss.end >= allowed.to && allowed.covered(stalls) > ANSWER_MAX / 2
+fn harness_stalled(loss: &Loss, stalls: &[Span]) -> bool {
+    let allowed = Span { from: loss.start, to: loss.start.after(RESPONSE_TIMEOUT) };
+    loss.end >= allowed.to && allowed.covered(stalls) > RESPONSE_TIMEOUT / 2
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Timestamp;
 
     fn loss(peer: usize, start: u64, end: u64) -> Loss {
-        let (start, end) = (Moment(start), Moment(end));
+        let (start, end) = (Timestamp(start), Timestamp(end));
         Loss { peer, start, sent: Some(start), end, reason: "reset".to_owned() }
     }
 
     const OUTAGES: [Outage; 2] = [
-        Outage { peer: 0, from: Moment(10), to: Some(Moment(20)), graceful: false },
-        Outage { peer: 1, from: Moment(30), to: None, graceful: false },
+        Outage { peer: 0, from: Timestamp(10), to: Some(Timestamp(20)), graceful: false },
+        Outage { peer: 1, from: Timestamp(30), to: None, graceful: false },
     ];
 
     #[test]
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_request_that_was_under_way_when_its_peer_was_asked_to_end_is_not_excused() {
-        let (from, to) = (Moment(1_000_000), Some(Moment(2_000_000)));
+        let (from, to) = (Timestamp(1_000_000), Some(Timestamp(2_000_000)));
         let outages = [Outage { peer: 0, from, to, graceful: true }];
         let lost = |start| check(&[1], &[loss(0, start, 1_100_000)], &outages, &[]).len();
         assert_eq!((lost(900_000), lost(990_000), lost(1_050_000)), (1, 0, 0));
@@ -109,7 +109,8 @@ mod tests {
         let lost = |seconds: u64, stalls| {
             check(&[1], &[loss(0, 0, seconds * 1_000_000)], &[], stalls).len()
         };
-        let (long, short, late) = ([Span::of(1, 7)], [Span::of(1, 5)], [Span::of(9, 20)]);
+        let (long, short, late) =
+            ([Span::from_seconds(1, 7)], [Span::from_seconds(1, 5)], [Span::from_seconds(9, 20)]);
         assert_eq!((lost(10, &long), lost(20, &long)), (0, 0));
         assert_eq!((lost(20, &[]), lost(10, &short), lost(20, &late)), (1, 1, 1));
         assert_eq!(lost(8, &long), 1, "it failed before its timeout");

@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::register;
 use crate::history::Operation;
-use crate::journal::Told;
+use crate::journal::WatchEvent;
 
 /// What one watcher was told, without a gap from `from` on.
-struct Stretch<'a> {
+struct Segment<'a> {
     watcher: usize,
     from: u64,
     changes: BTreeMap<u64, &'a [String]>,
 }
 
-impl Stretch<'_> {
+impl Segment<'_> {
     fn last(&self) -> u64 {
         self.changes.last_key_value().map_or(self.from, |(revision, _)| *revision)
     }
 }
 
 /// What is wrong. `from`: the revision from which all watched.
-pub(crate) fn check(told: &[Told], operations: &[Operation], watchers: usize) -> Vec<String> {
+pub(crate) fn check(told: &[WatchEvent], operations: &[Operation], watchers: usize) -> Vec<String> {
     let mut wrong = Vec::new();
-    let stretches = stretches(told, &mut wrong);
+    let stretches = segments(told, &mut wrong);
     let writes: Vec<&Operation> =
         operations.iter().filter(|operation| operation.acknowledged().is_some()).collect();
     for stretch in &stretches {
@@ -43,7 +43,7 @@ pub(crate) fn check(told: &[Told], operations: &[Operation], watchers: usize) ->
     let newest = writes.iter().filter_map(|write| write.acknowledged()).max().unwrap_or(0);
     for watcher in 0..watchers {
         let own = stretches.iter().filter(|stretch| stretch.watcher == watcher);
-        let last = own.map(Stretch::last).max().unwrap_or(0);
+        let last = own.map(Segment::last).max().unwrap_or(0);
         if last < newest {
             wrong.push(format!("watcher {watcher} was notified only up to {last} of {newest}"));
         }
@@ -51,10 +51,10 @@ pub(crate) fn check(told: &[Told], operations: &[Operation], watchers: usize) ->
     wrong
 }
 
-fn stretches<'a>(told: &'a [Told], wrong: &mut Vec<String>) -> Vec<Stretch<'a>> {
-    let mut stretches: Vec<Stretch<'a>> = Vec::new();
+fn segments<'a>(told: &'a [WatchEvent], wrong: &mut Vec<String>) -> Vec<Segment<'a>> {
+    let mut stretches: Vec<Segment<'a>> = Vec::new();
     for one in told {
-        let Told { watcher, peer, at, revision, routers } = one;
+        let WatchEvent { watcher, peer, at, revision, routers } = one;
         let current = stretches.iter_mut().rev().find(|stretch| stretch.watcher == *watcher);
         match (routers, current) {
             (Some(routers), Some(stretch)) => {
@@ -70,11 +70,11 @@ fn stretches<'a>(told: &'a [Told], wrong: &mut Vec<String>) -> Vec<Stretch<'a>> 
             (Some(routers), None) => {
                 // What came before the first one is not known to have been watched.
                 let changes = BTreeMap::from([(*revision, routers.as_slice())]);
-                stretches.push(Stretch { watcher: *watcher, from: revision - 1, changes });
+                stretches.push(Segment { watcher: *watcher, from: revision - 1, changes });
             }
             (None, _) => {
                 let changes = BTreeMap::new();
-                stretches.push(Stretch { watcher: *watcher, from: *revision, changes });
+                stretches.push(Segment { watcher: *watcher, from: *revision, changes });
             }
         }
     }
@@ -82,14 +82,14 @@ fn stretches<'a>(told: &'a [Told], wrong: &mut Vec<String>) -> Vec<Stretch<'a>> 
 }
 
 /// Where two watched, they were told the same.
-fn compare(stretches: &[Stretch<'_>], wrong: &mut Vec<String>) {
+fn compare(stretches: &[Segment<'_>], wrong: &mut Vec<String>) {
     let Some((first, others)) = stretches.split_first() else { return };
     for other in others {
         let (from, to) = (first.from.max(other.from), first.last().min(other.last()));
         if from >= to {
             continue;
         }
-        let within = |stretch: &Stretch<'_>| -> BTreeSet<(u64, Vec<String>)> {
+        let within = |stretch: &Segment<'_>| -> BTreeSet<(u64, Vec<String>)> {
             let changes = stretch.changes.range(from + 1..=to);
             changes.map(|(revision, routers)| (*revision, routers.to_vec())).collect()
         };
@@ -107,22 +107,22 @@ fn compare(stretches: &[Stretch<'_>], wrong: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Action, Condition, Moment, Outcome};
+    use crate::history::{Action, Condition, Outcome, Timestamp};
 
-    fn told(watcher: usize, revision: u64, register: Option<usize>) -> Told {
+    fn told(watcher: usize, revision: u64, register: Option<usize>) -> WatchEvent {
         let routers = register.map(|number| vec![crate::client::register(number)]);
-        Told { watcher, peer: 0, at: Moment(1), revision, routers }
+        WatchEvent { watcher, peer: 0, at: Timestamp(1), revision, routers }
     }
 
     fn write(register: usize, revision: u64) -> Operation {
         let action = Action::Write { value: revision, condition: Condition::Any };
         let outcome = Outcome::Ok { revision, value: revision };
-        let (start, end) = (Moment(0), Moment(1));
+        let (start, end) = (Timestamp(0), Timestamp(1));
         Operation { client: 0, peer: 0, register, action, start, end, outcome }
     }
 
     #[track_caller]
-    fn refused(told: &[Told], operations: &[Operation], why: &str) {
+    fn refused(told: &[WatchEvent], operations: &[Operation], why: &str) {
         let wrong = check(told, operations, 2);
         assert!(wrong.iter().any(|wrong| wrong.contains(why)), "{why}: {wrong:?}");
     }

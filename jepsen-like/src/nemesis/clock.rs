@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
 /// Where Debian has it.
 const LIBRARY: &str = "faketime/libfaketime.so.1";
 /// What the file of a right clock says.
-pub(crate) const RIGHT: &str = "+0";
+pub(crate) const NO_SKEW: &str = "+0";
 
 /// A leap has so many times the seconds of a jump: up to twenty years.
-const LEAP: i32 = 350_000;
+const LEAP_FACTOR: i32 = 350_000;
 
 /// What happens to a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Change {
             0..40 => Self::Jump(4 * by),
             40..80 => Self::Jump(-by),
             // Ahead three times of four: what is behind was always harmless.
-            80..90 => Self::Leap(if by % 4 == 0 { -by } else { by } * LEAP),
+            80..90 => Self::Leap(if by % 4 == 0 { -by } else { by } * LEAP_FACTOR),
             _ => Self::Drift(speed),
         }
     }
@@ -70,7 +70,7 @@ pub(super) fn set(peers: &Peers, peer: usize, text: &str) -> anyhow::Result<()> 
     write.with_context(|| format!("writing {}", file.display()))
 }
 
-pub(super) fn begin(peer: usize, change: Change, peers: &Peers) -> anyhow::Result<Begun> {
+pub(super) fn begin(peer: usize, change: Change, peers: &Peers) -> anyhow::Result<ActiveFault> {
     let name = peers.name(peer);
     let (file, text) = match change {
         Change::Jump(by) => (format!("{by:+}"), format!("the clock of {name} jumps by {by} s")),
@@ -84,5 +84,5 @@ pub(super) fn begin(peer: usize, change: Change, peers: &Peers) -> anyhow::Resul
         }
     };
     set(peers, peer, &file)?;
-    Ok(Begun { peers: vec![peer], text, repair: Repair::Clock(peer) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Clock(peer) })
 }

@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tokio::time::{Instant, sleep};
 
-use super::{Begun, Repair, damage};
+use super::{ActiveFault, Repair, damage};
 use crate::client::{Client, Status};
 use crate::peers::Peers;
 
 /// Longest wait until others have the same.
-const AGREE_MAX: Duration = Duration::from_mins(1);
-const LOOK: Duration = Duration::from_millis(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The data that a peer had.
-pub(crate) struct Old {
+pub(crate) struct Backup {
     peer: usize,
     data: tempfile::TempDir,
     client: Client,
@@ -27,20 +27,20 @@ pub(super) async fn begin(
     peer: usize,
     peers: &mut Peers,
     client: &Client,
-) -> anyhow::Result<Begun> {
+) -> anyhow::Result<ActiveFault> {
     peers.wait_up().await?;
     peers.stop(peer).await?;
-    let old = Old { peer, data: tempfile::tempdir()?, client: client.clone() };
+    let old = Backup { peer, data: tempfile::tempdir()?, client: client.clone() };
     damage::copy(&peers.data(peer), old.data.path()).context("copying a store")?;
     peers.spawn(peer).await?;
     let text = format!("copied the data of {}, to restore it later", peers.name(peer));
-    Ok(Begun { peers: vec![peer], text, repair: Repair::PutBack(old) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::PutBack(old) })
 }
 
-impl Old {
+impl Backup {
     /// Waits until these peers have applied what the newest of them had at first, under one leader.
-    async fn agree(&self, which: &[usize], peers: &mut Peers) -> anyhow::Result<()> {
-        let deadline = Instant::now() + AGREE_MAX;
+    async fn await_convergence(&self, which: &[usize], peers: &mut Peers) -> anyhow::Result<()> {
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         let mut newest = None;
         loop {
             let mut all: Vec<Status> = Vec::new();
@@ -56,22 +56,22 @@ impl Old {
                     return Ok(());
                 }
             }
-            ensure!(Instant::now() < deadline, "peers do not agree within {AGREE_MAX:?}");
-            peers.look()?;
-            sleep(LOOK).await;
+            ensure!(Instant::now() < deadline, "peers do not agree within {CONVERGENCE_TIMEOUT:?}");
+            peers.poll()?;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(super) async fn put_back(self, peers: &mut Peers) -> anyhow::Result<()> {
+    pub(super) async fn restore(self, peers: &mut Peers) -> anyhow::Result<()> {
         let data = peers.data(self.peer);
         peers.wait_up().await?;
         peers.kill(&[self.peer]).await?;
         let others: Vec<usize> = (0..peers.count()).filter(|&peer| peer != self.peer).collect();
-        self.agree(&others, peers).await?;
+        self.await_convergence(&others, peers).await?;
         damage::clear(&data).context("clearing a store")?;
         damage::copy(self.data.path(), &data).context("restoring a store")?;
         peers.spawn(self.peer).await?;
         peers.wait_up().await?;
-        self.agree(&(0..peers.count()).collect::<Vec<_>>(), peers).await
+        self.await_convergence(&(0..peers.count()).collect::<Vec<_>>(), peers).await
     }
 }

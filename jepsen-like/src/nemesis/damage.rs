@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
 /// What is done to one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Harm {
+pub(crate) enum Corruption {
     /// One bit is another one.
     Flip,
     /// A page of zeros.
@@ -28,7 +28,7 @@ pub(crate) enum Harm {
 /// Where and what, as parts of a million of what there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct How {
-    harm: Harm,
+    harm: Corruption,
     file: usize,
     place: usize,
 }
@@ -40,16 +40,16 @@ impl How {
     pub(crate) fn choose(random: &mut Random) -> Self {
         let (kind, file, place) = (random.below(100), random.below(MILLION), random.below(MILLION));
         let harm = match kind {
-            0..40 => Harm::Flip,
-            40..60 => Harm::Zeros,
-            60..90 => Harm::Torn,
-            _ => Harm::Gone,
+            0..40 => Corruption::Flip,
+            40..60 => Corruption::Zeros,
+            60..90 => Corruption::Torn,
+            _ => Corruption::Gone,
         };
         Self { harm, file, place }
     }
 
     /// Damages one of the files below `folder`; says which and how.
-    fn carry_out(self, folder: &Path) -> anyhow::Result<String> {
+    fn apply(self, folder: &Path) -> anyhow::Result<String> {
         let mut files = Vec::new();
         list(folder, &mut files)?;
         files.sort();
@@ -61,14 +61,16 @@ impl How {
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let place = used * self.place / MILLION;
         match self.harm {
-            Harm::Flip => {
+            Corruption::Flip => {
                 if let Some(byte) = bytes.get_mut(place) {
                     *byte ^= 1 << (self.place % 8);
                 }
             }
-            Harm::Zeros => bytes.iter_mut().skip(place).take(PAGE_BYTES).for_each(|byte| *byte = 0),
-            Harm::Torn => bytes.truncate(place),
-            Harm::Gone => {
+            Corruption::Zeros => {
+                bytes.iter_mut().skip(place).take(PAGE_BYTES).for_each(|byte| *byte = 0)
+            }
+            Corruption::Torn => bytes.truncate(place),
+            Corruption::Gone => {
                 std::fs::remove_file(path)?;
                 return Ok(format!("{name} is gone"));
             }
@@ -122,19 +124,23 @@ pub(super) fn clear(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Time that a peer has to refuse or to listen.
-const DECIDES_WITHIN: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) async fn begin(peer: usize, how: &How, peers: &mut Peers) -> anyhow::Result<Begun> {
+pub(super) async fn begin(
+    peer: usize,
+    how: &How,
+    peers: &mut Peers,
+) -> anyhow::Result<ActiveFault> {
     peers.kill(&[peer]).await?;
     let (data, name) = (peers.data(peer), peers.name(peer).to_owned());
     let kept = tempfile::tempdir()?;
     copy(&data, kept.path()).context("copying a store")?;
-    let damage = how.carry_out(&data).context("damaging a store")?;
+    let damage = how.apply(&data).context("damaging a store")?;
     peers.spawn(peer).await?;
-    let refusal = peers.refusal(peer, DECIDES_WITHIN).await?;
+    let refusal = peers.startup_error(peer, START_TIMEOUT).await?;
     let Some(refusal) = refusal else {
         let text = format!("damaged the store of {name} ({damage}), which started anyway");
-        return Ok(Begun { peers: vec![peer], text, repair: Repair::Start(Vec::new()) });
+        return Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Start(Vec::new()) });
     };
     let folder = data.display().to_string();
     ensure!(
@@ -144,30 +150,30 @@ pub(super) async fn begin(peer: usize, how: &How, peers: &mut Peers) -> anyhow::
     clear(&data).context("clearing a store")?;
     copy(kept.path(), &data).context("restoring a store")?;
     let text = format!("damaged the store of {name} ({damage}), which rejected it: {refusal}");
-    Ok(Begun { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn damaged(harm: Harm) -> Option<Vec<u8>> {
+    fn damaged(harm: Corruption) -> Option<Vec<u8>> {
         let folder = tempfile::tempdir().unwrap();
         let inner = folder.path().join("log");
         std::fs::create_dir(&inner).unwrap();
         std::fs::write(inner.join("db"), [vec![7; 100], vec![0; 50]].concat()).unwrap();
         let how = How { harm, file: 0, place: MILLION / 2 };
-        how.carry_out(folder.path()).unwrap();
+        how.apply(folder.path()).unwrap();
         std::fs::read(inner.join("db")).ok()
     }
 
     #[test]
     fn damage_is_done_where_something_is() {
-        let flipped = damaged(Harm::Flip).unwrap();
+        let flipped = damaged(Corruption::Flip).unwrap();
         assert_eq!((flipped[50], flipped.len()), (6, 150));
-        assert_eq!(damaged(Harm::Zeros).unwrap()[50..], [0; 100]);
-        assert_eq!(damaged(Harm::Torn).unwrap(), [7; 50]);
-        assert_eq!(damaged(Harm::Gone), None);
+        assert_eq!(damaged(Corruption::Zeros).unwrap()[50..], [0; 100]);
+        assert_eq!(damaged(Corruption::Torn).unwrap(), [7; 50]);
+        assert_eq!(damaged(Corruption::Gone), None);
     }
 
     #[test]

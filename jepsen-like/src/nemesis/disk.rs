@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tokio::process::{Child, Command};
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -88,7 +88,7 @@ pub(crate) fn unmount(path: &Path) {
     drop(run("umount", &["-l"], path));
 }
 
-pub(super) fn slow(peer: usize, delay: Duration, peers: &Peers) -> anyhow::Result<Begun> {
+pub(super) fn slow(peer: usize, delay: Duration, peers: &Peers) -> anyhow::Result<ActiveFault> {
     let process = peers.process(peer).context("cannot trace a peer that is not running")?;
     let calls = "fsync,fdatasync,sync_file_range,msync";
     let tracer = Command::new("strace")
@@ -103,7 +103,7 @@ pub(super) fn slow(peer: usize, delay: Duration, peers: &Peers) -> anyhow::Resul
         .spawn()
         .context("starting strace")?;
     let text = format!("each sync of {} takes {} ms more", peers.name(peer), delay.as_millis());
-    Ok(Begun { peers: vec![peer], text, repair: Repair::Sync(tracer) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Sync(tracer) })
 }
 
 /// Ends a tracer; its process goes on.
@@ -130,18 +130,18 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun> {
+pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<ActiveFault> {
     // One that starts for the first time ends, and says that it has no room.
     peers.wait_up().await?;
     let path = peers.data(peer).join(FILLER);
     let filled = tokio::task::spawn_blocking(move || fill_up(&path));
     filled.await?.context("filling a disk")?;
     let text = format!("the disk of {} is full", peers.name(peer));
-    Ok(Begun { peers: vec![peer], text, repair: Repair::Room(peer) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Room(peer) })
 }
 
 /// It hears the news again by itself.
-pub(super) fn make_room(peer: usize, peers: &Peers) -> anyhow::Result<()> {
+pub(super) fn free_space(peer: usize, peers: &Peers) -> anyhow::Result<()> {
     let data = peers.data(peer);
     std::fs::remove_file(data.join(FILLER)).context("freeing disk space")?;
     // The next fault may be one of power, which would bring the file back for good.

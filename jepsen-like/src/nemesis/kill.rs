@@ -3,7 +3,7 @@
 //! SIGKILL ends a process between any two instructions, but the kernel still writes what it was given. `power` is the fault
 //! where it does not.
 
-use super::{Begun, Repair, minority, names};
+use super::{ActiveFault, Repair, minority, names};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -49,9 +49,9 @@ pub(super) async fn begin(
     victims: Victims,
     peers: &mut Peers,
     leader: Option<usize>,
-) -> anyhow::Result<Begun> {
+) -> anyhow::Result<ActiveFault> {
     let victims = victims.chosen(leader, peers.count());
-    peers.look()?;
+    peers.poll()?;
     let others_up = peers.all_up();
     peers.kill(&victims).await?;
     let leads = leader.is_some_and(|leader| victims.contains(&leader));
@@ -61,5 +61,5 @@ pub(super) async fn begin(
         if leads { " (with the leader)" } else { "" },
         if others_up { "" } else { " while peers were starting" },
     );
-    Ok(Begun { peers: victims.clone(), text, repair: Repair::Start(victims) })
+    Ok(ActiveFault { peers: victims.clone(), text, repair: Repair::Start(victims) })
 }

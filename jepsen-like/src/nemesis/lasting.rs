@@ -11,7 +11,7 @@ use super::{Kind, Repair, clock, disk, minority, pause};
 use crate::peers::Peers;
 
 /// Long enough for an election timeout to pass in each turn.
-pub(crate) const FLAP_TURN: Duration = Duration::from_secs(3);
+pub(crate) const FLAP_INTERVAL: Duration = Duration::from_secs(3);
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// Longer than any round.
 const HUNG_SYNC: Duration = Duration::from_hours(1);
@@ -23,7 +23,7 @@ const CLOCK_AHEAD_SECONDS: i32 = 70 * 86_400;
 /// What happens to the minority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Harm {
+pub(crate) enum Impairment {
     Isolate,
     Mute,
     Deaf,
@@ -40,23 +40,23 @@ pub(crate) enum Harm {
 }
 
 /// Name and what it does.
-pub(crate) const HARMS: &[(Harm, &str, &str)] = &[
-    (Harm::Isolate, "isolate", "all links are cut"),
-    (Harm::Mute, "mute", "what the minority sends is lost"),
-    (Harm::Deaf, "deaf", "what is sent to the minority is lost"),
-    (Harm::Bridge, "bridge", "the minority reaches only one follower of the majority"),
-    (Harm::Flap, "flap", "all links are cut for 3 s of every 6 s"),
-    (Harm::Reject, "reject", "peer connections are refused in both directions"),
-    (Harm::Inbound, "inbound", "inbound peer connections are refused"),
-    (Harm::ThinLink, "thin-link", "all links are limited to 2 Mbit/s"),
-    (Harm::SlowDisk, "slow-disk", "each sync takes 0.5 s"),
-    (Harm::HungDisk, "hung-disk", "no sync returns"),
-    (Harm::Pause, "pause", "SIGSTOP"),
-    (Harm::Clock, "clock", "the wall clock is 70 days ahead"),
-    (Harm::Kill, "kill", "kill -9"),
+pub(crate) const IMPAIRMENTS: &[(Impairment, &str, &str)] = &[
+    (Impairment::Isolate, "isolate", "all links are cut"),
+    (Impairment::Mute, "mute", "what the minority sends is lost"),
+    (Impairment::Deaf, "deaf", "what is sent to the minority is lost"),
+    (Impairment::Bridge, "bridge", "the minority reaches only one follower of the majority"),
+    (Impairment::Flap, "flap", "all links are cut for 3 s of every 6 s"),
+    (Impairment::Reject, "reject", "peer connections are refused in both directions"),
+    (Impairment::Inbound, "inbound", "inbound peer connections are refused"),
+    (Impairment::ThinLink, "thin-link", "all links are limited to 2 Mbit/s"),
+    (Impairment::SlowDisk, "slow-disk", "each sync takes 0.5 s"),
+    (Impairment::HungDisk, "hung-disk", "no sync returns"),
+    (Impairment::Pause, "pause", "SIGSTOP"),
+    (Impairment::Clock, "clock", "the wall clock is 70 days ahead"),
+    (Impairment::Kill, "kill", "kill -9"),
 ];
 
-impl Harm {
+impl Impairment {
     /// The kind of fault whose means it uses.
     pub(crate) fn kind(self) -> Kind {
         match self {
@@ -78,15 +78,15 @@ impl Harm {
 
 /// A harm, and whom it hits. Written as `NAME:leader` or `NAME:follower`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lasting {
-    pub(crate) harm: Harm,
+pub(crate) struct LastingFault {
+    pub(crate) harm: Impairment,
     /// The minority includes the leader.
     pub(crate) leader: bool,
 }
 
 /// Who has which part in a round.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Sides {
+pub(crate) struct Roles {
     pub(crate) minority: Vec<usize>,
     /// The last of them is a follower.
     pub(crate) majority: Vec<usize>,
@@ -94,54 +94,61 @@ pub(crate) struct Sides {
     pub(crate) unreachable: Vec<usize>,
 }
 
-impl Lasting {
+impl LastingFault {
     /// All that are possible with so many peers.
     pub(crate) fn all(peers: usize) -> Vec<Self> {
         let both = |harm| [false, true].map(|leader| Self { harm, leader });
-        HARMS.iter().flat_map(|(harm, ..)| both(*harm)).filter(|one| one.fits(peers)).collect()
+        IMPAIRMENTS
+            .iter()
+            .flat_map(|(harm, ..)| both(*harm))
+            .filter(|one| one.fits(peers))
+            .collect()
     }
 
     /// A leader of three that reaches one follower has a quorum, which is `bridge:follower`.
     pub(crate) fn fits(self, peers: usize) -> bool {
-        self != Self { harm: Harm::Bridge, leader: true } || peers > 3
+        self != Self { harm: Impairment::Bridge, leader: true } || peers > 3
     }
 
-    pub(crate) fn sides(self, leader: usize, peers: usize) -> Sides {
+    pub(crate) fn roles(self, leader: usize, peers: usize) -> Roles {
         let minority = minority(leader + usize::from(!self.leader), peers);
         let majority = (leader..leader + peers).map(|peer| peer % peers);
         let majority = majority.filter(|peer| !minority.contains(peer)).collect();
         let unreachable = match self.harm {
-            Harm::Isolate | Harm::Mute | Harm::Deaf | Harm::Reject | Harm::Pause | Harm::Kill => {
-                minority.clone()
-            }
+            Impairment::Isolate
+            | Impairment::Mute
+            | Impairment::Deaf
+            | Impairment::Reject
+            | Impairment::Pause
+            | Impairment::Kill => minority.clone(),
             // So that the leader's one follower is no quorum.
-            Harm::Bridge if self.leader => minority.iter().skip(1).copied().collect(),
-            Harm::Bridge
-            | Harm::Flap
-            | Harm::Inbound
-            | Harm::ThinLink
-            | Harm::SlowDisk
-            | Harm::HungDisk
-            | Harm::Clock => Vec::new(),
+            Impairment::Bridge if self.leader => minority.iter().skip(1).copied().collect(),
+            Impairment::Bridge
+            | Impairment::Flap
+            | Impairment::Inbound
+            | Impairment::ThinLink
+            | Impairment::SlowDisk
+            | Impairment::HungDisk
+            | Impairment::Clock => Vec::new(),
         };
-        Sides { minority, majority, unreachable }
+        Roles { minority, majority, unreachable }
     }
 
     /// Gives what ends it.
     pub(crate) async fn begin(
         self,
-        sides: &Sides,
+        sides: &Roles,
         peers: &mut Peers,
     ) -> anyhow::Result<Vec<Repair>> {
         let victims = sides.minority.as_slice();
         let barrier = match self.harm {
-            Harm::Isolate => Barrier::Closed,
-            Harm::Mute => Barrier::Mute,
-            Harm::Deaf => Barrier::Deaf,
-            Harm::Flap => Barrier::Flapping(FLAP_TURN),
-            Harm::Reject => Barrier::Rejecting,
-            Harm::Inbound => Barrier::RejectingInbound,
-            Harm::Bridge => {
+            Impairment::Isolate => Barrier::Closed,
+            Impairment::Mute => Barrier::Mute,
+            Impairment::Deaf => Barrier::Deaf,
+            Impairment::Flap => Barrier::Flapping(FLAP_INTERVAL),
+            Impairment::Reject => Barrier::Rejecting,
+            Impairment::Inbound => Barrier::RejectingInbound,
+            Impairment::Bridge => {
                 let bridge = sides.majority.last().copied();
                 sever(peers, |from, to| {
                     victims.contains(&from) && Some(to) != bridge
@@ -149,32 +156,32 @@ impl Lasting {
                 });
                 return Ok(vec![Repair::Links]);
             }
-            Harm::ThinLink => {
+            Impairment::ThinLink => {
                 let touches = |from, to| victims.contains(&from) || victims.contains(&to);
                 peers
                     .network()
                     .change_where(touches, |link| link.bytes_per_second = THIN_BYTES_PER_SECOND);
                 return Ok(vec![Repair::Links]);
             }
-            Harm::Kill => {
+            Impairment::Kill => {
                 peers.kill(victims).await?;
                 return Ok(vec![Repair::Start(victims.to_vec())]);
             }
-            Harm::SlowDisk | Harm::HungDisk => {
-                let delay = if self.harm == Harm::SlowDisk { SLOW_SYNC } else { HUNG_SYNC };
+            Impairment::SlowDisk | Impairment::HungDisk => {
+                let delay = if self.harm == Impairment::SlowDisk { SLOW_SYNC } else { HUNG_SYNC };
                 return victims
                     .iter()
                     .map(|&peer| Ok(disk::slow(peer, delay, peers)?.repair))
                     .collect();
             }
-            Harm::Clock => {
+            Impairment::Clock => {
                 let change = clock::Change::Leap(CLOCK_AHEAD_SECONDS);
                 return victims
                     .iter()
                     .map(|&peer| Ok(clock::begin(peer, change, peers)?.repair))
                     .collect();
             }
-            Harm::Pause => {
+            Impairment::Pause => {
                 let mut repairs = Vec::new();
                 for &peer in victims {
                     repairs.push(pause::begin(peer, peers).await?.repair);
@@ -187,15 +194,17 @@ impl Lasting {
     }
 }
 
-impl fmt::Display for Lasting {
+impl fmt::Display for LastingFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name =
-            HARMS.iter().find(|(harm, ..)| *harm == self.harm).map_or("", |(_, name, _)| name);
+        let name = IMPAIRMENTS
+            .iter()
+            .find(|(harm, ..)| *harm == self.harm)
+            .map_or("", |(_, name, _)| name);
         write!(formatter, "{name}:{}", if self.leader { "leader" } else { "follower" })
     }
 }
 
-impl FromStr for Lasting {
+impl FromStr for LastingFault {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -211,8 +220,8 @@ mod tests {
     #[test]
     fn a_majority_is_spared_and_has_the_leader_only_where_followers_are_hit() {
         for peers in [3, 5] {
-            for (fault, leader) in Lasting::all(peers).into_iter().zip((0..peers).cycle()) {
-                let sides = fault.sides(leader, peers);
+            for (fault, leader) in LastingFault::all(peers).into_iter().zip((0..peers).cycle()) {
+                let sides = fault.roles(leader, peers);
                 assert_eq!(
                     (sides.minority.len(), sides.majority.len()),
                     (peers / 2, peers / 2 + 1)
@@ -226,9 +235,9 @@ mod tests {
 
     #[test]
     fn a_leader_behind_a_bridge_has_no_quorum() {
-        let sides = Lasting { harm: Harm::Bridge, leader: true }.sides(4, 5);
+        let sides = LastingFault { harm: Impairment::Bridge, leader: true }.roles(4, 5);
         let expected =
-            Sides { minority: vec![4, 0], majority: vec![1, 2, 3], unreachable: vec![0] };
+            Roles { minority: vec![4, 0], majority: vec![1, 2, 3], unreachable: vec![0] };
         assert_eq!(sides, expected);
     }
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::network::Link;
 use crate::peers::Peers;
 use crate::random::Random;
 
 /// What the links are like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum Degradation {
     /// Delays as far as this, which differ from piece to piece.
     Delay(Duration),
     /// Lost and sent again: of a hundred pieces, so many.
@@ -18,7 +18,7 @@ pub(crate) enum Trouble {
     Narrow(u32),
 }
 
-impl Trouble {
+impl Degradation {
     pub(crate) fn choose(random: &mut Random) -> Self {
         let (kind, delay, percent, width) = (
             random.below(3),
@@ -35,17 +35,19 @@ impl Trouble {
 }
 
 /// The trouble comes on top of the distance between the peers.
-pub(super) fn begin(trouble: Trouble, peers: &mut Peers) -> Begun {
+pub(super) fn begin(trouble: Degradation, peers: &mut Peers) -> ActiveFault {
     let worsen = |link: &mut Link| match trouble {
-        Trouble::Delay(most) => (link.delay, link.jitter) = (link.delay + most / 2, most / 2),
-        Trouble::Loss(percent) => link.lost_percent = percent,
-        Trouble::Narrow(bytes) => link.bytes_per_second = bytes,
+        Degradation::Delay(most) => (link.delay, link.jitter) = (link.delay + most / 2, most / 2),
+        Degradation::Loss(percent) => link.lost_percent = percent,
+        Degradation::Narrow(bytes) => link.bytes_per_second = bytes,
     };
     peers.network().change_where(|_, _| true, worsen);
     let text = match trouble {
-        Trouble::Delay(most) => format!("all links are delayed by up to {} ms", most.as_millis()),
-        Trouble::Loss(percent) => format!("all links lose {percent} %"),
-        Trouble::Narrow(bytes) => format!("all links are limited to {} KiB/s", bytes >> 10),
+        Degradation::Delay(most) => {
+            format!("all links are delayed by up to {} ms", most.as_millis())
+        }
+        Degradation::Loss(percent) => format!("all links lose {percent} %"),
+        Degradation::Narrow(bytes) => format!("all links are limited to {} KiB/s", bytes >> 10),
     };
-    Begun { peers: (0..peers.count()).collect(), text, repair: Repair::Links }
+    ActiveFault { peers: (0..peers.count()).collect(), text, repair: Repair::Links }
 }

@@ -89,7 +89,7 @@ impl Kind {
     }
 
     /// What this machine lacks for it.
-    pub(crate) fn lacks(self) -> Option<&'static str> {
+    pub(crate) fn missing_requirement(self) -> Option<&'static str> {
         match self {
             Self::Clock if clock::library().is_none() => {
                 Some("libfaketime (Debian's package libfaketime)")
@@ -113,7 +113,7 @@ pub(crate) enum Fault {
     Restart(Target),
     Pause(Target),
     Partition(partition::Shape),
-    Link(link::Trouble),
+    Link(link::Degradation),
     /// So many of a hundred.
     Packets(usize),
     Clock(Target, clock::Change),
@@ -150,7 +150,7 @@ impl Target {
 }
 
 /// A fault that lasts.
-pub(crate) struct Begun {
+pub(crate) struct ActiveFault {
     pub(crate) peers: Vec<usize>,
     /// For people.
     pub(crate) text: String,
@@ -174,7 +174,7 @@ pub(crate) enum Repair {
     /// There is room on its disk.
     Room(usize),
     /// It is started with the data that it had before.
-    PutBack(copy::Old),
+    PutBack(copy::Backup),
     /// Provider and authority answer.
     Outside,
 }
@@ -186,8 +186,8 @@ impl Fault {
             Kind::Restart => Self::Restart(Target::choose(random, peers)),
             Kind::Pause => Self::Pause(Target::choose(random, peers)),
             Kind::Partition => Self::Partition(partition::Shape::choose(random, peers)),
-            Kind::Link => Self::Link(link::Trouble::choose(random)),
-            Kind::Packets => Self::Packets(packets::share(random)),
+            Kind::Link => Self::Link(link::Degradation::choose(random)),
+            Kind::Packets => Self::Packets(packets::loss_percent(random)),
             Kind::Clock => {
                 Self::Clock(Target::choose(random, peers), clock::Change::choose(random))
             }
@@ -246,19 +246,23 @@ impl Fault {
             || (ends(self) && ends(other))
             || (links(self) && links(other))
             // A peer that stands still cannot end by itself.
-            || (self.stands() && other.asks())
-            || (self.asks() && other.stands())
+            || (self.is_pause() && other.is_restart())
+            || (self.is_restart() && other.is_pause())
     }
 
-    fn stands(&self) -> bool {
+    fn is_pause(&self) -> bool {
         self.kind() == Kind::Pause
     }
 
-    fn asks(&self) -> bool {
+    fn is_restart(&self) -> bool {
         self.kind() == Kind::Restart
     }
 
-    pub(crate) async fn begin(&self, peers: &mut Peers, client: &Client) -> anyhow::Result<Begun> {
+    pub(crate) async fn begin(
+        &self,
+        peers: &mut Peers,
+        client: &Client,
+    ) -> anyhow::Result<ActiveFault> {
         let leader = client.leader().await;
         match self {
             Self::Kill(victims) => kill::begin(*victims, peers, leader).await,
@@ -279,7 +283,7 @@ impl Fault {
 }
 
 impl Repair {
-    pub(crate) async fn carry_out(self, peers: &mut Peers) -> anyhow::Result<()> {
+    pub(crate) async fn apply(self, peers: &mut Peers) -> anyhow::Result<()> {
         match self {
             Self::Start(all) => {
                 for peer in all {
@@ -289,10 +293,10 @@ impl Repair {
             Self::Continue(peer) => peers.signal(peer, "CONT").await?,
             Self::Links => peers.network().repair().await?,
             Self::Packets => packets::end().await?,
-            Self::Clock(peer) => clock::set(peers, peer, clock::RIGHT)?,
+            Self::Clock(peer) => clock::set(peers, peer, clock::NO_SKEW)?,
             Self::Sync(tracer) => disk::untrace(tracer).await?,
-            Self::Room(peer) => disk::make_room(peer, peers)?,
-            Self::PutBack(old) => old.put_back(peers).await?,
+            Self::Room(peer) => disk::free_space(peer, peers)?,
+            Self::PutBack(old) => old.restore(peers).await?,
             Self::Outside => outside::end(peers).await?,
         }
         Ok(())

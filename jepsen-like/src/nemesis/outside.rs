@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::{Peers, signal};
 
 /// What a run has outside of its peers.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outside {
+pub(crate) struct ExternalServices {
     /// The provider's endpoint breaks off in the middle of its answer.
     pub(crate) half: Arc<AtomicBool>,
     /// The authority's process.
     pub(crate) authority: Option<u32>,
 }
 
-impl Outside {
+impl ExternalServices {
     async fn set(&self, broken: bool) -> anyhow::Result<()> {
         self.half.store(broken, Ordering::Relaxed);
         match self.authority {
@@ -25,10 +25,10 @@ impl Outside {
     }
 }
 
-pub(super) async fn begin(peers: &Peers) -> anyhow::Result<Begun> {
+pub(super) async fn begin(peers: &Peers) -> anyhow::Result<ActiveFault> {
     peers.outside().set(true).await?;
     let text = "the provider and the CA fail".to_owned();
-    Ok(Begun { peers: Vec::new(), text, repair: Repair::Outside })
+    Ok(ActiveFault { peers: Vec::new(), text, repair: Repair::Outside })
 }
 
 pub(super) async fn end(peers: &Peers) -> anyhow::Result<()> {

@@ -5,12 +5,12 @@ use std::process::Stdio;
 use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
 /// Of a hundred packets at most so many are lost: with more, connections hardly ever stand.
-const LOST_MAX: usize = 45;
+const LOSS_PERCENT_MAX: usize = 45;
 
 /// Whether nft runs here and may change rules.
 pub(crate) fn can_filter() -> bool {
@@ -20,8 +20,8 @@ pub(crate) fn can_filter() -> bool {
 }
 
 /// How many of a hundred packets are lost.
-pub(crate) fn share(random: &mut Random) -> usize {
-    1 + random.below(LOST_MAX)
+pub(crate) fn loss_percent(random: &mut Random) -> usize {
+    1 + random.below(LOSS_PERCENT_MAX)
 }
 
 /// A table of this run's own, whose rules are about nobody else's addresses.
@@ -36,7 +36,7 @@ async fn change(commands: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn begin(lost: usize, peers: &Peers) -> anyhow::Result<Begun> {
+pub(super) async fn begin(lost: usize, peers: &Peers) -> anyhow::Result<ActiveFault> {
     let table = table();
     let mut commands = vec![
         format!("add table {table}"),
@@ -53,7 +53,7 @@ pub(super) async fn begin(lost: usize, peers: &Peers) -> anyhow::Result<Begun> {
     }
     change(&commands.join("; ")).await?;
     let text = format!("{lost} % of all packets between peers are lost");
-    Ok(Begun { peers: Vec::new(), text, repair: Repair::Packets })
+    Ok(ActiveFault { peers: Vec::new(), text, repair: Repair::Packets })
 }
 
 pub(super) async fn end() -> anyhow::Result<()> {
@@ -75,6 +75,6 @@ mod tests {
     #[test]
     fn some_packets_always_come_through() {
         let mut random = Random::new(1);
-        assert!((0..1000).all(|_| (1..=LOST_MAX).contains(&share(&mut random))));
+        assert!((0..1000).all(|_| (1..=LOSS_PERCENT_MAX).contains(&loss_percent(&mut random))));
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Begun, Repair, Target, minority, names};
+use super::{ActiveFault, Repair, Target, minority, names};
 use crate::network::Cut;
 use crate::peers::Peers;
 use crate::random::Random;
@@ -99,7 +99,7 @@ pub(crate) fn sever(peers: &mut Peers, chosen: impl Fn(usize, usize) -> bool) {
         .change_where(|from, to| chosen(from, to) || chosen(to, from), |link| link.cut = cut);
 }
 
-pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>) -> Begun {
+pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>) -> ActiveFault {
     let (victims, what) = match shape {
         Shape::Peer(target, barrier) => {
             let victims = vec![target.chosen(leader)];
@@ -120,7 +120,7 @@ pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>
     let leads = leader.is_some_and(|leader| victims.contains(&leader));
     let leads = if leads { " (with the leader)" } else { "" };
     let text = format!("{}{leads}: {what}", names(peers, &victims));
-    Begun { peers: victims, text, repair: Repair::Links }
+    ActiveFault { peers: victims, text, repair: Repair::Links }
 }
 
 #[cfg(test)]

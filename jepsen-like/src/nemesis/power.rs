@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::kill::Victims;
-use super::{Begun, Repair, disk, names};
+use super::{ActiveFault, Repair, disk, names};
 use crate::peers::Peers;
 
 /// `FS_IOC_SHUTDOWN` of linux/fs.h: `_IOR('X', 125, __u32)`.
@@ -34,9 +34,9 @@ pub(super) async fn begin(
     victims: Victims,
     peers: &mut Peers,
     leader: Option<usize>,
-) -> anyhow::Result<Begun> {
+) -> anyhow::Result<ActiveFault> {
     let victims = victims.chosen(leader, peers.count());
-    peers.look()?;
+    peers.poll()?;
     // They must not say what they think of a disk that is gone.
     for &peer in &victims {
         peers.signal(peer, "STOP").await?;
@@ -50,7 +50,7 @@ pub(super) async fn begin(
         disk::remount(&peers.data(peer))?;
     }
     let text = format!("cut the power of {}", names(peers, &victims));
-    Ok(Begun { peers: victims.clone(), text, repair: Repair::Start(victims) })
+    Ok(ActiveFault { peers: victims.clone(), text, repair: Repair::Start(victims) })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! `restart`: a peer is asked to end, as a service manager does it, and started again.
 
-use super::{Begun, Repair};
+use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 
-pub(super) async fn begin(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun> {
+pub(super) async fn begin(peer: usize, peers: &mut Peers) -> anyhow::Result<ActiveFault> {
     let took = peers.stop(peer).await?;
     let text =
         format!("stopped {} gracefully, which took {} ms", peers.name(peer), took.as_millis());
-    Ok(Begun { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
+    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
 }

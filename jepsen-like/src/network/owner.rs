@@ -13,7 +13,7 @@ const REQUEST_BYTES: u32 = 72;
 const INODE_OFFSET: usize = 84;
 
 /// The peer, of the processes of all, that has connected from `client` to `server`.
-pub(super) fn of(
+pub(super) fn find(
     client: SocketAddr,
     server: SocketAddr,
     processes: &[Option<u32>],
@@ -72,9 +72,9 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (client, server) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
-        assert_eq!(of(client, server, &[None, Some(std::process::id())]), Some(1));
-        assert_eq!(of(client, server, &[Some(1), None]), None);
+        assert_eq!(find(client, server, &[None, Some(std::process::id())]), Some(1));
+        assert_eq!(find(client, server, &[Some(1), None]), None);
         drop(stream);
-        assert_eq!(of(client, server, &[Some(std::process::id())]), None);
+        assert_eq!(find(client, server, &[Some(std::process::id())]), None);
     }
 }

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Setting;
+use super::RunContext;
 use crate::http::{Request, Response, once};
-use crate::journal::{Completion, Delivery, Trouble};
-use crate::model::{self, Question};
+use crate::journal::{Completion, Delivery, FaultPeriod};
+use crate::model::{self, Prompt};
 use crate::nemesis::Kind;
 use crate::nemesis::partition::sever;
 use crate::peers::Peers;
@@ -32,15 +32,15 @@ const SPLIT_TEAM: usize = 2;
 /// The first team of the load.
 const LOAD_TEAM: usize = 3;
 /// How long the second side of that partition is asked: long enough to elect a leader.
-const SPLIT_ASKED: Duration = Duration::from_secs(6);
+const SPLIT_DURATION: Duration = Duration::from_secs(6);
 /// After so many refusals a user gives a team up: what a killed peer had reserved does not come back.
-const REFUSALS_MAX: usize = 3;
+const REJECTIONS_MAX: usize = 3;
 /// A request may wait 20 s for tokens that others have reserved, and 10 s for a lease.
-const ANSWER_MAX: Duration = Duration::from_secs(35);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Longest time that it takes to spend a quota while nothing is broken, and the pause between requests then.
-const SPEND_MAX: Duration = Duration::from_mins(2);
+const SPEND_TIMEOUT: Duration = Duration::from_mins(2);
 const SPEND_PAUSE: Duration = Duration::from_millis(20);
 /// Tokens of the last requests: five times five small ones take half a quota, and a few large ones the rest.
 const SMALL: usize = 90;
@@ -52,8 +52,8 @@ pub(crate) fn denies(team: usize) -> bool {
 }
 
 /// Starts the model, and puts the quotas before it.
-pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &Setting) -> anyhow::Result<()> {
-    let url = format!("http://{}/v1", server::start(servers, model::answer).await?);
+pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &RunContext) -> anyhow::Result<()> {
+    let url = format!("http://{}/v1", server::start(servers, model::respond).await?);
     let service = json!({ "ai": { "targets": [{ "provider": "compatible", "baseUrl": url }] } });
     let mut options = json!({
         "totalTokenLimit": { "limit": LIMIT, "period": "24h" },
@@ -68,15 +68,15 @@ pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &Setting) -> anyh
 }
 
 /// Starts a user of each peer.
-pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &Setting) {
+pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &RunContext) {
     let newest = Arc::new(AtomicUsize::new(LOAD_TEAM));
     for peer in 0..setting.peers() {
         tasks.spawn(run(peer, newest.clone(), setting.clone()));
     }
 }
 
-async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
-    let mut random = Random::of(setting.seed, 9000 + u64::try_from(peer).unwrap_or(0));
+async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: RunContext) {
+    let mut random = Random::for_client(setting.seed, 9000 + u64::try_from(peer).unwrap_or(0));
     let mut refusals = 0;
     while setting.stop.run_until_cancelled(sleep(random.up_to(PAUSE_MAX))).await.is_some() {
         // The team before tries again now and then: what is spent has to stay so.
@@ -85,10 +85,10 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
         let longest = if random.percent(10) { 400 } else { 60 };
         let (tokens, stream) = (1 + random.below(longest), random.percent(50));
         let max_tokens = (!stream || random.percent(50)).then(|| tokens + random.below(50));
-        let question = Question { tokens, max_tokens, stream };
-        let delivery = ask(peer, team, question, &setting).await;
+        let question = Prompt { tokens, max_tokens, stream };
+        let delivery = request_completion(peer, team, question, &setting).await;
         refusals = if delivery == Delivery::Reserved && back == 0 { refusals + 1 } else { 0 };
-        if delivery == Delivery::Spent || refusals >= REFUSALS_MAX {
+        if delivery == Delivery::Spent || refusals >= REJECTIONS_MAX {
             refusals = 0;
             newest.fetch_max(team + 1, Ordering::Relaxed);
         }
@@ -96,7 +96,7 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
 }
 
 /// Spends the quotas whose faults a schedule would hardly ever produce; then waits for a checkpoint.
-pub(crate) async fn spend_last(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn spend_last(peers: &mut Peers, setting: &RunContext) -> anyhow::Result<()> {
     spend_while_each_dies(peers, setting).await?;
     spend_on_both_sides(peers, setting).await?;
     spend_rest(setting).await?;
@@ -104,7 +104,7 @@ pub(crate) async fn spend_last(peers: &mut Peers, setting: &Setting) -> anyhow::
 }
 
 /// Each peer dies in turn and nothing else is broken, so that nothing may be forgotten.
-async fn spend_while_each_dies(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+async fn spend_while_each_dies(peers: &mut Peers, setting: &RunContext) -> anyhow::Result<()> {
     let all: Vec<usize> = (0..peers.count()).collect();
     for victim in 0..peers.count() {
         for team in CALM_TEAMS {
@@ -125,7 +125,7 @@ async fn spend_while_each_dies(peers: &mut Peers, setting: &Setting) -> anyhow::
 }
 
 /// A majority spends a quota. One of its peers restarts and reaches only the others, which never heard of that.
-async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+async fn spend_on_both_sides(peers: &mut Peers, setting: &RunContext) -> anyhow::Result<()> {
     let (pivot, from) = (peers.count() / 2, setting.clock.now());
     let (first, second): (Vec<_>, Vec<_>) =
         ((0..=pivot).collect(), (pivot..peers.count()).collect());
@@ -137,12 +137,12 @@ async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Re
     peers.spawn(pivot).await?;
     peers.wait_up().await?;
     let (mut spender, until) =
-        (Spender::new(SPLIT_TEAM, &second, setting), Instant::now() + SPLIT_ASKED);
+        (Spender::new(SPLIT_TEAM, &second, setting), Instant::now() + SPLIT_DURATION);
     while Instant::now() < until {
         spender.take(LARGE).await?;
     }
     peers.network().repair().await?;
-    setting.journal.open().troubles.push(Trouble {
+    setting.journal.open().troubles.push(FaultPeriod {
         from,
         to: setting.clock.now(),
         fault: Kind::Partition.name().to_owned(),
@@ -154,7 +154,7 @@ async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Re
 }
 
 /// Takes all that is left of those quotas.
-pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn spend_rest(setting: &RunContext) -> anyhow::Result<()> {
     let all: Vec<usize> = (0..setting.peers()).collect();
     for team in 0..LOAD_TEAM {
         Spender::new(team, &all, setting).take_all().await?;
@@ -166,24 +166,24 @@ pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
 struct Spender<'a> {
     team: usize,
     peers: &'a [usize],
-    setting: &'a Setting,
+    setting: &'a RunContext,
     turn: usize,
     deadline: Instant,
 }
 
 impl<'a> Spender<'a> {
-    fn new(team: usize, peers: &'a [usize], setting: &'a Setting) -> Self {
-        Self { team, peers, setting, turn: 0, deadline: Instant::now() + SPEND_MAX }
+    fn new(team: usize, peers: &'a [usize], setting: &'a RunContext) -> Self {
+        Self { team, peers, setting, turn: 0, deadline: Instant::now() + SPEND_TIMEOUT }
     }
 
     async fn take(&mut self, tokens: usize) -> anyhow::Result<Delivery> {
         let question =
-            Question { tokens, max_tokens: Some(tokens), stream: self.turn.is_multiple_of(2) };
+            Prompt { tokens, max_tokens: Some(tokens), stream: self.turn.is_multiple_of(2) };
         let peer = self.peers.get(self.turn % self.peers.len()).copied().unwrap_or(0);
-        let last = ask(peer, self.team, question, self.setting).await;
+        let last = request_completion(peer, self.team, question, self.setting).await;
         ensure!(
             Instant::now() < self.deadline,
-            "a quota is not spent after {SPEND_MAX:?}: {last:?}"
+            "a quota is not spent after {SPEND_TIMEOUT:?}: {last:?}"
         );
         self.turn += 1;
         sleep(SPEND_PAUSE).await;
@@ -201,7 +201,12 @@ impl<'a> Spender<'a> {
     }
 }
 
-async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) -> Delivery {
+async fn request_completion(
+    peer: usize,
+    team: usize,
+    question: Prompt,
+    setting: &RunContext,
+) -> Delivery {
     let address = setting.client.peers.get(peer).map_or("", |address| address.web.as_str());
     let request = Request {
         method: "POST",
@@ -211,7 +216,7 @@ async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) ->
         body: &question.body(),
     };
     let start = setting.clock.now();
-    let response = once(address, &request, ANSWER_MAX).await;
+    let response = once(address, &request, RESPONSE_TIMEOUT).await;
     let delivery = response.map_or(Delivery::Lost, |response| read(question, &response));
     let (end, stream) = (setting.clock.now(), question.stream);
     let completion = Completion { team, peer, stream, start, end, delivery: delivery.clone() };
@@ -219,7 +224,7 @@ async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) ->
     delivery
 }
 
-fn read(question: Question, response: &Response) -> Delivery {
+fn read(question: Prompt, response: &Response) -> Delivery {
     match response.status {
         200 => question
             .delivered(&response.text())

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::Setting;
+use super::RunContext;
 use crate::authority::Authority;
 use crate::client::{self, Call};
 use crate::history::Span;
@@ -26,21 +26,21 @@ const PACE: Duration = Duration::from_millis(250);
 /// An older name is renewed once in so many new ones.
 const RENEW_EVERY: u32 = 3;
 /// Pause before a router is put again, and how often it is.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
-const AGAIN_MAX: usize = 300;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const RETRIES_MAX: usize = 300;
 /// Longest wait for a handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for orders that a fault has hit: they are retried after one minute, then after two, then after four.
 const BACKOFF_MAX: Duration = Duration::from_mins(8);
 /// Longest wait for a certificate while a healthy majority orders it.
-const PROMPT_MAX: Duration = Duration::from_secs(30);
+const ISSUANCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two looks at a peer.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// What stands in each certificate that pebble has issued.
 const ISSUER: &[u8] = b"Pebble Intermediate CA";
 
 /// Adds and renews names until told to stop.
-pub(crate) async fn run(authority: Arc<Authority>, setting: Setting) {
+pub(crate) async fn run(authority: Arc<Authority>, setting: RunContext) {
     for number in 0_u32.. {
         let _stopped = setting.stop.run_until_cancelled(sleep(PACE * number)).await;
         let Some(_churn) = setting.churn().await else { break };
@@ -64,21 +64,21 @@ pub(crate) async fn run(authority: Arc<Authority>, setting: Setting) {
 }
 
 /// Looks at any name at any peer, until told to stop.
-pub(crate) async fn watch(setting: Setting) {
-    let mut random = Random::of(setting.seed, 7000);
-    while setting.stop.run_until_cancelled(sleep(LOOK)).await.is_some() {
+pub(crate) async fn watch(setting: RunContext) {
+    let mut random = Random::for_client(setting.seed, 7000);
+    while setting.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
         let name = {
             let names = &setting.journal.open().certificates.names;
             names.keys().nth(random.below(names.len())).cloned()
         };
         if let Some(name) = name {
-            look(&name, random.below(setting.peers()), &setting).await;
+            observe(&name, random.below(setting.peers()), &setting).await;
         }
     }
 }
 
 /// In a calm phase: a new name and its renewal are served promptly, and every peer serves what has been issued so far.
-pub(crate) async fn calm(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn calm(authority: &Authority, setting: &RunContext) -> anyhow::Result<()> {
     let peers: Vec<usize> = (0..setting.peers()).collect();
     // A renewal that is requested while the first order still runs would merge into it.
     if let Some(name) = order_promptly(&peers, authority, setting).await? {
@@ -103,11 +103,11 @@ pub(crate) async fn calm(authority: &Authority, setting: &Setting) -> anyhow::Re
 pub(crate) async fn order_promptly(
     peers: &[usize],
     authority: &Authority,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<Option<String>> {
     let name = format!("prompt-{}.test", setting.clock.now().0);
     // A majority that takes no write is the business of `liveness`.
-    let Ok(added) = timeout(PROMPT_MAX, add(&name, peers, authority, setting)).await else {
+    let Ok(added) = timeout(ISSUANCE_TIMEOUT, add(&name, peers, authority, setting)).await else {
         return Ok(None);
     };
     added?;
@@ -115,7 +115,10 @@ pub(crate) async fn order_promptly(
 }
 
 /// Waits until the authority has issued all that was acknowledged, as long as the backoff of a failed order may last.
-pub(crate) async fn await_orders(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn await_orders(
+    authority: &Authority,
+    setting: &RunContext,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + BACKOFF_MAX;
     loop {
         let issued = authority.issued()?;
@@ -124,17 +127,20 @@ pub(crate) async fn await_orders(authority: &Authority, setting: &Setting) -> an
         if setting.journal.open().certificates.names.iter().all(done) || Instant::now() > deadline {
             return Ok(());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Notes what each peer serves for each name at the end, and what the authority has issued.
-pub(crate) async fn last_look(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn record_final_state(
+    authority: &Authority,
+    setting: &RunContext,
+) -> anyhow::Result<()> {
     let names: Vec<String> = setting.journal.open().certificates.names.keys().cloned().collect();
     for name in &names {
         for peer in 0..setting.peers() {
             ensure!(
-                look(name, peer, setting).await.is_some(),
+                observe(name, peer, setting).await.is_some(),
                 "peer {} completes no handshake for {name}",
                 peer + 1
             );
@@ -148,7 +154,7 @@ pub(crate) async fn last_look(authority: &Authority, setting: &Setting) -> anyho
 }
 
 /// How many certificates a name must get.
-fn expected(name: &str, setting: &Setting) -> usize {
+fn expected(name: &str, setting: &RunContext) -> usize {
     1 + setting.journal.open().certificates.names.get(name).map_or(0, |known| known.renewals)
 }
 
@@ -158,19 +164,19 @@ async fn served_promptly(
     count: usize,
     peers: &[usize],
     authority: &Authority,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<bool> {
     let from = setting.clock.now();
     let mut late = peers.to_vec();
     while let Some(&peer) = late.last()
-        && setting.clock.now().since(from) < PROMPT_MAX
+        && setting.clock.now().since(from) < ISSUANCE_TIMEOUT
     {
-        let served = look(name, peer, setting).await.flatten();
+        let served = observe(name, peer, setting).await.flatten();
         let issued = authority.issued()?.remove(name).unwrap_or_default();
         if issued.len() >= count && served.as_ref() == issued.last() {
             late.pop();
         } else {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     let (span, in_time) = (Span { from, to: setting.clock.now() }, late.is_empty());
@@ -183,7 +189,7 @@ async fn served_promptly(
 }
 
 /// Asks once for a renewal.
-async fn renew(name: &str, peer: usize, setting: &Setting) {
+async fn renew(name: &str, peer: usize, setting: &RunContext) {
     let target = format!("/api/certificates/{name}/renew");
     let response = setting.client.call(peer, Call::new("POST", &target, "")).await;
     let mut history = setting.journal.open();
@@ -197,7 +203,7 @@ async fn renew(name: &str, peer: usize, setting: &Setting) {
 }
 
 /// Records what a peer serves for a name, and gives it; `None` without a handshake.
-async fn look(name: &str, peer: usize, setting: &Setting) -> Option<Option<u64>> {
+async fn observe(name: &str, peer: usize, setting: &RunContext) -> Option<Option<u64>> {
     let start = setting.clock.now();
     let leaf = certificate(&setting.client.peers.get(peer)?.secure, name).await?;
     let has = |text: &[u8]| leaf.windows(text.len()).any(|part| part == text);
@@ -221,10 +227,10 @@ async fn add(
     name: &str,
     peers: &[usize],
     authority: &Authority,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<()> {
     let hosts = peers.iter().filter_map(|&peer| setting.client.peers.get(peer)).map(Address::host);
-    authority.locate(name, &hosts.collect::<Vec<_>>()).await?;
+    authority.set_addresses(name, &hosts.collect::<Vec<_>>()).await?;
     let target = format!("/api/config/http/routers/{}", name.replace('.', "-"));
     let router = json!({
         "entryPoints": ["secure"],
@@ -233,13 +239,13 @@ async fn add(
         "tls": { "certResolver": "pebble" },
     });
     let body = router.to_string();
-    for &peer in peers.iter().cycle().take(AGAIN_MAX) {
+    for &peer in peers.iter().cycle().take(RETRIES_MAX) {
         let response = setting.client.call(peer, Call::new("PUT", &target, &body)).await;
         if response.is_ok_and(|response| matches!(response.status, 200 | 201)) {
             setting.journal.open().certificates.names.insert(name.to_owned(), Name::default());
             return Ok(());
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
     bail!("no peer accepts the router of {name}")
 }
@@ -251,14 +257,14 @@ async fn certificate(address: &str, name: &str) -> Option<Vec<u8>> {
         .with_safe_default_protocol_versions()
         .ok()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Holder(provider)))
+        .with_custom_certificate_verifier(Arc::new(AnyIssuerVerifier(provider)))
         .with_no_client_auth();
     let server = ServerName::try_from(name.to_owned()).ok()?;
     let handshake = async {
         let stream = TcpStream::connect(address).await.ok()?;
         TlsConnector::from(Arc::new(config)).connect(server, stream).await.ok()
     };
-    let stream = timeout(HANDSHAKE_MAX, handshake).await.ok()??;
+    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.ok()??;
     Some(stream.get_ref().1.peer_certificates()?.first()?.to_vec())
 }
 
@@ -277,9 +283,9 @@ fn serial(der: &[u8]) -> Option<u64> {
 
 /// Believes any certificate whose key the server holds: who has issued it is looked at afterwards.
 #[derive(Debug)]
-struct Holder(Arc<CryptoProvider>);
+struct AnyIssuerVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Holder {
+impl ServerCertVerifier for AnyIssuerVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Setting;
+use super::RunContext;
 use crate::client::Write;
-use crate::history::{Action, Condition, Moment, Operation, Outcome};
+use crate::history::{Action, Condition, Operation, Outcome, Timestamp};
 use crate::random::Random;
 
 /// Users at once.
@@ -19,15 +19,15 @@ pub(crate) const REGISTERS: usize = 6;
 /// Longest pause between two operations of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(15);
 /// How often a write is sent again while its outcome is not known.
-const AGAIN_MAX: usize = 8;
+const RETRIES_MAX: usize = 8;
 /// Pause before it is.
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One user.
 pub(crate) struct User {
     number: usize,
     random: Random,
-    setting: Setting,
+    setting: RunContext,
     /// Writes so far.
     writes: u64,
     /// The newest revision of each register that this user has seen.
@@ -40,13 +40,13 @@ struct Invocation {
     peer: usize,
     register: usize,
     action: Action,
-    start: Moment,
+    start: Timestamp,
 }
 
 impl User {
-    pub(crate) fn new(number: usize, setting: Setting) -> Self {
+    pub(crate) fn new(number: usize, setting: RunContext) -> Self {
         let user = u64::try_from(number).unwrap_or(0);
-        let random = Random::of(setting.seed, 1000 + user);
+        let random = Random::for_client(setting.seed, 1000 + user);
         Self { number, random, setting, writes: 0, known: [0; REGISTERS] }
     }
 
@@ -106,8 +106,8 @@ impl User {
         let start = self.setting.clock.now();
         let mut outcome = self.setting.client.write(peer, &write).await;
         if with_key && matches!(outcome, Outcome::Unknown { .. }) {
-            for _ in 0..AGAIN_MAX {
-                sleep(AGAIN_AFTER).await;
+            for _ in 0..RETRIES_MAX {
+                sleep(RETRY_INTERVAL).await;
                 peer = (peer + 1) % self.setting.peers();
                 // Another answer than success says nothing of the write that was sent before.
                 if let done @ Outcome::Ok { .. } = self.setting.client.write(peer, &write).await {

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::task::JoinSet;
 
 use crate::history::Clock;
-use crate::journal::{Holding, Journal};
+use crate::journal::{AddressChange, Journal};
 use crate::peers::Address;
 
 pub(crate) const ADDRESSES: [&str; 3] = ["192.0.2.10", "192.0.2.11", "2001:db8::10"];
@@ -80,7 +80,12 @@ pub(crate) async fn start(
             let is_change = if holds { held.insert(key.clone()) } else { held.remove(&key) };
             if is_change {
                 let (peer, address) = key;
-                journal.open().holdings.push(Holding { at: clock.now(), peer, address, holds });
+                journal.open().holdings.push(AddressChange {
+                    at: clock.now(),
+                    peer,
+                    address,
+                    holds,
+                });
             }
         }
     });

@@ -12,20 +12,20 @@ use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Setting;
-use super::traffic::ANSWER_MAX;
+use super::RunContext;
+use super::traffic::RESPONSE_TIMEOUT;
 use crate::client::Call;
 use crate::history::Loss;
 use crate::http::{Connection, Request};
-use crate::journal::Guarded;
+use crate::journal::GuardResults;
 use crate::random::Random;
-use crate::server::{self, Asked};
+use crate::server::{self, ReceivedRequest};
 
 /// Longest pause between two requests of a user, and between two changes of the options.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 /// Longest wait until a new cluster serves through the middleware.
-const READY_MAX: Duration = Duration::from_mins(1);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// The word that the firewall refuses.
 const FORBIDDEN: &str = "contraband";
 
@@ -61,7 +61,7 @@ impl Guard {
     }
 
     /// Why this request should not have reached the server.
-    fn breach(self, asked: &Asked) -> Option<String> {
+    fn breach(self, asked: &ReceivedRequest) -> Option<String> {
         let (target, mark) = (asked.target.as_str(), asked.header("x-mark").unwrap_or_default());
         let body = String::from_utf8_lossy(&asked.body);
         let breached = match self {
@@ -71,8 +71,11 @@ impl Guard {
         breached.then(|| format!("`{target}` with the mark `{mark}` and the body `{body}`"))
     }
 
-    fn random(self, user: usize, setting: &Setting) -> Random {
-        Random::of(setting.seed, 8000 + self as u64 * 100 + u64::try_from(user).unwrap_or(0))
+    fn random(self, user: usize, setting: &RunContext) -> Random {
+        Random::for_client(
+            setting.seed,
+            8000 + self as u64 * 100 + u64::try_from(user).unwrap_or(0),
+        )
     }
 }
 
@@ -84,7 +87,7 @@ pub(crate) fn startup(folder: &Path) -> anyhow::Result<String> {
         "source": std::path::absolute(path)?.display().to_string(),
         "hash": format!("{:x}", Sha256::digest(&wasm)),
         // A peer may be made to stand still in the middle of a call, for longer than the default.
-        "settings": { "timeout": format!("{}s", ANSWER_MAX.as_secs()) },
+        "settings": { "timeout": format!("{}s", RESPONSE_TIMEOUT.as_secs()) },
     });
     Ok(format!("experimental: {}\n", json!({ "plugins": { "mark": plugin } })))
 }
@@ -93,13 +96,13 @@ pub(crate) fn startup(folder: &Path) -> anyhow::Result<String> {
 pub(crate) async fn set_up(
     guard: Guard,
     servers: &mut JoinSet<()>,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<()> {
     let (journal, clock) = (setting.journal.clone(), setting.clock);
     let none = vec![0; setting.peers()];
-    let seen = Guarded { served: none.clone(), refused: none, ..Guarded::default() };
+    let seen = GuardResults { served: none.clone(), refused: none, ..GuardResults::default() };
     journal.open().guarded.insert(guard, seen);
-    let answer = move |asked: &Asked| {
+    let answer = move |asked: &ReceivedRequest| {
         if let Some(breach) = guard.breach(asked) {
             journal.open().guarded.entry(guard).or_default().breaches.push((clock.now(), breach));
         }
@@ -108,7 +111,7 @@ pub(crate) async fn set_up(
     let url = format!("http://{}", server::start(servers, answer).await?);
     let service = json!({ "loadBalancer": { "servers": [{ "url": url }] } });
     setting.client.route(guard.name(), &guard.middleware(0), &service).await?;
-    let deadline = Instant::now() + READY_MAX;
+    let deadline = Instant::now() + READY_TIMEOUT;
     for peer in 0..setting.peers() {
         let mut user = User::new(guard, peer, setting.clone());
         while let Err(error) = user.request(false).await {
@@ -120,14 +123,14 @@ pub(crate) async fn set_up(
 }
 
 /// Starts a user of each peer, and one who changes the options.
-pub(crate) fn start(guard: Guard, tasks: &mut JoinSet<()>, setting: &Setting) {
+pub(crate) fn start(guard: Guard, tasks: &mut JoinSet<()>, setting: &RunContext) {
     for peer in 0..setting.peers() {
         tasks.spawn(User::new(guard, peer, setting.clone()).run());
     }
     tasks.spawn(change(guard, setting.clone()));
 }
 
-async fn change(guard: Guard, setting: Setting) {
+async fn change(guard: Guard, setting: RunContext) {
     let mut random = guard.random(setting.peers(), &setting);
     let target = format!("/api/config/http/middlewares/{}", guard.name());
     let mut version = 0;
@@ -148,18 +151,18 @@ struct User {
     guard: Guard,
     peer: usize,
     random: Random,
-    setting: Setting,
+    setting: RunContext,
     /// Of the last request.
     sent: Option<Instant>,
 }
 
 impl User {
-    fn new(guard: Guard, peer: usize, setting: Setting) -> Self {
+    fn new(guard: Guard, peer: usize, setting: RunContext) -> Self {
         Self { guard, peer, random: guard.random(peer, &setting), setting, sent: None }
     }
 
     async fn run(mut self) {
-        let (Setting { clock, journal, stop, .. }, peer) = (self.setting.clone(), self.peer);
+        let (RunContext { clock, journal, stop, .. }, peer) = (self.setting.clone(), self.peer);
         while stop.run_until_cancelled(sleep(self.random.up_to(PAUSE_MAX))).await.is_some() {
             let forbidden = self.guard == Guard::Firewall && self.random.percent(50);
             let start = clock.now();
@@ -192,7 +195,7 @@ impl User {
             body: &body,
         };
         let address = self.setting.client.peers.get(self.peer).context("there is no such peer")?;
-        let deadline = Instant::now() + ANSWER_MAX;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let mut connection = Connection::open(&address.web, deadline).await?;
         let response = connection.send(&request, deadline).await;
         self.sent = connection.sent();
@@ -209,7 +212,9 @@ mod tests {
 
     fn breaches(guard: Guard, target: &str, mark: Option<&str>, body: &str) -> bool {
         let headers = mark.iter().map(|&mark| ("x-mark".to_owned(), mark.to_owned())).collect();
-        guard.breach(&Asked { target: target.to_owned(), headers, body: body.into() }).is_some()
+        guard
+            .breach(&ReceivedRequest { target: target.to_owned(), headers, body: body.into() })
+            .is_some()
     }
 
     #[test]

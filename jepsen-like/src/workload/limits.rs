@@ -7,11 +7,11 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::Setting;
+use super::RunContext;
 use crate::client;
 use crate::history::Span;
 use crate::http::{Connection, Request, once};
-use crate::journal::{Offer, Passed};
+use crate::journal::{Admission, OfferedLoad};
 use crate::random::Random;
 
 /// Requests a second, and how many at once.
@@ -19,20 +19,20 @@ pub(crate) const AVERAGE: u32 = 100;
 pub(crate) const BURST: u32 = 30;
 const HOST: &str = "limited.test";
 /// Longest wait for an answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a request without an answer.
-const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(50);
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a user stays as busy as it is.
-const MOOD_MAX: Duration = Duration::from_secs(3);
+const RATE_PHASE_MAX: Duration = Duration::from_secs(3);
 /// Pauses between two requests of a busy user, of one that is not, and of one that rests.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(12), Duration::from_secs(1)];
 /// Has a limit with an equal average, and a load below it.
-const MODEST_HOST: &str = "modest.test";
+const UNDER_LIMIT_HOST: &str = "modest.test";
 /// What the cluster guide asks for where requests are spread at random.
-const MODEST_BURST_PER_PEER: usize = 10;
+const UNDER_LIMIT_BURST_PER_PEER: usize = 10;
 /// Between two requests of that load: 60 % of the limit.
-const MODEST_INTERVAL: Duration = Duration::from_micros(1_000_000 * 100 / 60 / AVERAGE as u64);
+const UNDER_LIMIT_INTERVAL: Duration = Duration::from_micros(1_000_000 * 100 / 60 / AVERAGE as u64);
 /// Of a hundred of them, so many go to one peer, which needs more than its even share for that.
 const BUSIEST_PERCENT: usize = 75;
 /// Shares have so long to follow that load.
@@ -41,10 +41,10 @@ const WARM_UP: Duration = Duration::from_secs(3);
 const COUNTED_MIN: usize = 200;
 
 /// Puts the limits in force at all peers.
-pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
-    let modest_burst = MODEST_BURST_PER_PEER * setting.peers();
+pub(crate) async fn set_up(setting: &RunContext) -> anyhow::Result<()> {
+    let modest_burst = UNDER_LIMIT_BURST_PER_PEER * setting.peers();
     for (name, host, burst) in
-        [("limited", HOST, json!(BURST)), ("modest", MODEST_HOST, json!(modest_burst))]
+        [("limited", HOST, json!(BURST)), ("modest", UNDER_LIMIT_HOST, json!(modest_burst))]
     {
         let middleware = json!({ "rateLimit": {
             "average": AVERAGE, "burst": burst, "sourceCriterion": { "requestHost": true },
@@ -60,12 +60,12 @@ pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
 }
 
 /// Offers a load below the limit for `length` or more. No request waits for the one before it, which would hide a slow limiter.
-pub(crate) async fn offer(length: Duration, setting: &Setting) {
+pub(crate) async fn offer(length: Duration, setting: &RunContext) {
     let turn = setting.journal.open().offers.len();
-    let mut random = Random::of(setting.seed, 4100);
+    let mut random = Random::for_client(setting.seed, 4100);
     let start = setting.clock.now();
     let (from, mut counted) = (start.after(WARM_UP), 0);
-    let mut ticks = interval(MODEST_INTERVAL);
+    let mut ticks = interval(UNDER_LIMIT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut requests = JoinSet::new();
     while setting.clock.now() < start.after(length) || counted < COUNTED_MIN {
@@ -79,32 +79,36 @@ pub(crate) async fn offer(length: Duration, setting: &Setting) {
         let (address, counts) = (address.web.clone(), setting.clock.now() >= from);
         counted += usize::from(counts);
         requests.spawn(async move {
-            let request =
-                Request { method: "GET", target: "/", host: MODEST_HOST, ..Request::default() };
-            let response = once(&address, &request, ANSWER_MAX).await;
+            let request = Request {
+                method: "GET",
+                target: "/",
+                host: UNDER_LIMIT_HOST,
+                ..Request::default()
+            };
+            let response = once(&address, &request, RESPONSE_TIMEOUT).await;
             counts.then(|| response.is_ok_and(|response| response.status == 200))
         });
     }
     let span = Span { from, to: setting.clock.now() };
     let outcomes: Vec<bool> = requests.join_all().await.into_iter().flatten().collect();
     let passed = outcomes.iter().filter(|passed| **passed).count();
-    setting.journal.open().offers.push(Offer { span, sent: outcomes.len(), passed });
+    setting.journal.open().offers.push(OfferedLoad { span, sent: outcomes.len(), passed });
 }
 
 /// Makes requests through one peer until told to stop. What is lost is `traffic`'s business.
-pub(crate) async fn run(peer: usize, setting: Setting) {
+pub(crate) async fn run(peer: usize, setting: RunContext) {
     let address = setting.client.peers.get(peer).map_or("", |address| address.web.as_str());
-    let mut random = Random::of(setting.seed, 4000 + u64::try_from(peer).unwrap_or(0));
+    let mut random = Random::for_client(setting.seed, 4000 + u64::try_from(peer).unwrap_or(0));
     let request = Request { method: "GET", target: "/limited", host: HOST, ..Request::default() };
     let mut connection: Option<Connection> = None;
     let (mut pause, mut mood) = (PAUSES[0], Instant::now());
     while !setting.stop.is_cancelled() {
         if Instant::now() >= mood {
             pause = PAUSES.get(random.below(PAUSES.len())).copied().unwrap_or_default();
-            mood = Instant::now() + random.up_to(MOOD_MAX);
+            mood = Instant::now() + random.up_to(RATE_PHASE_MAX);
         }
         let start = setting.clock.now();
-        let deadline = Instant::now() + ANSWER_MAX;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let answer = async {
             let mut open = match connection.take().filter(Connection::reusable) {
                 Some(open) => open,
@@ -117,11 +121,11 @@ pub(crate) async fn run(peer: usize, setting: Setting) {
         let wait = match answer.await {
             Ok(200) => {
                 let end = setting.clock.now();
-                setting.journal.open().passed.push(Passed { peer, start, end });
+                setting.journal.open().passed.push(Admission { peer, start, end });
                 pause
             }
             Ok(_) => pause,
-            Err(_lost) => PAUSE_AFTER_LOSS,
+            Err(_lost) => ERROR_BACKOFF,
         };
         let left = mood.saturating_duration_since(Instant::now());
         let _stopped = setting.stop.run_until_cancelled(sleep(wait.min(left))).await;

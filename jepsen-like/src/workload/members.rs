@@ -8,18 +8,18 @@ use anyhow::{Context as _, bail, ensure};
 use tokio::process::Child;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Setting, documents, sets};
+use super::{RunContext, documents, sets};
 use crate::client::{Call, Client};
-use crate::history::Moment;
-use crate::journal::Stay;
+use crate::history::Timestamp;
+use crate::journal::GuestMembership;
 use crate::output;
 use crate::peers::Guest;
 use crate::random::Random;
 
 /// Longest wait until the guest votes, while other things break, and until it is gone.
-const CHANGE_MAX: Duration = Duration::from_mins(2);
+const CHANGE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Pause between two looks or tries.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time that the guest stays once it votes, and that it is away.
 const STAY_MAX: Duration = Duration::from_secs(5);
 /// The registers' users have the numbers before this one.
@@ -27,23 +27,23 @@ const USER: usize = documents::CLIENTS + 2;
 
 /// How a guest goes.
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Departure {
     Leaves,
     Dies,
     LosesItsDisk,
 }
 
 /// Lets the guest come and go until told to stop; what has begun is finished.
-pub(crate) async fn run(guest: Guest, setting: Setting) {
-    let mut random = Random::of(setting.seed, 6000);
-    let client = Client::of_guest(guest.address.clone(), &setting.client);
-    let own = Setting { client, ..setting.clone() };
+pub(crate) async fn run(guest: Guest, setting: RunContext) {
+    let mut random = Random::for_client(setting.seed, 6000);
+    let client = Client::for_guest(guest.address.clone(), &setting.client);
+    let own = RunContext { client, ..setting.clone() };
     let mut host = Host { guest, setting, own, child: None, settled: None, was_removed: false };
     while let Some(churn) = host.setting.churn().await {
         let way = match random.below(3) {
-            0 => Way::Leaves,
-            1 => Way::Dies,
-            _ => Way::LosesItsDisk,
+            0 => Departure::Leaves,
+            1 => Departure::Dies,
+            _ => Departure::LosesItsDisk,
         };
         let (rest, away) = (random.up_to(STAY_MAX), random.up_to(STAY_MAX));
         let start = host.setting.clock.now();
@@ -54,7 +54,13 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
         }
         let (end, broken) = (host.setting.clock.now(), problem.is_some());
         let (how, settled) = (format!("{way:?}"), host.settled.take());
-        host.setting.journal.open().stays.push(Stay { start, end, settled, how, problem });
+        host.setting.journal.open().stays.push(GuestMembership {
+            start,
+            end,
+            settled,
+            how,
+            problem,
+        });
         drop(churn);
         if broken {
             // Its logs are worth more than another try.
@@ -67,30 +73,30 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
 struct Host {
     guest: Guest,
     /// Of the peers.
-    setting: Setting,
+    setting: RunContext,
     /// A setting whose only peer is the guest.
-    own: Setting,
+    own: RunContext,
     child: Option<Child>,
-    /// As [`Stay::settled`], of the stay that goes on.
-    settled: Option<(Moment, Moment)>,
+    /// As [`GuestMembership::settled`], of the stay that goes on.
+    settled: Option<(Timestamp, Timestamp)>,
     /// A removal outlasts the disk, so the guest returns only if it is told to join.
     was_removed: bool,
 }
 
 impl Host {
-    async fn stay(&mut self, way: Way, rest: Duration) -> anyhow::Result<()> {
-        self.arrive().await?;
+    async fn stay(&mut self, way: Departure, rest: Duration) -> anyhow::Result<()> {
+        self.join().await?;
         let arrived = self.setting.clock.now();
         let _stopped = self.setting.stop.run_until_cancelled(sleep(rest)).await;
         let _absent = self.setting.absence.clone().lock_owned().await;
         self.settled = Some((arrived, self.setting.clock.now()));
         match way {
-            Way::Leaves => self.leave().await?,
-            Way::Dies => self.die().await?,
-            Way::LosesItsDisk => {
-                self.die().await?;
+            Departure::Leaves => self.leave().await?,
+            Departure::Dies => self.kill().await?,
+            Departure::LosesItsDisk => {
+                self.kill().await?;
                 self.guest.wipe()?;
-                self.arrive().await?;
+                self.join().await?;
                 self.leave().await?;
             }
         }
@@ -100,23 +106,23 @@ impl Host {
     }
 
     /// Starts it, waits until it votes, and reads all that was acknowledged through it.
-    async fn arrive(&mut self) -> anyhow::Result<()> {
+    async fn join(&mut self) -> anyhow::Result<()> {
         let asks_to_join = std::mem::take(&mut self.was_removed);
         self.child = Some(self.guest.spawn()?);
-        let deadline = Instant::now() + CHANGE_MAX;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         while !self.votes().await {
             if let Some(child) = &mut self.child
                 && let Some(status) = child.try_wait()?
             {
                 bail!("the guest exited unexpectedly: {status}");
             }
-            ensure!(Instant::now() < deadline, "the guest is not a voter after {CHANGE_MAX:?}");
+            ensure!(Instant::now() < deadline, "the guest is not a voter after {CHANGE_TIMEOUT:?}");
             if asks_to_join {
                 // It fails until the guest listens and finds a quorum.
                 let call = Call::new("POST", "/api/cluster/join", "");
                 let _response = self.own.client.call(0, call).await;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let mut user = documents::User::new(USER, self.own.clone());
         for register in 0..documents::REGISTERS {
@@ -136,7 +142,7 @@ impl Host {
 
     /// It is told to leave, and ends.
     async fn leave(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + CHANGE_MAX;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             let call = Call::new("POST", "/api/cluster/leave", "");
             let answer = self.own.client.call(0, call).await;
@@ -145,18 +151,18 @@ impl Host {
             }
             let said = answer.map(|answer| format!("{} {}", answer.status, answer.text()));
             ensure!(Instant::now() < deadline, "the guest cannot leave: {said:?}");
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let mut child = self.child.take().context("the guest is not running")?;
         let status =
-            timeout(CHANGE_MAX, child.wait()).await.context("the guest does not exit")??;
+            timeout(CHANGE_TIMEOUT, child.wait()).await.context("the guest does not exit")??;
         // With 1 where nobody could tell it in time whether it is out.
         let known = matches!(status.code(), Some(0 | 1));
         ensure!(known, "the guest that was told to leave exited with {status}");
         Ok(())
     }
 
-    async fn die(&mut self) -> anyhow::Result<()> {
+    async fn kill(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().context("the guest is not running")?;
         child.kill().await.context("killing the guest")
     }
@@ -164,7 +170,7 @@ impl Host {
     /// Removes the guest, if it is still a member, and waits until every peer has said that it is gone. One peer is not
     /// enough: if it lags, it may not have heard of the guest yet.
     async fn removed(&self) -> anyhow::Result<()> {
-        let (deadline, name) = (Instant::now() + CHANGE_MAX, &self.guest.address.name);
+        let (deadline, name) = (Instant::now() + CHANGE_TIMEOUT, &self.guest.address.name);
         let target = format!("/api/cluster/remove?name={name}");
         let (client, mut confirmed) = (&self.setting.client, BTreeSet::new());
         for peer in (0..self.setting.peers()).cycle() {
@@ -184,7 +190,7 @@ impl Host {
                 Err(error) => format!("{error:?}"),
             };
             ensure!(Instant::now() < deadline, "the guest cannot be removed: {response}");
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -116,18 +116,18 @@ impl Workload {
     }
 
     /// What this machine lacks for it.
-    pub(crate) fn lacks(self) -> Option<&'static str> {
+    pub(crate) fn missing_requirement(self) -> Option<&'static str> {
         if self == Self::Floating && !floating::is_possible() {
             return Some("root, unshare and ip (Debian's package iproute2)");
         }
-        let lacks = self == Self::Certificates && !authority::is_here();
+        let lacks = self == Self::Certificates && !authority::is_installed();
         lacks.then_some("pebble (Debian's package pebble)")
     }
 }
 
 /// What all of them need. Clones are cheap.
 #[derive(Clone)]
-pub(crate) struct Setting {
+pub(crate) struct RunContext {
     pub(crate) client: Client,
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
@@ -145,7 +145,7 @@ pub(crate) struct Setting {
     pub(crate) quiet: Arc<RwLock<()>>,
 }
 
-impl Setting {
+impl RunContext {
     /// The number of peers, without the guest.
     pub(crate) fn peers(&self) -> usize {
         self.client.peers.len()

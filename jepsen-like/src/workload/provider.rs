@@ -9,13 +9,13 @@ use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Setting;
+use super::RunContext;
 use crate::client;
 use crate::history::Clock;
-use crate::journal::Seen;
+use crate::journal::VersionChange;
 
 /// Pause between two looks at a peer.
-const PAUSE: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// A new version comes so often, in microseconds.
 const VERSION_EVERY: u64 = 100_000;
 
@@ -35,7 +35,7 @@ impl Source {
     }
 
     /// What the endpoint answers: the version is the time.
-    pub(crate) fn answer(&self) -> Vec<u8> {
+    pub(crate) fn respond(&self) -> Vec<u8> {
         if !self.stop.is_cancelled() {
             self.newest.store(self.clock.now().0 / VERSION_EVERY + 1, Ordering::Relaxed);
         }
@@ -60,7 +60,7 @@ pub(crate) fn startup(address: &str) -> String {
 }
 
 /// Looks at the version that one peer follows, until told to stop.
-pub(crate) async fn run(peer: usize, setting: Setting) {
+pub(crate) async fn run(peer: usize, setting: RunContext) {
     let mut last = None;
     while !setting.stop.is_cancelled() {
         let start = setting.clock.now();
@@ -69,8 +69,8 @@ pub(crate) async fn run(peer: usize, setting: Setting) {
         if let Some(version) = version.filter(|version| last != Some(*version)) {
             last = Some(version);
             let end = setting.clock.now();
-            setting.journal.open().seen.push(Seen { peer, start, end, version });
+            setting.journal.open().seen.push(VersionChange { peer, start, end, version });
         }
-        let _stopped = setting.stop.run_until_cancelled(sleep(PAUSE)).await;
+        let _stopped = setting.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await;
     }
 }

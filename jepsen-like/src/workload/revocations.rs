@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::Setting;
-use super::traffic::ANSWER_MAX;
+use super::RunContext;
+use super::traffic::RESPONSE_TIMEOUT;
 use crate::client::Call;
 use crate::history::Span;
 use crate::http::{Request, Response, once};
 use crate::identity_provider;
-use crate::journal::{Revoked, Survivor};
+use crate::journal::{RevocationResults, Survivor};
 use crate::random::Random;
-use crate::server::{self, Asked, Reply};
+use crate::server::{self, ReceivedRequest, Reply};
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Earlier revocations that a user tries again, for peers that were away at the time.
-const REMEMBERED: usize = 20;
+const RECHECKED_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -48,10 +48,10 @@ pub(crate) type Pages = Arc<Mutex<HashMap<String, (bool, u64)>>>;
 pub(crate) async fn set_up(
     kind: Revocation,
     servers: &mut JoinSet<()>,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<()> {
     let pages = setting.pages.clone();
-    let page = move |asked: &Asked| {
+    let page = move |asked: &ReceivedRequest| {
         let mut pages = pages.lock();
         let (has_changed, fetches) = pages.entry(asked.target.clone()).or_default();
         *fetches += 1;
@@ -67,13 +67,13 @@ pub(crate) async fn set_up(
     };
     let service =
         json!({ "loadBalancer": { "servers": [{ "url": format!("http://{address}") }] } });
-    setting.journal.open().revoked.insert(kind, Revoked::default());
+    setting.journal.open().revoked.insert(kind, RevocationResults::default());
     setting.client.route(kind.name(), &json!({ "plugin": plugin }), &service).await
 }
 
-pub(crate) fn start(kind: Revocation, tasks: &mut JoinSet<()>, setting: &Setting) {
+pub(crate) fn start(kind: Revocation, tasks: &mut JoinSet<()>, setting: &RunContext) {
     for peer in 0..setting.peers() {
-        let random = Random::of(setting.seed, 9000 + kind as u64 * 100 + peer as u64);
+        let random = Random::for_client(setting.seed, 9000 + kind as u64 * 100 + peer as u64);
         tasks.spawn(User { kind, peer, random, setting: setting.clone() }.run());
     }
 }
@@ -95,7 +95,7 @@ struct User {
     kind: Revocation,
     peer: usize,
     random: Random,
-    setting: Setting,
+    setting: RunContext,
 }
 
 impl User {
@@ -106,16 +106,16 @@ impl User {
             // An attempt that fails promises nothing.
             if let Some(Ok(acknowledged)) = stop.run_until_cancelled(self.revoke(name)).await {
                 self.try_everywhere(&acknowledged).await;
-                past.truncate(REMEMBERED - 1);
+                past.truncate(RECHECKED_MAX - 1);
                 past.push_front(acknowledged);
             }
-            if let Some(earlier) = past.get(self.random.below(REMEMBERED)) {
+            if let Some(earlier) = past.get(self.random.below(RECHECKED_MAX)) {
                 stop.run_until_cancelled(self.try_everywhere(earlier)).await;
             }
         }
     }
 
-    fn note(&self, change: impl FnOnce(&mut Revoked)) {
+    fn record(&self, change: impl FnOnce(&mut RevocationResults)) {
         change(self.setting.journal.open().revoked.entry(self.kind).or_default());
     }
 
@@ -128,13 +128,13 @@ impl User {
         Ok(once(
             &address.web,
             &Request { method: "GET", target, host: &host, headers: &headers, body: &[] },
-            ANSWER_MAX,
+            RESPONSE_TIMEOUT,
         )
         .await?)
     }
 
     /// Whether each peer gives the old page, or admits the session. All are asked at once.
-    async fn works(&self, access: &Access) -> Vec<(bool, Span)> {
+    async fn grants_access(&self, access: &Access) -> Vec<(bool, Span)> {
         let clock = self.setting.clock;
         let one = |peer| async move {
             let (from, response) =
@@ -148,8 +148,8 @@ impl User {
     }
 
     async fn try_everywhere(&self, acknowledged: &Acknowledged) {
-        let results = self.works(&acknowledged.access).await;
-        self.note(|seen| {
+        let results = self.grants_access(&acknowledged.access).await;
+        self.record(|seen| {
             for (peer, (works, used)) in results.into_iter().enumerate() {
                 seen.tried += 1;
                 let is_vouched = acknowledged.peers.contains(&peer);
@@ -171,7 +171,7 @@ impl User {
             String::new()
         };
         let access = Access { target, cookie };
-        let is_shared = self.works(&access).await.iter().all(|(works, _)| *works);
+        let is_shared = self.grants_access(&access).await.iter().all(|(works, _)| *works);
         let is_effective =
             is_shared && (self.kind == Revocation::Logout || self.is_cached(&access).await);
         let from = self.setting.clock.now();
@@ -183,14 +183,14 @@ impl User {
                 vec![self.peer]
             }
         };
-        self.note(|seen| seen.effective += u64::from(is_effective));
+        self.record(|seen| seen.effective += u64::from(is_effective));
         Ok(Acknowledged { access, during: Span { from, to: self.setting.clock.now() }, peers })
     }
 
     async fn is_cached(&self, access: &Access) -> bool {
         let fetches = || self.setting.pages.lock().get(&access.target).map(|(_, fetches)| *fetches);
         let before = fetches();
-        self.works(access).await;
+        self.grants_access(access).await;
         fetches() == before
     }
 

@@ -13,28 +13,28 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Setting;
+use super::RunContext;
 use crate::client;
 use crate::history::Span;
 use crate::http::{Request, once};
-use crate::journal::{Learned, Visit};
+use crate::journal::{LearnedSession, SessionRequest};
 use crate::random::Random;
 use crate::server;
 
 /// Clients that are known before the first fault.
 pub(crate) const SESSIONS: usize = 60;
 /// Servers that stay; a session belongs to one of them.
-const STAYING: usize = 4;
+const PERMANENT_SERVERS: usize = 4;
 /// Servers that come and go, and how their names begin.
-const PASSING: usize = 3;
-pub(crate) const PASSING_NAME: &str = "passing";
+const TRANSIENT_SERVERS: usize = 3;
+pub(crate) const TRANSIENT_PREFIX: &str = "passing";
 /// What makes each peer tell how many sessions it has learned.
 pub(crate) const STARTUP: &str = "metrics:\n  prometheus: {}\n";
 const HOST: &str = "sessions.test";
 const SERVICE: &str = "sessions";
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait until all peers know all sessions.
-const LEARNED_MAX: Duration = Duration::from_secs(30);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest pause between two visits, and between two changes of the servers.
 const VISIT_MAX: Duration = Duration::from_millis(60);
 const CHANGE_MAX: Duration = Duration::from_secs(3);
@@ -47,8 +47,8 @@ const NEWEST: usize = 5;
 /// Starts the servers; gives their addresses.
 pub(crate) async fn servers(tasks: &mut JoinSet<()>) -> std::io::Result<Vec<String>> {
     let mut addresses = Vec::new();
-    for number in 0..STAYING + PASSING {
-        let kind = if number < STAYING { "server" } else { PASSING_NAME };
+    for number in 0..PERMANENT_SERVERS + TRANSIENT_SERVERS {
+        let kind = if number < PERMANENT_SERVERS { "server" } else { TRANSIENT_PREFIX };
         let name = format!("{kind}-{number}").into_bytes();
         addresses.push(server::start(tasks, move |_| name.clone()).await?);
     }
@@ -63,9 +63,9 @@ fn service<'a>(addresses: impl Iterator<Item = &'a String>) -> Value {
 }
 
 /// Puts the service in force, makes the first request of each session, and waits until all peers know of it.
-pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Result<()> {
+pub(crate) async fn set_up(servers: &[String], setting: &RunContext) -> anyhow::Result<()> {
     let path = format!("http/services/{SERVICE}");
-    setting.client.put(0, &path, &service(servers.iter().take(STAYING))).await?;
+    setting.client.put(0, &path, &service(servers.iter().take(PERMANENT_SERVERS))).await?;
     let mut router = client::router(HOST, 1);
     if let Some(router) = router.as_object_mut() {
         router.insert("service".to_owned(), json!(SERVICE));
@@ -77,10 +77,10 @@ pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Res
             "a new session gets no response"
         );
     }
-    let deadline = Instant::now() + LEARNED_MAX;
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
     for peer in 0..setting.peers() {
         loop {
-            let known = known(peer, setting).await?;
+            let known = learned_count(peer, setting).await?;
             if known >= SESSIONS {
                 break;
             }
@@ -94,7 +94,7 @@ pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Res
 }
 
 /// Sessions that a peer has learned from the log.
-async fn known(peer: usize, setting: &Setting) -> anyhow::Result<usize> {
+async fn learned_count(peer: usize, setting: &RunContext) -> anyhow::Result<usize> {
     let metrics = setting.client.call(peer, client::Call::new("GET", "/metrics", "")).await?.text();
     let line = metrics.lines().find(|line| line.starts_with("pontoon_sessions_learned{"));
     let count = line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0");
@@ -102,23 +102,23 @@ async fn known(peer: usize, setting: &Setting) -> anyhow::Result<usize> {
 }
 
 /// One request of a session through a peer; true if it was answered.
-async fn visit(session: usize, peer: usize, setting: &Setting) -> bool {
+async fn visit(session: usize, peer: usize, setting: &RunContext) -> bool {
     let address = setting.client.peers.get(peer).map_or("", |address| address.web.as_str());
     let headers = [("X-Session", format!("client {session}")), ("Connection", "close".to_owned())];
     let request =
         Request { method: "GET", target: "/", host: HOST, headers: &headers, ..Request::default() };
     let start = setting.clock.now();
-    let answer = once(address, &request, ANSWER_MAX).await;
+    let answer = once(address, &request, RESPONSE_TIMEOUT).await;
     let end = setting.clock.now();
     // What is lost is `traffic`'s business.
     let Some(answer) = answer.ok().filter(|answer| answer.status == 200) else { return false };
     let server = answer.text();
-    setting.journal.open().visits.push(Visit { session, peer, start, end, server });
+    setting.journal.open().visits.push(SessionRequest { session, peer, start, end, server });
     true
 }
 
 /// Starts the visitors, the one who begins new sessions, and the one who changes the servers.
-pub(crate) fn start(servers: &[String], tasks: &mut JoinSet<()>, setting: &Setting) {
+pub(crate) fn start(servers: &[String], tasks: &mut JoinSet<()>, setting: &RunContext) {
     let shared = Arc::new(AtomicUsize::new(SESSIONS));
     tasks.spawn(run(shared.clone(), setting.clone()));
     tasks.spawn(change(servers.to_vec(), setting.clone()));
@@ -129,8 +129,8 @@ pub(crate) fn start(servers: &[String], tasks: &mut JoinSet<()>, setting: &Setti
 }
 
 /// Visits the `shared` sessions, which every peer has learned, until told to stop.
-async fn run(shared: Arc<AtomicUsize>, setting: Setting) {
-    let mut random = Random::of(setting.seed, 6000);
+async fn run(shared: Arc<AtomicUsize>, setting: RunContext) {
+    let mut random = Random::for_client(setting.seed, 6000);
     while !setting.stop.is_cancelled() {
         let shared = shared.load(Ordering::Relaxed);
         let among = if random.percent(25) { NEWEST } else { shared };
@@ -141,33 +141,33 @@ async fn run(shared: Arc<AtomicUsize>, setting: Setting) {
 }
 
 /// Begins one session at a time, so that a peer's count tells whether it has learned that one.
-async fn learn(shared: &AtomicUsize, setting: &Setting) {
-    let mut random = Random::of(setting.seed, 6002);
+async fn learn(shared: &AtomicUsize, setting: &RunContext) {
+    let mut random = Random::for_client(setting.seed, 6002);
     for session in SESSIONS.. {
         sleep(random.up_to(NEW_MAX)).await;
         let (peer, from) = (random.below(setting.peers()), setting.clock.now());
         for other in 0..setting.peers() {
             // Again and again, since its peer may die before it has told the others.
-            while !known(other, setting).await.is_ok_and(|known| known > session) {
+            while !learned_count(other, setting).await.is_ok_and(|known| known > session) {
                 visit(session, peer, setting).await;
                 sleep(NEW_PAUSE).await;
             }
         }
         let span = Span { from, to: setting.clock.now() };
-        setting.journal.open().learned.push(Learned { session, peer, span });
+        setting.journal.open().learned.push(LearnedSession { session, peer, span });
         shared.store(session + 1, Ordering::Relaxed);
     }
 }
 
 /// Lets servers come and go until told to stop.
-async fn change(servers: Vec<String>, setting: Setting) {
-    let mut random = Random::of(setting.seed, 6001);
+async fn change(servers: Vec<String>, setting: RunContext) {
+    let mut random = Random::for_client(setting.seed, 6001);
     let target = format!("/api/config/http/services/{SERVICE}");
     while !setting.stop.is_cancelled() {
         // In an order of its own each time, since that must not matter either.
         let mut chosen = BTreeMap::new();
         for (number, server) in servers.iter().enumerate() {
-            if number < STAYING || random.percent(50) {
+            if number < PERMANENT_SERVERS || random.percent(50) {
                 chosen.insert(random.next(), server);
             }
         }

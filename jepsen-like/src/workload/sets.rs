@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Setting;
-use crate::journal::{Add, Listed};
+use super::RunContext;
+use crate::journal::{Add, SetRead};
 use crate::random::Random;
 
 /// Users at once.
@@ -15,16 +15,16 @@ const ELEMENTS_MAX: u64 = 400;
 /// Longest pause between two operations of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Of a hundred operations, so many read.
-const READS: usize = 20;
+const READ_PERCENT: usize = 20;
 
 /// Adds and reads until told to stop.
-pub(crate) async fn run(number: usize, setting: Setting) {
+pub(crate) async fn run(number: usize, setting: RunContext) {
     let user = u64::try_from(number).unwrap_or(0);
-    let mut random = Random::of(setting.seed, 3000 + user);
+    let mut random = Random::for_client(setting.seed, 3000 + user);
     let mut count = 0;
     while !setting.stop.is_cancelled() {
         let peer = random.below(setting.peers());
-        if random.percent(READS) || count == ELEMENTS_MAX {
+        if random.percent(READ_PERCENT) || count == ELEMENTS_MAX {
             read(peer, &setting).await;
         } else {
             count += 1;
@@ -40,10 +40,10 @@ pub(crate) async fn run(number: usize, setting: Setting) {
 }
 
 /// Reads the whole set through a peer; true if that was possible.
-pub(crate) async fn read(peer: usize, setting: &Setting) -> bool {
+pub(crate) async fn read(peer: usize, setting: &RunContext) -> bool {
     let start = setting.clock.now();
     let Some((elements, halves)) = setting.client.elements(peer).await else { return false };
     let end = setting.clock.now();
-    setting.journal.open().lists.push(Listed { peer, start, end, elements, halves });
+    setting.journal.open().lists.push(SetRead { peer, start, end, elements, halves });
     true
 }

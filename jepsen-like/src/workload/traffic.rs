@@ -5,24 +5,24 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tokio::time::{Instant, sleep};
 
-use super::Setting;
+use super::RunContext;
 use super::documents::REGISTERS;
 use crate::client;
 use crate::history::Loss;
 use crate::http::{Connection, Request};
 use crate::random::Random;
-use crate::server::Asked;
+use crate::server::ReceivedRequest;
 
 /// Users of each peer.
 pub(crate) const USERS_PER_PEER: usize = 2;
 /// The host of the router that is never changed.
 pub(crate) const HOST: &str = "traffic.test";
 /// Longest wait for an answer.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// Pause after a request without an answer.
-const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(50);
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 /// Losses that are kept.
 const LOSSES_MAX: usize = 1_000_000;
 /// Longest body that is sent, and that comes back.
@@ -32,7 +32,7 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct User {
     peer: usize,
     random: Random,
-    setting: Setting,
+    setting: RunContext,
     connection: Option<Connection>,
     /// Of the last request.
     sent: Option<Instant>,
@@ -40,9 +40,9 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn new(peer: usize, number: usize, setting: Setting) -> Self {
+    pub(crate) fn new(peer: usize, number: usize, setting: RunContext) -> Self {
         let stream = u64::try_from(2000 + peer * 100 + number).unwrap_or(0);
-        let random = Random::of(setting.seed, stream);
+        let random = Random::for_client(setting.seed, stream);
         Self { peer, random, setting, connection: None, sent: None, requests: 0 }
     }
 
@@ -67,7 +67,7 @@ impl User {
                     if history.losses.len() < LOSSES_MAX {
                         history.losses.push(loss);
                     }
-                    PAUSE_AFTER_LOSS
+                    ERROR_BACKOFF
                 }
             };
             let _stopped = self.setting.stop.run_until_cancelled(sleep(pause)).await;
@@ -85,7 +85,7 @@ impl User {
         let target = format!("/{host}/{}", self.requests);
         let fresh = self.random.percent(10);
         let body = self.body();
-        let deadline = Instant::now() + ANSWER_MAX;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let kept = self.connection.take().filter(|connection| connection.reusable() && !fresh);
         let mut connection = if let Some(connection) = kept {
             connection
@@ -135,6 +135,6 @@ fn expected(target: &[u8], body: &[u8]) -> Vec<u8> {
 }
 
 /// What the server behind the proxy answers.
-pub(crate) fn answer(asked: &Asked) -> Vec<u8> {
+pub(crate) fn respond(asked: &ReceivedRequest) -> Vec<u8> {
     expected(asked.target.as_bytes(), &asked.body)
 }

@@ -8,25 +8,30 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::Setting;
+use super::RunContext;
 use crate::client::change;
-use crate::journal::Told;
+use crate::journal::WatchEvent;
 
 /// Those who watch; each begins at a peer of its own.
 pub(crate) const WATCHERS: usize = 3;
 /// After so long without a word another peer is asked: this one may be cut off.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before that.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Watches from `from` on, until told to stop: later than the load, so that nothing is missed.
-pub(crate) async fn run(watcher: usize, mut from: u64, setting: Setting, stop: CancellationToken) {
+pub(crate) async fn run(
+    watcher: usize,
+    mut from: u64,
+    setting: RunContext,
+    stop: CancellationToken,
+) {
     let mut peer = watcher;
     while !stop.is_cancelled() {
         let watching = follow(watcher, peer, &mut from, &setting);
         // However it ended, it goes on elsewhere.
         if let Some(Err(_broken)) = stop.run_until_cancelled(watching).await {
-            let _stopped = stop.run_until_cancelled(sleep(AGAIN_AFTER)).await;
+            let _stopped = stop.run_until_cancelled(sleep(RECONNECT_DELAY)).await;
         }
         peer = (peer + 1) % setting.peers();
     }
@@ -36,10 +41,10 @@ async fn follow(
     watcher: usize,
     peer: usize,
     from: &mut u64,
-    setting: &Setting,
+    setting: &RunContext,
 ) -> anyhow::Result<()> {
     let address = setting.client.peers.get(peer).context("there is no such peer")?;
-    let mut stream = timeout(SILENCE_MAX, TcpStream::connect(&address.api)).await??;
+    let mut stream = timeout(IDLE_TIMEOUT, TcpStream::connect(&address.api)).await??;
     let head = format!(
         "GET /api/config/watch?from={from} HTTP/1.1\r\nHost: {}\r\nAuthorization: {}\r\n\r\n",
         address.api,
@@ -49,7 +54,7 @@ async fn follow(
     let mut lines = BufReader::new(stream).lines();
     let mut first = true;
     // Sizes of chunks stand between the lines of the events, and say nothing here.
-    while let Some(line) = timeout(SILENCE_MAX, lines.next_line()).await?? {
+    while let Some(line) = timeout(IDLE_TIMEOUT, lines.next_line()).await?? {
         let at = setting.clock.now();
         if std::mem::take(&mut first) && !line.starts_with("HTTP/1.1 200") {
             if !line.starts_with("HTTP/1.1 410") {
@@ -57,7 +62,7 @@ async fn follow(
             }
             // Too much has happened meanwhile: it begins anew, and says so.
             let revision = setting.client.status(peer).await?.revision;
-            let told = Told { watcher, peer, at, revision, routers: None };
+            let told = WatchEvent { watcher, peer, at, revision, routers: None };
             setting.journal.open().told.push(told);
             *from = revision;
             return Ok(());
@@ -69,7 +74,7 @@ async fn follow(
         };
         *from = change.revision;
         let routers = Some(change.routers);
-        let told = Told { watcher, peer, at, revision: change.revision, routers };
+        let told = WatchEvent { watcher, peer, at, revision: change.revision, routers };
         setting.journal.open().told.push(told);
     }
     Ok(())

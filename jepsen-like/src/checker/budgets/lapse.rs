@@ -1,36 +1,36 @@
 //! When a cluster may forget the spent tokens of a `share` quota: a peer loses its memory while another one is missing or out of reach.
 
-use crate::history::Moment;
+use crate::history::Timestamp;
 use crate::journal::{Completion, History};
 use crate::nemesis::Kind;
 use crate::workload::budgets::{CATCH_UP, CHECKPOINT_MAX};
 
 /// Faults by which peers that run do not reach each other.
-const SEPARATING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
-const NEVER: Moment = Moment(u64::MAX);
+const PARTITIONING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
+const NEVER: Timestamp = Timestamp(u64::MAX);
 
 /// A loss of memory that the other peers need not make good.
-pub(super) struct Lapse {
-    pub(super) from: Moment,
-    to: Moment,
+pub(super) struct StateLoss {
+    pub(super) from: Timestamp,
+    to: Timestamp,
     /// What was spent before this is in the log for certain.
-    checkpoint: Moment,
+    checkpoint: Timestamp,
     /// What was spent before this may have been aged by a wrong wall clock.
-    leap: Option<Moment>,
+    leap: Option<Timestamp>,
 }
 
-impl Lapse {
+impl StateLoss {
     pub(super) fn all(history: &History) -> Vec<Self> {
         let faults = Fault::all(history);
         let mut lapses = Vec::new();
-        let (mut checkpoint, mut calm_from) = (Moment(0), Moment(0));
+        let (mut checkpoint, mut calm_from) = (Timestamp(0), Timestamp(0));
         for fault in &faults {
             if fault.from.since(calm_from) >= CHECKPOINT_MAX {
                 checkpoint = fault.from.before(CHECKPOINT_MAX);
             }
             calm_from = calm_from.max(fault.to);
             let worsens = |other: &Fault| {
-                ![fault.effect, Effect::Other].contains(&other.effect) && other.meets(fault)
+                ![fault.effect, Effect::Other].contains(&other.effect) && other.overlaps(fault)
             };
             if matches!(fault.effect, Effect::Wipes(_)) && faults.iter().any(worsens) {
                 let leaps =
@@ -59,10 +59,10 @@ enum Effect {
 
 struct Fault {
     effect: Effect,
-    from: Moment,
-    to: Moment,
+    from: Timestamp,
+    to: Timestamp,
     /// When each peer had delivered again after it.
-    over: Moment,
+    over: Timestamp,
 }
 
 impl Fault {
@@ -81,7 +81,7 @@ impl Fault {
             add(Effect::Wipes(history.plan.peers), going, stay.end);
         }
         for trouble in &history.troubles {
-            let separates = SEPARATING.iter().any(|kind| kind.name() == trouble.fault);
+            let separates = PARTITIONING.iter().any(|kind| kind.name() == trouble.fault);
             let effect = if separates { Effect::Separates } else { Effect::Other };
             add(effect, trouble.from, trouble.to);
         }
@@ -89,13 +89,13 @@ impl Fault {
         faults
     }
 
-    fn meets(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         self.from.since(other.over) <= CATCH_UP && other.from.since(self.over) <= CATCH_UP
     }
 }
 
 /// When each peer had delivered a completion that was asked for after `repaired`.
-fn recovery(history: &History, repaired: Moment) -> Moment {
+fn recovery(history: &History, repaired: Timestamp) -> Timestamp {
     let completions = &history.completions;
     let (_, later) = completions.split_at(completions.partition_point(|one| one.end < repaired));
     let first = |peer| {

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::history::{Moment, Span};
+use crate::history::{Span, Timestamp};
 use crate::journal::{Completion, History};
 use crate::nemesis::Kind;
-use crate::nemesis::lasting::{FLAP_TURN, Harm};
+use crate::nemesis::lasting::{FLAP_INTERVAL, Impairment};
 use crate::workload::budgets::LIMIT;
 
 /// A peer admits its share after 2.5 s without a majority; this leaves room for its last contact before a fault.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
 /// Peers have so long to reconnect after a fault.
-const RECONNECT: Duration = Duration::from_secs(3);
+const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// Faults that keep peers from responding to each other. Those that end a process are outages.
-const SEPARATING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
+const PARTITIONING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
 
 /// The times in which peers may have been without a quorum.
 pub(super) struct Shares {
@@ -28,35 +28,35 @@ struct Separation {
     span: Span,
     members: Vec<usize>,
     /// The start of the unbroken series of separations that it belongs to.
-    series: Moment,
+    series: Timestamp,
 }
 
 impl Shares {
     pub(super) fn new(history: &History) -> Self {
         let peers = history.plan.peers;
         let mut separations = Vec::new();
-        let mut add = |from: Moment, to: Moment, members: &[usize]| {
-            let span = Span { from, to: to.after(RECONNECT) };
+        let mut add = |from: Timestamp, to: Timestamp, members: &[usize]| {
+            let span = Span { from, to: to.after(RECONNECT_GRACE) };
             separations.push(Separation { span, members: members.to_vec(), series: from });
         };
         for trouble in &history.troubles {
             if trouble.fault == Kind::Packets.name() {
                 add(trouble.from, trouble.to, &(0..peers).collect::<Vec<_>>());
-            } else if SEPARATING.iter().any(|kind| kind.name() == trouble.fault) {
+            } else if PARTITIONING.iter().any(|kind| kind.name() == trouble.fault) {
                 add(trouble.from, trouble.to, &trouble.peers);
             }
         }
         // The trouble of such a round stands for its first cut.
-        for round in history.rounds.iter().filter(|round| round.fault.harm == Harm::Flap) {
+        for round in history.rounds.iter().filter(|round| round.fault.harm == Impairment::Flap) {
             let minority: Vec<usize> =
                 (0..peers).filter(|peer| !round.majority.contains(peer)).collect();
-            let cuts = (1..).map(|cut| round.span.from.after(FLAP_TURN * 2 * cut));
+            let cuts = (1..).map(|cut| round.span.from.after(FLAP_INTERVAL * 2 * cut));
             for from in cuts.take_while(|from| *from < round.span.to) {
-                add(from, from.after(FLAP_TURN), &minority);
+                add(from, from.after(FLAP_INTERVAL), &minority);
             }
         }
         for outage in &history.outages {
-            add(outage.from, outage.to.unwrap_or(Moment(u64::MAX)), &[outage.peer]);
+            add(outage.from, outage.to.unwrap_or(Timestamp(u64::MAX)), &[outage.peer]);
         }
         for stay in &history.stays {
             let (arrived, going) = stay.settled.unwrap_or((stay.end, stay.end));

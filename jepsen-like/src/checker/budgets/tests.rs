@@ -1,13 +1,13 @@
 //! Histories that keep the promise of quotas, and one for each way to break it.
 
 use super::*;
-use crate::history::{Moment, Outage};
-use crate::journal::{Stay, Trouble};
+use crate::history::{Outage, Timestamp};
+use crate::journal::{FaultPeriod, GuestMembership};
 
 const PEERS: usize = 3;
 
-fn at(second: u64) -> Moment {
-    Moment(second * 1_000_000)
+fn at(second: u64) -> Timestamp {
+    Timestamp(second * 1_000_000)
 }
 
 fn completion(second: u64, delivery: Delivery) -> Completion {
@@ -36,8 +36,8 @@ fn killed(peers: usize, second: u64, history: History) -> History {
     History { outages: (0..peers).map(outage).collect(), ..history }
 }
 
-fn trouble(fault: &str, from: u64, to: u64) -> Trouble {
-    Trouble { from: at(from), to: at(to), fault: fault.to_owned(), ..Trouble::default() }
+fn trouble(fault: &str, from: u64, to: u64) -> FaultPeriod {
+    FaultPeriod { from: at(from), to: at(to), fault: fault.to_owned(), ..FaultPeriod::default() }
 }
 
 #[track_caller]
@@ -70,7 +70,8 @@ fn nothing_excuses_deny() {
 #[test]
 fn a_peer_without_a_quorum_admits_its_share_once() {
     let cut = |peers: &[usize], from, to, more| {
-        let troubles = vec![Trouble { peers: peers.to_vec(), ..trouble("partition", from, to) }];
+        let troubles =
+            vec![FaultPeriod { peers: peers.to_vec(), ..trouble("partition", from, to) }];
         History { troubles, ..history(more) }
     };
     holds(&cut(&[0], 40, 60, 1766));
@@ -84,7 +85,7 @@ fn a_peer_without_a_quorum_admits_its_share_once() {
 
 #[test]
 fn a_lapse_forgets_a_quota_only_once() {
-    let partition = Trouble { peers: vec![1], ..trouble("partition", 22, 23) };
+    let partition = FaultPeriod { peers: vec![1], ..trouble("partition", 22, 23) };
     let mut history = History { troubles: vec![partition], ..killed(1, 22, history(LIMIT)) };
     holds(&history);
     assert_eq!(tally(&history), Tally { judged: 1, excused: 1 });
@@ -107,7 +108,13 @@ fn the_death_of_one_peer_is_an_excuse_only_while_another_is_out_of_reach() {
 fn a_guest_is_an_excuse_only_while_it_comes_or_goes() {
     let going = |second| {
         let settled = Some((at(2), at(second)));
-        let stay = Stay { start: at(1), end: at(70), settled, how: String::new(), problem: None };
+        let stay = GuestMembership {
+            start: at(1),
+            end: at(70),
+            settled,
+            how: String::new(),
+            problem: None,
+        };
         let mut history = History { stays: vec![stay], ..killed(1, 22, history(500)) };
         let again = |peer| Completion { team: 2, peer, ..completion(51, Delivery::Tokens(1)) };
         history.completions.extend((0..PEERS).map(again));
