@@ -1,4 +1,4 @@
-//! pebble, a certificate authority for tests of ACME clients (RFC 8555), with the DNS server that it asks for addresses.
+//! Runs Pebble, a test CA for ACME clients (RFC 8555), and the DNS server that it uses for validation.
 
 mod serial;
 
@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 use self::serial::{Orders, SerializingProxy};
 use crate::http::{self, Request};
 
-/// Longest wait until both programs listen, and for an answer of the DNS server.
+/// How long both programs may take to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Both are in Debian's package `pebble`.
 const PROGRAMS: [&str; 2] = ["pebble", "pebble-challtestsrv"];
 
-/// Whether both programs are here.
+/// Whether both programs are installed.
 pub(crate) fn is_installed() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let there =
@@ -148,7 +148,7 @@ impl Authority {
         self.pebble.id()
     }
 
-    /// From now on `name` is at these addresses.
+    /// Makes `name` resolve to these addresses.
     pub(crate) async fn set_addresses(
         &self,
         name: &str,

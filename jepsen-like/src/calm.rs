@@ -1,4 +1,4 @@
-//! Calm phases: no fault and no guest, so that the cluster has no excuse for rejecting or delaying anything.
+//! Calm phases: periods without faults or membership changes, in which the cluster must not reject or delay anything.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::peers::Peers;
 use crate::workload::{RunContext, Workload, certificates, limits};
 
 const LENGTH_MIN: Duration = Duration::from_secs(10);
-/// Pause between two attempts, or two looks at a peer.
+/// The interval between two attempts, or two polls of a peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs one phase. The caller holds [`RunContext::quiet`].

@@ -1,4 +1,4 @@
-//! Operations as users do them, through the API of any peer.
+//! The API client through which workloads operate on any peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::history::{Condition, Outcome};
 use crate::http::{self, Error, Request, Response};
 use crate::peers::Address;
 
-/// Longest wait for an answer of the API: longer than a peer waits for the others.
+/// Longer than a peer waits for a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for the status of a peer that may stand still.
+/// The timeout for the status of a peer that may be paused.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest wait for a readiness check, as a load balancer would allow.
+/// The timeout of a readiness check, as a load balancer would set it.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an object of the set-up is put again while there is no quorum, and the pause between.
+/// How long a write of the set-up is retried while there is no quorum.
 const PUT_TIMEOUT: Duration = Duration::from_mins(1);
 const PUT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Changes that are asked for at once; peers keep about as many.
@@ -90,7 +90,7 @@ impl Client {
         Self { peers: peers.into(), authorization: format!("Bearer {token}").into() }
     }
 
-    /// This user, who knows only one peer that is none of the usual ones.
+    /// A client with the same token that calls only the temporary member.
     pub(crate) fn for_guest(guest: Address, others: &Self) -> Self {
         Self { peers: [guest].into(), authorization: others.authorization.clone() }
     }
@@ -282,7 +282,7 @@ fn reason(response: &Response) -> String {
     format!("{} {}", response.status, detail.unwrap_or(&text))
 }
 
-/// What docs/API.md says that an answer to a write means.
+/// Interprets the response to a write as docs/API.md specifies.
 fn write_outcome(answer: Result<Response, Error>, value: u64) -> Outcome {
     let response = match answer {
         Ok(response) => response,

@@ -1,4 +1,4 @@
-//! What was done, when, and what came of it: the material of the checkers.
+//! The building blocks of a history: timestamps, operations and their outcomes, outages and failed requests.
 
 use std::fmt;
 use std::time::Duration;
@@ -195,7 +195,7 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// Whether some of the time from `start` to `end` lies in it.
+    /// Whether the outage overlaps the time from `start` to `end`.
     pub(crate) fn overlaps(&self, start: Timestamp, end: Timestamp) -> bool {
         self.from <= end && self.to.is_none_or(|to| start <= to)
     }

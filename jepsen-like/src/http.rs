@@ -1,4 +1,4 @@
-//! A client of HTTP/1.1 (RFC 9112) that knows whether a failed request may have been carried out.
+//! An HTTP/1.1 client (RFC 9112) whose errors show whether a failed request may have been executed.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a run has seen, as records: gathered while it runs, kept as JSON lines, read again to be judged again.
+//! The records of a run. They are stored as JSON lines, so that the checkers can be run on them again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::schedule::Plan;
 use crate::workload::guards::Guard;
 use crate::workload::revocations::Revocation;
 
-/// A fault, from when it began until it was repaired.
+/// A fault, from its injection until it was healed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FaultPeriod {
     pub(crate) from: Timestamp,
@@ -68,7 +68,7 @@ pub(crate) struct Probe {
     pub(crate) revision: Option<u64>,
 }
 
-/// What a peer said on `/ready`, and then on `/api/cluster`; `None` where it did not respond.
+/// A peer's responses to `/ready` and then `/api/cluster`; `None` if it did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusSample {
     pub(crate) peer: usize,
@@ -87,7 +87,7 @@ pub(crate) struct Add {
     pub(crate) outcome: Outcome,
 }
 
-/// The set, as a linearizable read showed it.
+/// The result of a linearizable read of the set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetRead {
     pub(crate) peer: usize,
@@ -98,7 +98,7 @@ pub(crate) struct SetRead {
     pub(crate) halves: Vec<u64>,
 }
 
-/// What one who watches changes was told.
+/// An event that a watcher received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WatchEvent {
     pub(crate) watcher: usize,
@@ -109,7 +109,7 @@ pub(crate) struct WatchEvent {
     pub(crate) routers: Option<Vec<String>>,
 }
 
-/// A request that the shared limit let pass, at some time between the two.
+/// A request that the shared rate limit admitted at some time within the interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Admission {
     pub(crate) peer: usize,
@@ -135,7 +135,7 @@ pub(crate) struct LearnedSession {
     pub(crate) span: Span,
 }
 
-/// Which server a session came to.
+/// The server that one request of a session reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionRequest {
     pub(crate) session: usize,
@@ -154,7 +154,7 @@ pub(crate) struct AddressChange {
     pub(crate) holds: bool,
 }
 
-/// The version of the provider's configuration that a peer showed, where it was another one than before.
+/// A change in the version of the provider's configuration that a peer reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionChange {
     pub(crate) peer: usize,
@@ -208,7 +208,7 @@ pub(crate) struct Deadline {
     pub(crate) late: Vec<usize>,
 }
 
-/// A peer that joined, and went.
+/// The joining and departure of a temporary member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuestMembership {
     pub(crate) start: Timestamp,
@@ -261,7 +261,7 @@ pub(crate) enum Delivery {
     Wrong(String),
 }
 
-/// What came of the requests through the plugin, or through the firewall.
+/// The outcomes of the requests through the plugin or the firewall.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuardResults {
     /// Harmless requests that were served, and forbidden ones that were refused, by peer.
@@ -272,7 +272,7 @@ pub(crate) struct GuardResults {
     pub(crate) breaches: Vec<(Timestamp, String)>,
 }
 
-/// What came of the purges, or of the logouts.
+/// The outcomes of the purges or the logouts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RevocationResults {
     /// Acknowledged revocations of what had worked at every peer.

@@ -20,7 +20,7 @@ use crate::{calm, output};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Peers are watched for so long after they have recovered: one that has returned must not unseat the leader.
+/// How long peers are observed after recovery, since a returning peer must not depose the leader.
 const POST_RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs the rounds of the plan. The caller holds [`RunContext::quiet`].

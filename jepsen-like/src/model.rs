@@ -1,6 +1,6 @@
-//! A language model that counts, in the format of chat completions: what it is asked, what it answers, and what a client makes of that.
+//! A mock language model with the chat completions API, and the verification of its responses.
 //!
-//! Its text is `000 001 002 …`, a token for each number, so that anything doubled, lost or out of order shows.
+//! It counts `000 001 002 …`, one token per number, so that duplicated, lost or reordered output is detected.
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ impl Prompt {
     }
 }
 
-/// The model's answer. It obeys the request's limit, which a peer may have lowered.
+/// The model's response. It obeys the request's token limit, which a peer may have lowered.
 pub(crate) fn respond(asked: &ReceivedRequest) -> Reply {
     let request: Value = serde_json::from_slice(&asked.body).unwrap_or_default();
     let wanted: usize = text_at(&request, "/messages/0/content").parse().unwrap_or(0);

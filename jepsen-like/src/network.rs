@@ -1,9 +1,9 @@
-//! The network between peers: each is reached by the others through a relay, and who calls is found out from the system.
-//! So each direction of each link can be cut, delayed and slowed down, without root and without the peers' knowledge.
+//! The simulated network. Peers reach each other through TCP relays, which identify the caller by its socket. So each
+//! direction of each link can be cut, delayed or throttled, without root and without the peers' cooperation.
 //!
-//! A cut link is one whose packets are lost: what was sent waits, as it would wait to be sent again, connections stay open,
-//! and new ones hang. Nothing is ever lost from the middle of a connection. A refused link is one behind a firewall that
-//! rejects: open connections end, and new ones fail at once.
+//! A cut link behaves like total packet loss: data is held as if awaiting retransmission, connections stay open, and new
+//! ones hang. No bytes are ever dropped from a stream. A refused link behaves like a rejecting firewall: open connections
+//! are closed, and new ones fail at once.
 
 mod owner;
 
@@ -22,11 +22,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::peers::PEERS_MAX;
 use crate::random::Random;
 
-/// What is read at once.
+/// The size of one read.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Pieces on their way in one direction of a connection.
+/// The chunks in flight in one direction of a connection.
 const CHUNKS_MAX: usize = 256;
-/// How long TCP waits until it sends again what was lost, at first.
+/// TCP's initial retransmission timeout.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One direction of the link between two peers.
@@ -185,7 +185,7 @@ impl Network {
         Ok(())
     }
 
-    /// Whose connections are those of a peer from now on.
+    /// Attributes the connections of a process to a peer.
     pub(crate) fn register_process(&self, peer: usize, process: Option<u32>) {
         let mut processes = self.processes.lock();
         if let Some(known) = processes.get_mut(peer) {
@@ -240,7 +240,7 @@ impl Relay {
     }
 }
 
-/// Who is connected, and what lies between them.
+/// The two peers of a connection, and the links between them.
 #[derive(Clone)]
 struct Route {
     from: Option<usize>,
@@ -302,7 +302,7 @@ impl Route {
     }
 }
 
-/// Carries a connection until one side has ended it, or both have no more to say.
+/// Relays a connection until one side aborts it, or both have closed.
 async fn relay_connection(client: TcpStream, address: String, mut way: Route, mut random: Random) {
     // Where nobody listens yet the client's connection ends, which is the closest to a refusal that is left.
     let Ok(server) = TcpStream::connect(&address).await else { return };
@@ -322,7 +322,7 @@ async fn relay_connection(client: TcpStream, address: String, mut way: Route, mu
     }
 }
 
-/// Passes on what one side sends, as the link allows.
+/// Forwards one direction, subject to the state of its link.
 async fn forward(
     mut from: OwnedReadHalf,
     to: OwnedWriteHalf,

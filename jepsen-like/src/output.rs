@@ -1,4 +1,4 @@
-//! What a run tells on its standard output.
+//! Prints the progress of a run to standard output.
 
 use std::io::Write as _;
 

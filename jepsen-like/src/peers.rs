@@ -17,11 +17,11 @@ use crate::workload::floating;
 
 /// The largest cluster, without the guest.
 pub(crate) const PEERS_MAX: usize = 5;
-/// Longest wait until a peer listens.
+/// How long a peer may take to listen.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_mins(1);
-/// Longest time that a peer takes to finish what it does when it is asked to end.
+/// How long a graceful shutdown may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a condition is looked at that is waited for.
+/// How often an awaited condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Lines of a log that are shown when its peer has ended by itself.
 const LOG_LINES: usize = 30;
@@ -63,7 +63,7 @@ impl Peer {
     }
 }
 
-/// What peers are started with.
+/// The environment in which peers are started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
     pub(crate) seed: u64,
@@ -340,7 +340,7 @@ impl Peers {
         !self.outages.iter().any(|outage| outage.peer == index && outage.to.is_none())
     }
 
-    /// From now on a peer may be down.
+    /// Records that a peer may be down from now on.
     fn begin_outage(&mut self, index: usize, from: Timestamp, graceful: bool) {
         if self.up(index) {
             self.outages.push(Outage { peer: index, from, to: None, graceful });
@@ -415,7 +415,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Waits until a peer that was started listens, or has ended by itself: then what it said.
+    /// Waits until a started peer listens or exits. If it exits, returns its message.
     pub(crate) async fn startup_error(
         &mut self,
         index: usize,
@@ -443,7 +443,7 @@ impl Peers {
         }
     }
 
-    /// Notes which peers listen by now. Fails if one has ended that nobody killed.
+    /// Records which peers are listening. Fails if one has exited unexpectedly.
     pub(crate) fn poll(&mut self) -> anyhow::Result<()> {
         for (index, peer) in self.all.iter_mut().enumerate() {
             let Some(child) = &mut peer.child else { continue };

@@ -1,4 +1,4 @@
-//! Random numbers that a seed repeats, on every machine and in every release: `SplitMix64`.
+//! A seeded random number generator (`SplitMix64`) with the same output on every machine and in every release.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ impl Random {
         Self(seed)
     }
 
-    /// The sequence of one user of a run, which does not depend on how often others draw.
+    /// An independent sequence for one client of a run, unaffected by how often others draw.
     pub(crate) fn for_client(seed: u64, user: u64) -> Self {
         let mut mixed = Self(seed ^ user.wrapping_mul(0xd6e8_feb8_6659_fd93));
         Self(mixed.next())

@@ -1,4 +1,4 @@
-//! The report of a run: one page of HTML that needs nothing else, with what went wrong, when, and what was done meanwhile.
+//! The report of a run: a self-contained HTML page with the violations, and a timeline of faults and operations.
 
 use crate::history::{Outcome, Timestamp};
 use crate::journal::History;
@@ -86,7 +86,7 @@ pub(crate) fn page(history: &History, wrong: &[String], figures: &[String]) -> S
     page
 }
 
-/// What was done in a row of the timeline: when, and how it ended.
+/// The operations in one row of the timeline, with their times and outcomes.
 type Activity<'a> = (&'a str, Vec<(Timestamp, &'static str)>);
 
 fn class(outcome: &Outcome) -> &'static str {

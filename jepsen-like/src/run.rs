@@ -1,4 +1,4 @@
-//! One run: peers, load, faults, and what the checkers say of it.
+//! One test run: starts the peers, runs the workloads and the nemesis, and checks the history.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,11 +31,11 @@ use crate::workload::{
 };
 use crate::{calm, liveness, output, report, server, stalls};
 
-/// Longest wait until all peers agree, once nothing changes any more.
+/// How long the peers may take to converge after the last write.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(1);
-/// Pause between two looks at that.
+/// How often convergence is checked.
 const CONVERGENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The load goes on for so long before the first fault.
+/// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(1);
 /// A calm phase follows so many steps, and the last one.
 const CALM_EVERY: usize = 30;
@@ -216,7 +216,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     Ok(wrong.is_empty())
 }
 
-/// Who takes part in a run beside peers and users.
+/// The components of a run other than peers and clients.
 struct Fixtures {
     /// What is behind the peers; it ends with this.
     servers: JoinSet<()>,
@@ -438,7 +438,7 @@ async fn nemesis(
     Ok(())
 }
 
-/// One step. At its end all peers run, but may not listen yet.
+/// Injects and heals the faults of one step. Afterwards all peers run, but may not listen yet.
 async fn run_step(
     step: &Step,
     number: usize,
@@ -479,7 +479,7 @@ async fn run_step(
     Ok(())
 }
 
-/// Waits until all peers tell the same, and gives what they tell in any case.
+/// Waits until all peers report the same state, and returns their states even on timeout.
 async fn await_convergence(peers: &mut Peers, client: &Client) -> anyhow::Result<Vec<FinalState>> {
     wait_leader(client).await?;
     let deadline = Instant::now() + CONVERGENCE_TIMEOUT;

@@ -1,4 +1,4 @@
-//! What a run does, and the faults that its seed makes of that: the same plan gives the same faults.
+//! The parameters of a run, and the fault schedule that is derived deterministically from them and the seed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::workload::Workload;
 
 /// Longest time between two steps.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
-/// Longest time between two steps where the next faults come while peers are still starting.
+/// The longest time between two steps if the next faults should hit peers that are still starting.
 const SHORT_WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// How long a run goes on.
@@ -24,7 +24,7 @@ pub(crate) enum Length {
     Minutes(u64),
 }
 
-/// What lies between the peers while there is no fault.
+/// The properties of the links while there is no fault.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BaselineNetwork {
     pub(crate) round_trip_ms: u32,

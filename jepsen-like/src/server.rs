@@ -1,4 +1,4 @@
-//! Servers behind the peers: they answer each request of HTTP/1.1 with what a function makes of it.
+//! Mock HTTP/1.1 upstream servers, which respond through a handler function.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 const EVENTS_PER_WRITE: usize = 16;
 const EVENTS_PAUSE: Duration = Duration::from_millis(10);
 
-/// A request.
+/// A request that a mock server has received.
 pub(crate) struct ReceivedRequest {
     pub(crate) target: String,
     /// Names are in lower case.
@@ -102,7 +102,7 @@ async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
     }
 }
 
-/// The next request; `None` at the end, or where it is none.
+/// The next request; `None` at the end of the stream, or if it is malformed.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Option<ReceivedRequest>> {
     let (mut target, mut bytes, mut length, mut chunked) = (None, 0, 0, false);
     let mut headers = Vec::new();

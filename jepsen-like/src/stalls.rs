@@ -1,5 +1,5 @@
-//! Records when this program did not run. Relays and upstream servers stand still with it, so this is the only evidence
-//! with which a checker excuses a delay.
+//! Records stalls of the harness itself. Its relays and upstream servers stall with it, and these records are the only
+//! grounds on which a checker exempts a delay.
 
 use std::sync::Arc;
 use std::time::Duration;

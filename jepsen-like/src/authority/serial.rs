@@ -1,4 +1,5 @@
-//! Passes one request at a time on to pebble: 2.4.0 deadlocks for good when it makes orders while an authorization is read.
+//! A proxy that serializes requests to Pebble, whose version 2.4.0 deadlocks if it creates an order while an authorization
+//! is read.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 const CONNECTIONS_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Of a connection; longer than peers wait for an answer.
+/// Longer than the peers' own response timeout.
 const CONNECTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The first name of each order, by the order's id.

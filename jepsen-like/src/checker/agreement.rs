@@ -1,11 +1,11 @@
-//! `agreement`: once nothing changes any more, all peers hold the same document and follow the same plan.
+//! `agreement`: after the last write, all peers converge on the same document and plan.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::client::Status;
 
-/// What one peer ended with.
+/// The state of one peer at the end of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FinalState {
     pub(crate) status: Status,

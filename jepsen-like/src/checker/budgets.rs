@@ -1,7 +1,7 @@
-//! `budgets`: no team gets more than its quota and 2 %; quotas can be used; no text is wrong.
+//! `budgets`: no team exceeds its quota by more than 2%, quotas can be used up, and every completion has the right text.
 //!
-//! With `onNoQuorum: deny` nothing is an excuse. The default adds what peers without a quorum may admit, and what a restart
-//! may forget.
+//! With `onNoQuorum: deny` the bound is strict. The default mode also allows for tokens that peers admit without a quorum,
+//! and for usage that a restart loses.
 
 mod lapse;
 mod share;
@@ -44,7 +44,7 @@ impl<'a> Quota<'a> {
         self.0.iter().find(|one| one.delivery == Delivery::Spent).or(stuck).copied()
     }
 
-    /// The lapses in which some of it may have been forgotten while it was still asked for.
+    /// The events that may have lost some of its usage while it was still being requested.
     fn state_losses<'b>(&self, lapses: &'b [StateLoss]) -> Vec<&'b StateLoss> {
         let end = self.0.last().map(|last| last.end).unwrap_or_default();
         let forgets = |lapse: &StateLoss| self.0.iter().any(|one| lapse.forgets(one));
@@ -79,7 +79,7 @@ impl<'a> Quota<'a> {
         known.or(last.map(|&last| (last, tokens)))
     }
 
-    /// Whether it was spent without any fault or failure on the way.
+    /// Whether the quota was used up without any fault or failed request.
     fn spent_without_faults(&self, history: &History) -> bool {
         let Some((first, spent)) = self.0.first().zip(self.spent()) else { return false };
         let failed = |one: &&Completion| {

@@ -1,4 +1,4 @@
-//! `changes`: each acknowledged write stands in the history, and all peers tell the same history.
+//! `changes`: every acknowledged write appears in the change history, and all peers report the same history.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Change, register};
 use crate::history::Operation;
 
-/// The history as put together from what peers told during the run, each time only its newest part.
+/// The change history, assembled from the recent entries that peers returned during the run.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MergedHistory {
     /// Registers that were changed, by revision.

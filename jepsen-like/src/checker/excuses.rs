@@ -1,4 +1,5 @@
-//! `excuses`: a run shows nothing if a checker excuses most of what it judges, or if this program hardly ran.
+//! `excuses`: rejects a run as inconclusive if a checker exempts most of its observations, or the harness itself was mostly
+//! stalled.
 
 use crate::history::{Span, Timestamp};
 use crate::journal::History;

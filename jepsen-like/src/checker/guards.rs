@@ -1,4 +1,5 @@
-//! `plugin` and `firewall`: no request gets around the middleware, whatever is broken; a peer that is up answers each one rightly.
+//! `plugin` and `firewall`: no request bypasses the middleware under any fault, and a running peer handles each one
+//! correctly.
 
 use super::traffic;
 use crate::history::{Outage, Span};

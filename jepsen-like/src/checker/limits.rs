@@ -1,5 +1,5 @@
-//! `limits`: in no window, whichever its length, more requests pass than the limit of all peers allows; a load below
-//! the limit passes.
+//! `limits`: no time window of any length admits more requests than the cluster-wide rate limit, and a load below the limit
+//! is admitted.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Limit {
     }
 }
 
-/// The fullest window: from, to, and how far above what the average lets pass in it.
+/// The window that exceeds the average rate the most: its start, its end, and the excess.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct PeakWindow {
     pub(crate) from: Timestamp,
@@ -48,8 +48,7 @@ fn seconds(moment: Timestamp) -> f64 {
     moment.0 as f64 / 1e6
 }
 
-/// The most that certainly passed in any window, above what the average lets pass in it, and without what peers had
-/// forgotten.
+/// Finds the largest certain excess over the average rate in any window, less the state that restarts have lost.
 pub(crate) fn peak_window(
     passed: &[Admission],
     outages: &[Outage],
@@ -137,7 +136,7 @@ fn stalled(offer: &OfferedLoad, stalls: &[Span]) -> bool {
         >= (offer.sent * PASSED_PERCENT_MIN) as f64
 }
 
-/// Values of windows by their beginning: adds to all before a place, and finds the largest of them (a segment tree).
+/// Window values by start time, with prefix addition and prefix maximum.
 struct SegmentTree {
     leaves: usize,
     /// The largest value below each node, without what was added to the nodes above it.
@@ -194,7 +193,7 @@ impl SegmentTree {
         self.pull(node);
     }
 
-    /// Place and value of the largest of the first `count`.
+    /// The index and value of the largest of the first `count` values.
     fn prefix_max(&self, count: usize) -> Option<(usize, f64)> {
         self.max_below(1, 0..self.leaves, count)
     }

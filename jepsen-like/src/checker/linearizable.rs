@@ -1,8 +1,8 @@
-//! `linearizable`: there is an order of all operations on a register that explains each answer and follows the clock.
+//! `linearizable`: the operations on each register have a total order that explains every response and respects real time.
 //!
-//! The search of Wing and Gong, made just in time, and with a memory of what was tried, as Lowe proposes: whenever an
-//! operation ends, every order is kept in which it has taken effect by then. Unlike `registers` this looks at values only, so
-//! it would also see what wrong revisions hide.
+//! This is Wing and Gong's search with Lowe's just-in-time linearization and memoization: when an operation completes, only
+//! the orders in which it has taken effect are kept. Unlike `registers`, it uses only values, so wrong revisions cannot hide
+//! a violation.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -154,7 +154,7 @@ fn add(done: &mut Vec<usize>, index: usize) {
     }
 }
 
-/// What only looks takes effect as soon as it can: that leaves all ways open, and there is less to try.
+/// Linearizes read-only operations as early as possible, which excludes no order and shrinks the search.
 fn apply_reads(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
     let (value, mut done) = order;
     for index in under_way {
@@ -166,7 +166,7 @@ fn apply_reads(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
     (value, done)
 }
 
-/// All orders in which `index` has taken effect by its end. `None`: too many.
+/// All orders in which operation `index` has taken effect by its completion; `None` if there are too many.
 fn linearize(
     index: usize,
     orders: HashSet<Order>,

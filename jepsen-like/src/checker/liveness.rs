@@ -1,5 +1,5 @@
-//! `liveness`: while a fault lasts on a minority, the majority takes writes, the leader changes at most once, and no peer
-//! that can know better is ready with stale state. Without a fault, every peer recovers.
+//! `liveness`: during a lasting fault on a minority, the majority accepts writes, the leader changes at most once, and no
+//! peer that can detect its staleness reports ready. After the fault, every peer recovers.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! `members`: who joins gets its vote, and who is to go is gone, whatever breaks meanwhile. What the guest shows is judged with
-//! the reads of all others.
+//! `members`: under any fault, a joining peer becomes a voter and a removed peer leaves the membership. Reads through that
+//! peer are checked with all others.
 
 use crate::journal::GuestMembership;
 

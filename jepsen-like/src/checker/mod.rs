@@ -1,7 +1,7 @@
-//! What must hold, and what did not. One file for each property; none of them knows a peer or a network.
+//! Checkers, one file per property. They see only the recorded history, never a peer or the network.
 //!
-//! Each says of a history what is wrong with it, in words for people. A history in which nothing happened is wrong,
-//! too, since it shows nothing.
+//! Each returns the violations that it finds, as readable messages. An empty history is a violation too, since it proves
+//! nothing.
 
 pub(crate) mod agreement;
 pub(crate) mod budgets;
@@ -63,7 +63,7 @@ pub(crate) fn limit(history: &History) -> limits::Limit {
     }
 }
 
-/// What all checkers say of a run, each about what it did; with the checker's name before it.
+/// Runs the checkers for the workloads of a run. Each violation comes with its checker's name.
 pub(crate) fn check_all(history: &History) -> Vec<String> {
     let History { operations, outages, stalls, .. } = history;
     let absences = history.absences();

@@ -1,5 +1,5 @@
-//! `provider`: what the leader publishes never goes back, on any peer, from when it starts until it ends, and it moves on
-//! at each peer that is part of a healthy majority.
+//! `provider`: the published version never decreases during the life of a peer's process, and it advances on every peer of a
+//! healthy majority.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

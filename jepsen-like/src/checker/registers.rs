@@ -1,7 +1,7 @@
 //! `registers`: writes and reads are linearizable, in the order of their revisions.
 //!
-//! Since each value is written by one operation only and each answer carries a revision, no search is needed: the
-//! revisions say the order, and it only remains to see that it is possible and that it follows the clock.
+//! Each value is written by only one operation, and each response carries a revision. So no search is needed: the revisions
+//! give the order, which only has to be valid and consistent with real time.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! `sessions`: whoever comes again, through whichever peer, comes to the server of the first time. No clock is an excuse.
+//! `sessions`: every request of a sticky session reaches the server of its first request, through any peer and under any
+//! clock fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `sets`: whoever reads the set after an element was acknowledged finds it, and both of its parts.
+//! `sets`: every read after an element was acknowledged contains both parts of that element.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! `traffic`: a request may only be lost at a peer that is down by our hand while the request is under way.
+//! `traffic`: a request may fail only if the harness has taken its peer down while the request was in flight.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::excuses::Tally;
 use crate::history::{Loss, Outage, Span};
 use crate::workload::traffic::RESPONSE_TIMEOUT;
 
-/// A request that was sent so shortly before its peer was asked to end may not have arrived.
+/// A request sent this shortly before its peer's shutdown may not have arrived.
 const IN_FLIGHT_GRACE: Duration = Duration::from_millis(50);
 
 /// What is wrong: requests that were lost without an excuse, and peers that never answered.
@@ -56,7 +56,7 @@ fn excused(loss: &Loss, outages: &[Outage], stalls: &[Span]) -> bool {
     harness_stalled(loss, stalls) || outages.iter().any(down)
 }
 
-/// The request timed out, and this program, which is also its upstream, did not run for most of the time that it had.
+/// Whether the request timed out while the harness, which is also its upstream, was stalled for most of the time.
 fn harness_stalled(loss: &Loss, stalls: &[Span]) -> bool {
     let allowed = Span { from: loss.start, to: loss.start.after(RESPONSE_TIMEOUT) };
     loss.end >= allowed.to && allowed.covered(stalls) > RESPONSE_TIMEOUT / 2

@@ -1,4 +1,4 @@
-//! `watch`: whoever watches is told each change once and in order, also across connections and peers.
+//! `watch`: a watcher receives each change exactly once and in order, even across reconnections to other peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use crate::client::register;
 use crate::history::Operation;
 use crate::journal::WatchEvent;
 
-/// What one watcher was told, without a gap from `from` on.
+/// The contiguous events that one watcher received from revision `from` on.
 struct Segment<'a> {
     watcher: usize,
     from: u64,

@@ -12,10 +12,10 @@ use crate::random::Random;
 
 /// Where Debian has it.
 const LIBRARY: &str = "faketime/libfaketime.so.1";
-/// What the file of a right clock says.
+/// The content of the libfaketime file for a correct clock.
 pub(crate) const NO_SKEW: &str = "+0";
 
-/// A leap has so many times the seconds of a jump: up to twenty years.
+/// A leap is this many times as long as a jump: up to twenty years.
 const LEAP_FACTOR: i32 = 350_000;
 
 /// What happens to a clock.

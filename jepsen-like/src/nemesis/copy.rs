@@ -1,7 +1,7 @@
-//! `copy`: a peer is put back from a copy of its data, as machines are from last night's backup.
+//! `copy`: a peer is restored from an older copy of its data, as from a backup.
 //!
-//! It has forgotten what it acknowledged and whom it voted for since. As long as all others have what the cluster has, nothing
-//! may be lost for that; so the copy is put back when they do, and nothing else breaks until the peer has caught up.
+//! It forgets its later acknowledgements and votes, which is safe only if all other peers are up to date. So the restore
+//! waits for that, and no other fault starts until the peer has caught up.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::{ActiveFault, Repair, damage};
 use crate::client::{Client, Status};
 use crate::peers::Peers;
 
-/// Longest wait until others have the same.
+/// How long the other peers may take to catch up.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The data that a peer had.
+/// An earlier copy of a peer's data.
 pub(crate) struct Backup {
     peer: usize,
     data: tempfile::TempDir,

@@ -1,7 +1,7 @@
 //! `damage`: files of a killed peer's store are damaged before it starts again.
 //!
-//! The peer must refuse to start and say what is wrong, or start and be right, with what the others know. If it refuses, it
-//! gets its store back as it was, as from a backup of this very moment: an older one would have forgotten votes.
+//! The peer must either refuse to start with a clear error, or recover the correct state from the others. If it refuses, its
+//! undamaged store is restored. An older copy would have forgotten votes.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
-/// What is done to one file.
+/// How one file is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Corruption {
     /// One bit is another one.
@@ -123,7 +123,7 @@ pub(super) fn clear(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Time that a peer has to refuse or to listen.
+/// How long a peer may take to listen or to exit.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) async fn begin(

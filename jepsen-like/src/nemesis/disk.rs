@@ -1,7 +1,7 @@
-//! `sync` and `full`: a disk that takes long to sync, and one without room.
+//! `sync` and `full`: a disk with slow syncs, and a full disk.
 //!
-//! Syncs are made slow by strace, which holds a process where it asks for them. That slows down its other calls, too, but by
-//! microseconds. A full disk is real: a small file system of the peer's own, in a file.
+//! strace delays the sync calls, and adds only microseconds to others. The full disk is a small loop-mounted file system per
+//! peer.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -140,7 +140,7 @@ pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<Activ
     Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Room(peer) })
 }
 
-/// It hears the news again by itself.
+/// Frees the disk's space. The peer has to catch up without a restart.
 pub(super) fn free_space(peer: usize, peers: &Peers) -> anyhow::Result<()> {
     let data = peers.data(peer);
     std::fs::remove_file(data.join(FILLER)).context("freeing disk space")?;

@@ -1,4 +1,5 @@
-//! The faults of liveness rounds: each lasts on the largest minority, and leaves the majority and its links alone.
+//! The faults of liveness rounds. Each affects the largest minority for the whole round, and spares the majority and its
+//! links.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +11,7 @@ use super::partition::{Barrier, sever};
 use super::{Kind, Repair, clock, disk, minority, pause};
 use crate::peers::Peers;
 
-/// Long enough for an election timeout to pass in each turn.
+/// Longer than an election timeout.
 pub(crate) const FLAP_INTERVAL: Duration = Duration::from_secs(3);
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// Longer than any round.
@@ -39,7 +40,7 @@ pub(crate) enum Impairment {
     Kill,
 }
 
-/// Name and what it does.
+/// The name and description of each impairment.
 pub(crate) const IMPAIRMENTS: &[(Impairment, &str, &str)] = &[
     (Impairment::Isolate, "isolate", "all links are cut"),
     (Impairment::Mute, "mute", "what the minority sends is lost"),
@@ -76,7 +77,7 @@ impl Impairment {
     }
 }
 
-/// A harm, and whom it hits. Written as `NAME:leader` or `NAME:follower`.
+/// An impairment and its target, written as `NAME:leader` or `NAME:follower`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastingFault {
     pub(crate) harm: Impairment,
@@ -84,7 +85,7 @@ pub(crate) struct LastingFault {
     pub(crate) leader: bool,
 }
 
-/// Who has which part in a round.
+/// The role of each peer in a round.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Roles {
     pub(crate) minority: Vec<usize>,

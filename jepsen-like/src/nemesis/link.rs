@@ -7,7 +7,7 @@ use crate::network::Link;
 use crate::peers::Peers;
 use crate::random::Random;
 
-/// What the links are like.
+/// How the links are degraded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Degradation {
     /// Delays as far as this, which differ from piece to piece.

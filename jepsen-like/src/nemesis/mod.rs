@@ -1,6 +1,7 @@
-//! What goes wrong during a run. One file each.
+//! The nemesis: fault injection, with one file per kind of fault.
 //!
-//! A fault is chosen by the seed, begins, lasts, and is repaired. Who leads is only known when it begins.
+//! The seed chooses each fault, which is injected and later healed. A fault that targets the leader resolves it at
+//! injection.
 
 pub(crate) mod clock;
 pub(crate) mod copy;
@@ -88,7 +89,7 @@ impl Kind {
         })
     }
 
-    /// What this machine lacks for it.
+    /// The tool or privilege that it needs and this machine lacks.
     pub(crate) fn missing_requirement(self) -> Option<&'static str> {
         match self {
             Self::Clock if clock::library().is_none() => {
@@ -149,7 +150,7 @@ impl Target {
     }
 }
 
-/// A fault that lasts.
+/// A fault that was injected and is not healed yet.
 pub(crate) struct ActiveFault {
     pub(crate) peers: Vec<usize>,
     /// For people.

@@ -1,4 +1,4 @@
-//! `outside`: what peers ask elsewhere fails: the provider's endpoint gives half a document, the certificate authority no answer.
+//! `outside`: external dependencies fail. The provider's endpoint returns a truncated document, and the CA does not respond.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::{ActiveFault, Repair};
 use crate::peers::{Peers, signal};
 
-/// What a run has outside of its peers.
+/// The services that the peers of a run depend on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ExternalServices {
     /// The provider's endpoint breaks off in the middle of its answer.

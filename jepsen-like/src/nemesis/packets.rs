@@ -1,4 +1,4 @@
-//! `packets`: real packets between peers are lost, and TCP has to find out: rules of nftables, as root.
+//! `packets`: nftables drops real packets between peers, so that TCP has to retransmit. Needs root.
 
 use std::process::Stdio;
 
@@ -9,7 +9,7 @@ use super::{ActiveFault, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
-/// Of a hundred packets at most so many are lost: with more, connections hardly ever stand.
+/// With more packet loss, connections would rarely be established.
 const LOSS_PERCENT_MAX: usize = 45;
 
 /// Whether nft runs here and may change rules.
@@ -19,7 +19,7 @@ pub(crate) fn can_filter() -> bool {
     list.status().is_ok_and(|status| status.success())
 }
 
-/// How many of a hundred packets are lost.
+/// Chooses the percentage of packets to drop.
 pub(crate) fn loss_percent(random: &mut Random) -> usize {
     1 + random.below(LOSS_PERCENT_MAX)
 }

@@ -1,4 +1,4 @@
-//! `pause`: a process that stands still and then goes on as if nothing had happened, as after a stop of its virtual machine.
+//! `pause`: a process is suspended and later resumed, as when its virtual machine is paused.
 
 use super::{ActiveFault, Repair};
 use crate::peers::Peers;

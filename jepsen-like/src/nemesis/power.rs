@@ -1,8 +1,7 @@
-//! `power`: peers lose their power. What was not synced is gone, as if it had never been written.
+//! `power`: simulated power loss, which discards all writes that were not synced.
 //!
-//! The peers' disks are file systems of their own, which Linux can end without writing anything more (`FS_IOC_SHUTDOWN`,
-//! made for such tests). What ext4 had not been asked to sync by then is gone when the disk is mounted again; what the machine
-//! below had taken is there. Writes that are torn within a sector are not simulated.
+//! Each peer has its own ext4 file system, which `FS_IOC_SHUTDOWN` stops without flushing. After a remount, it has only what
+//! had reached the underlying device. Torn writes within a sector are not simulated.
 
 use std::fs::File;
 use std::io;

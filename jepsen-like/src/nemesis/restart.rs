@@ -1,4 +1,4 @@
-//! `restart`: a peer is asked to end, as a service manager does it, and started again.
+//! `restart`: a peer is shut down gracefully, as by a service manager, and started again.
 
 use super::{ActiveFault, Repair};
 use crate::peers::Peers;

@@ -1,4 +1,4 @@
-//! Whose connection it is: Linux tells for each socket its number, and for each process the numbers of its sockets.
+//! Finds the process that owns a TCP connection, by matching the socket's inode against each peer's file descriptors.
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ const REQUEST_BYTES: u32 = 72;
 /// Where `idiag_inode` is in `nlmsghdr` and `inet_diag_msg`.
 const INODE_OFFSET: usize = 84;
 
-/// The peer, of the processes of all, that has connected from `client` to `server`.
+/// The peer whose process has connected from `client` to `server`.
 pub(super) fn find(
     client: SocketAddr,
     server: SocketAddr,

@@ -31,15 +31,15 @@ const CALM_TEAMS: [usize; 2] = [0, 1];
 const SPLIT_TEAM: usize = 2;
 /// The first team of the load.
 const LOAD_TEAM: usize = 3;
-/// How long the second side of that partition is asked: long enough to elect a leader.
+/// How long the second side of the partition gets requests: long enough to elect a leader.
 const SPLIT_DURATION: Duration = Duration::from_secs(6);
-/// After so many refusals a user gives a team up: what a killed peer had reserved does not come back.
+/// A client abandons a team after this many rejections, because a killed peer's reservations are never released.
 const REJECTIONS_MAX: usize = 3;
 /// A request may wait 20 s for tokens that others have reserved, and 10 s for a lease.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
-/// Longest time that it takes to spend a quota while nothing is broken, and the pause between requests then.
+/// How long using up a quota may take without faults.
 const SPEND_TIMEOUT: Duration = Duration::from_mins(2);
 const SPEND_PAUSE: Duration = Duration::from_millis(20);
 /// Tokens of the last requests: five times five small ones take half a quota, and a few large ones the rest.

@@ -1,4 +1,5 @@
-//! `certificates`: names that want a certificate, one after the other, and renewals. The leader orders them, and every peer serves them.
+//! `certificates`: requests certificates for new names, and renewals. The leader orders them, and every peer must serve
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +26,16 @@ use crate::random::Random;
 const PACE: Duration = Duration::from_millis(250);
 /// An older name is renewed once in so many new ones.
 const RENEW_EVERY: u32 = 3;
-/// Pause before a router is put again, and how often it is.
+/// The delay before the write of a router is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const RETRIES_MAX: usize = 300;
 /// Longest wait for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for orders that a fault has hit: they are retried after one minute, then after two, then after four.
 const BACKOFF_MAX: Duration = Duration::from_mins(8);
-/// Longest wait for a certificate while a healthy majority orders it.
+/// How long a healthy majority may take to obtain a certificate.
 const ISSUANCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two looks at a peer.
+/// How often a peer's certificate is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// What stands in each certificate that pebble has issued.
 const ISSUER: &[u8] = b"Pebble Intermediate CA";
@@ -131,7 +132,7 @@ pub(crate) async fn await_orders(
     }
 }
 
-/// Notes what each peer serves for each name at the end, and what the authority has issued.
+/// Records the certificate that each peer finally serves for each name, and those that the CA has issued.
 pub(crate) async fn record_final_state(
     authority: &Authority,
     setting: &RunContext,
@@ -202,7 +203,7 @@ async fn renew(name: &str, peer: usize, setting: &RunContext) {
     }
 }
 
-/// Records what a peer serves for a name, and gives it; `None` without a handshake.
+/// Records and returns the certificate that a peer serves for a name; `None` if the handshake fails.
 async fn observe(name: &str, peer: usize, setting: &RunContext) -> Option<Option<u64>> {
     let start = setting.clock.now();
     let leaf = certificate(&setting.client.peers.get(peer)?.secure, name).await?;
@@ -281,7 +282,7 @@ fn serial(der: &[u8]) -> Option<u64> {
     )
 }
 
-/// Believes any certificate whose key the server holds: who has issued it is looked at afterwards.
+/// Accepts any certificate whose key the server holds. The issuer is checked afterwards.
 #[derive(Debug)]
 struct AnyIssuerVerifier(Arc<CryptoProvider>);
 

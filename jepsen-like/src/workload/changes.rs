@@ -1,7 +1,6 @@
-//! `changes`: the history of changes, read again and again from every peer.
+//! `changes`: polls the change history of every peer.
 //!
-//! Registers show only their newest value. The history shows that each acknowledged write came, also one that was
-//! written over a moment later.
+//! A register shows only its latest value. The history also proves acknowledged writes that were overwritten right away.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! `documents`: registers, which are routers, written and read through every peer.
+//! `documents`: reads and writes registers, which are stored as routers, through every peer.
 //!
-//! Writes store a value that no other write stores, so a value tells where it came from. About half of the writes
-//! carry an idempotency key; those are sent again, through other peers, while their outcome is not known.
+//! Each write stores a unique value. About half carry an idempotency key, and are retried through other peers while their
+//! outcome is unknown.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ pub(crate) const CLIENTS: usize = 9;
 pub(crate) const REGISTERS: usize = 6;
 /// Longest pause between two operations of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(15);
-/// How often a write is sent again while its outcome is not known.
+/// How often a write with an unknown outcome is retried.
 const RETRIES_MAX: usize = 8;
-/// Pause before it is.
+/// The delay before such a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One user.

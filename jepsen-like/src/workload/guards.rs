@@ -1,6 +1,6 @@
-//! `plugin` and `firewall`: requests through a middleware that none may get around, while its options change.
+//! `plugin` and `firewall`: sends requests through a mandatory middleware while its options change.
 //!
-//! The server behind it records what should not have come, so that it counts even where the client gets no answer.
+//! The upstream records requests that bypassed it, so that they count even if the client gets no response.
 
 use std::path::Path;
 use std::time::Duration;

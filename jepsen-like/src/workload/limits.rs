@@ -1,5 +1,5 @@
-//! `limits`: more requests than a rate limit over all peers lets pass, most of them at one peer; in calm phases also a
-//! load below a second limit.
+//! `limits`: exceeds a cluster-wide rate limit, mostly through one peer. Calm phases add a load that stays below a second
+//! limit.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::random::Random;
 pub(crate) const AVERAGE: u32 = 100;
 pub(crate) const BURST: u32 = 30;
 const HOST: &str = "limited.test";
-/// Longest wait for an answer.
+/// The timeout of one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a request without an answer.
+/// The delay after a request that got no response.
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
-/// How long a user stays as busy as it is.
+/// The longest time for which a client keeps its request rate.
 const RATE_PHASE_MAX: Duration = Duration::from_secs(3);
 /// Pauses between two requests of a busy user, of one that is not, and of one that rests.
 const PAUSES: [Duration; 3] =

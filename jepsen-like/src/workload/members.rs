@@ -1,5 +1,5 @@
-//! `members`: one more peer joins the cluster, votes, is read through, and goes again: by its own, or it dies and is removed,
-//! or it loses its disk and comes back first.
+//! `members`: a temporary member, the guest, joins, becomes a voter and serves reads. Then it leaves, or is killed and
+//! removed, or first loses its disk and rejoins.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use crate::output;
 use crate::peers::Guest;
 use crate::random::Random;
 
-/// Longest wait until the guest votes, while other things break, and until it is gone.
+/// How long the guest's promotion or removal may take during faults.
 const CHANGE_TIMEOUT: Duration = Duration::from_mins(2);
-/// Pause between two looks or tries.
+/// The interval between two polls or attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time that the guest stays once it votes, and that it is away.
 const STAY_MAX: Duration = Duration::from_secs(5);
 /// The registers' users have the numbers before this one.
 const USER: usize = documents::CLIENTS + 2;
 
-/// How a guest goes.
+/// How the guest leaves the cluster.
 #[derive(Debug, Clone, Copy)]
 enum Departure {
     Leaves,

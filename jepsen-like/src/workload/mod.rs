@@ -1,4 +1,4 @@
-//! What users do during a run. One file each.
+//! Workloads: the client operations of a run, one file each.
 
 pub(crate) mod budgets;
 pub(crate) mod certificates;
@@ -115,7 +115,7 @@ impl Workload {
         all.into_iter().find(|(one, _)| *one == self).map(|(_, kind)| kind)
     }
 
-    /// What this machine lacks for it.
+    /// The tool or privilege that it needs and this machine lacks.
     pub(crate) fn missing_requirement(self) -> Option<&'static str> {
         if self == Self::Floating && !floating::is_possible() {
             return Some("root, unshare and ip (Debian's package iproute2)");
@@ -125,7 +125,7 @@ impl Workload {
     }
 }
 
-/// What all of them need. Clones are cheap.
+/// The state that all workloads share. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct RunContext {
     pub(crate) client: Client,

@@ -1,5 +1,5 @@
-//! `provider`: a configuration that the leader polls and publishes. Its version only rises, so what a leader of the past has
-//! polled must not come after what its successor has published.
+//! `provider`: a configuration with an increasing version, which the leader polls and publishes. A deposed leader must not
+//! overwrite what its successor has published.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::client;
 use crate::history::Clock;
 use crate::journal::VersionChange;
 
-/// Pause between two looks at a peer.
+/// How often a peer's version is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// A new version comes so often, in microseconds.
 const VERSION_EVERY: u64 = 100_000;
@@ -34,7 +34,7 @@ impl Source {
         Self { clock, stop, newest: AtomicU64::new(0), half }
     }
 
-    /// What the endpoint answers: the version is the time.
+    /// The endpoint's response, whose version is the current time.
     pub(crate) fn respond(&self) -> Vec<u8> {
         if !self.stop.is_cancelled() {
             self.newest.store(self.clock.now().0 / VERSION_EVERY + 1, Ordering::Relaxed);

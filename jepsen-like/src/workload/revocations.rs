@@ -22,7 +22,7 @@ use crate::random::Random;
 use crate::server::{self, ReceivedRequest, Reply};
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Earlier revocations that a user tries again, for peers that were away at the time.
+/// How many earlier revocations a client checks again, for peers that were down at the time.
 const RECHECKED_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ impl User {
         .await?)
     }
 
-    /// Whether each peer gives the old page, or admits the session. All are asked at once.
+    /// Whether each peer still serves the old page or accepts the session. All are queried concurrently.
     async fn grants_access(&self, access: &Access) -> Vec<(bool, Span)> {
         let clock = self.setting.clock;
         let one = |peer| async move {

@@ -1,7 +1,7 @@
-//! `sessions`: clients that are known by a header ask any peer, and must come to the server that they had first.
+//! `sessions`: clients with a session header send requests through any peer, and must always reach the same server.
 //!
-//! Some begin before the first fault. The others begin one after the other during the run, and keep to their first peer
-//! until every peer has learned them. All the while servers come and go beside theirs.
+//! Some sessions start before the first fault. The others start one at a time, and stay on their first peer until every peer
+//! has learned them. Meanwhile other servers are added and removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use crate::server;
 
 /// Clients that are known before the first fault.
 pub(crate) const SESSIONS: usize = 60;
-/// Servers that stay; a session belongs to one of them.
+/// The servers that are never removed. Each session is bound to one of them.
 const PERMANENT_SERVERS: usize = 4;
-/// Servers that come and go, and how their names begin.
+/// The servers that are added and removed during a run.
 const TRANSIENT_SERVERS: usize = 3;
 pub(crate) const TRANSIENT_PREFIX: &str = "passing";
 /// What makes each peer tell how many sessions it has learned.
@@ -33,7 +33,7 @@ pub(crate) const STARTUP: &str = "metrics:\n  prometheus: {}\n";
 const HOST: &str = "sessions.test";
 const SERVICE: &str = "sessions";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait until all peers know all sessions.
+/// How long it may take until all peers have all sessions.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest pause between two visits, and between two changes of the servers.
 const VISIT_MAX: Duration = Duration::from_millis(60);
@@ -93,7 +93,7 @@ pub(crate) async fn set_up(servers: &[String], setting: &RunContext) -> anyhow::
     Ok(())
 }
 
-/// Sessions that a peer has learned from the log.
+/// How many sessions a peer has learned from the log.
 async fn learned_count(peer: usize, setting: &RunContext) -> anyhow::Result<usize> {
     let metrics = setting.client.call(peer, client::Call::new("GET", "/metrics", "")).await?.text();
     let line = metrics.lines().find(|line| line.starts_with("pontoon_sessions_learned{"));

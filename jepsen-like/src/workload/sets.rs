@@ -1,4 +1,4 @@
-//! `sets`: elements that are put into the document and stay there. Each has two parts, which are written at once.
+//! `sets`: a grow-only set in the document. Each element has two parts, which are written atomically.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) const CLIENTS: usize = 2;
 const ELEMENTS_MAX: u64 = 400;
 /// Longest pause between two operations of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
-/// Of a hundred operations, so many read.
+/// The share of operations that are reads.
 const READ_PERCENT: usize = 20;
 
 /// Adds and reads until told to stop.

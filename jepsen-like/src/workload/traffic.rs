@@ -1,4 +1,4 @@
-//! `traffic`: proxied requests through every peer, to routers that stand and to routers that change meanwhile.
+//! `traffic`: proxied requests through every peer, to an unchanging router and to routers that are being modified.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::server::ReceivedRequest;
 pub(crate) const USERS_PER_PEER: usize = 2;
 /// The host of the router that is never changed.
 pub(crate) const HOST: &str = "traffic.test";
-/// Longest wait for an answer.
+/// The timeout of one request.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// Pause after a request without an answer.
+/// The delay after a request that got no response.
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 /// Losses that are kept.
 const LOSSES_MAX: usize = 1_000_000;
@@ -134,7 +134,7 @@ fn expected(target: &[u8], body: &[u8]) -> Vec<u8> {
     [target, b"\n", body].concat()
 }
 
-/// What the server behind the proxy answers.
+/// The upstream's response to a request.
 pub(crate) fn respond(asked: &ReceivedRequest) -> Vec<u8> {
     expected(asked.target.as_bytes(), &asked.body)
 }

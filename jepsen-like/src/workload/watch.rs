@@ -1,4 +1,4 @@
-//! `watch`: those who follow the changes, and go on at another peer where they left off when their connection breaks.
+//! `watch`: watchers follow the change stream, and resume at another peer when their connection fails.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::journal::WatchEvent;
 
 /// Those who watch; each begins at a peer of its own.
 pub(crate) const WATCHERS: usize = 3;
-/// After so long without a word another peer is asked: this one may be cut off.
+/// After this long without data, a watcher moves to another peer, since its own may be partitioned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before that.
+/// The delay before it connects to that peer.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Watches from `from` on, until told to stop: later than the load, so that nothing is missed.

@@ -1,15 +1,16 @@
-//! When a cluster may forget the spent tokens of a `share` quota: a peer loses its memory while another one is missing or out of reach.
+//! Finds when a cluster may lose the usage of a `share` quota: one peer loses its in-memory state while another is down or
+//! unreachable.
 
 use crate::history::Timestamp;
 use crate::journal::{Completion, History};
 use crate::nemesis::Kind;
 use crate::workload::budgets::{CATCH_UP, CHECKPOINT_MAX};
 
-/// Faults by which peers that run do not reach each other.
+/// The faults that keep running peers from reaching each other.
 const PARTITIONING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
 const NEVER: Timestamp = Timestamp(u64::MAX);
 
-/// A loss of memory that the other peers need not make good.
+/// A loss of in-memory state that the other peers may be unable to restore.
 pub(super) struct StateLoss {
     pub(super) from: Timestamp,
     to: Timestamp,

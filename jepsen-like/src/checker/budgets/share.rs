@@ -11,7 +11,7 @@ use crate::workload::budgets::LIMIT;
 
 /// A peer admits its share after 2.5 s without a majority; this leaves room for its last contact before a fault.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
-/// Peers have so long to reconnect after a fault.
+/// How long peers may take to reconnect after a fault.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// Faults that keep peers from responding to each other. Those that end a process are outages.
 const PARTITIONING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];

@@ -1,4 +1,4 @@
-//! Histories that keep the promise of quotas, and one for each way to break it.
+//! Valid quota histories, and one invalid history for each kind of violation.
 
 use super::*;
 use crate::history::{Outage, Timestamp};

@@ -1,4 +1,4 @@
-//! A round that holds, and one for each way to break it.
+//! A valid round, and one invalid round for each kind of violation.
 
 use super::*;
 use crate::journal::Calm;
