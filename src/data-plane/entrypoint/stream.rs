@@ -70,7 +70,9 @@ impl Drop for ConnectionGuard {
     }
 }
 
-impl Socket for Stream {
+#[expect(unsafe_code, reason = "`Socket` is an unsafe trait")]
+// SAFETY: it owns its socket, and never replaces it.
+unsafe impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         self.first.is_empty().then_some(&self.rest)
     }

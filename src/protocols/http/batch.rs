@@ -10,13 +10,15 @@ mod send;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::io::{IoSlice, Write};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::AsRawFd;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::ConnectionCommon;
 
 use self::send::{MESSAGES_MAX, Message, Sender};
@@ -136,7 +138,10 @@ impl Drop for Ticket {
     }
 }
 
-/// A stream that may have a message in a batch. It stays open as long: the next connection would get its descriptor.
+/// A stream that may have a message in a batch. Call [`Self::settle`] before writing, to keep the order of bytes.
+///
+/// The batch holds a raw descriptor, which another connection could get if the socket were closed. So this type never hands out
+/// `&mut IO`, and sends the message before it gives up the stream.
 pub struct Batched<IO> {
     /// Dropped before the stream.
     ticket: Ticket,
@@ -148,13 +153,8 @@ impl<IO> Batched<IO> {
         Self { ticket: Ticket::default(), io }
     }
 
-    pub fn get(&self) -> &IO {
+    pub(crate) fn get(&self) -> &IO {
         &self.io
-    }
-
-    /// Whoever writes to it settles first.
-    pub fn get_mut(&mut self) -> &mut IO {
-        &mut self.io
     }
 
     pub fn into_inner(self) -> IO {
@@ -212,6 +212,42 @@ impl<IO: Socket> Batched<IO> {
         }
         self.ticket.0 = Some((shared, number));
         true
+    }
+}
+
+impl<IO: Socket> AsyncRead for Batched<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buffer)
+    }
+}
+
+impl<IO: Socket> AsyncWrite for Batched<IO> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, parts)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }
 

@@ -6,11 +6,12 @@
 #![expect(unsafe_code, reason = "mmap and vmsplice have no safe wrapper")]
 
 use std::ops::Range;
-use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
+use rustix::pipe::{PipeFlags, pipe_with};
 
 /// A quarter of what Linux allows a process by default (`vm.max_map_count`).
 const MAPPINGS_MAX: usize = 16_000;
@@ -79,15 +80,29 @@ impl Pages {
     }
 
     /// Adds as much of `range` to `pipe` as fits, without copying. Returns the number of bytes.
-    pub(crate) fn splice_into(&self, pipe: BorrowedFd<'_>, range: Range<usize>) -> Option<usize> {
+    pub(crate) fn splice_into(&self, pipe: &WriteEnd, range: Range<usize>) -> Option<usize> {
         let part = self.0.get(range)?;
         let vector = libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() };
-        // SAFETY: `vector` describes valid memory, which the kernel only reads, since `pipe` is the end for writing.
+        // SAFETY: `vector` describes valid memory, which the kernel only reads, since `pipe` is a write end.
         let count = unsafe {
-            libc::vmsplice(pipe.as_raw_fd(), &raw const vector, 1, libc::SPLICE_F_NONBLOCK)
+            libc::vmsplice(pipe.0.as_raw_fd(), &raw const vector, 1, libc::SPLICE_F_NONBLOCK)
         };
         usize::try_from(count).ok()
     }
+}
+
+/// The write end of a pipe. Only [`pipe`] creates one, because `vmsplice` on a read end would overwrite the pages.
+pub(crate) struct WriteEnd(OwnedFd);
+
+impl AsFd for WriteEnd {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// Opens a non-blocking pipe, and returns its read and write ends.
+pub(crate) fn pipe() -> rustix::io::Result<(OwnedFd, WriteEnd)> {
+    pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).map(|(read, write)| (read, WriteEnd(write)))
 }
 
 /// Reserves the padding that `size` bytes need to fill huge pages.

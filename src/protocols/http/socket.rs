@@ -1,14 +1,21 @@
 //! Gives the HTTP codecs access to the TCP socket below TLS and other wrappers.
 
+#![expect(unsafe_code, reason = "write batching relies on the contract of `Socket`")]
+
 use std::io::IoSlice;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::batch;
+use crate::batch::{self, Batched};
 
 /// A connection to a client or an upstream.
-pub trait Socket: AsyncRead + AsyncWrite + Unpin {
+///
+/// # Safety
+///
+/// [`Batched`] keeps the descriptor that [`Self::tcp`] returns. So the value must own that socket, and must not close or replace
+/// it through a shared reference, or in a method of this trait or its supertraits.
+pub unsafe trait Socket: AsyncRead + AsyncWrite + Unpin {
     /// Its socket, where nothing stands in between: no TLS, no buffer, no timeout.
     fn plain_tcp(&self) -> Option<&TcpStream> {
         None
@@ -31,7 +38,8 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin {
     }
 }
 
-impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
+// SAFETY: it owns an `IO`, and uses it only as a `Socket`.
+unsafe impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
     fn tcp(&self) -> Option<&TcpStream> {
         self.get_ref().0.tcp()
     }
@@ -47,7 +55,8 @@ impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
     }
 }
 
-impl<IO: Socket> Socket for Box<IO> {
+// SAFETY: it owns an `IO`, and uses it only as a `Socket`.
+unsafe impl<IO: Socket> Socket for Box<IO> {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         (**self).plain_tcp()
     }
@@ -65,11 +74,29 @@ impl<IO: Socket> Socket for Box<IO> {
     }
 }
 
-impl Socket for tokio::net::UnixStream {}
+// SAFETY: it returns no socket.
+unsafe impl Socket for tokio::net::UnixStream {}
 
-impl Socket for tokio::io::DuplexStream {}
+// SAFETY: it returns no socket.
+unsafe impl Socket for tokio::io::DuplexStream {}
 
-impl Socket for TcpStream {
+// SAFETY: it owns an `IO`, and uses it only as a `Socket`.
+unsafe impl<IO: Socket> Socket for Batched<IO> {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        self.get().plain_tcp()
+    }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get().tcp()
+    }
+
+    fn unbuffered_tcp(&self) -> Option<&TcpStream> {
+        self.get().unbuffered_tcp()
+    }
+}
+
+// SAFETY: it closes its descriptor only when it is dropped.
+unsafe impl Socket for TcpStream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         Some(self)
     }

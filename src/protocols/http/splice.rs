@@ -5,16 +5,16 @@
 use std::cell::RefCell;
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::pages::Pages;
+use crate::pages::{Pages, WriteEnd, pipe};
 
 /// Less than this is cheaper to copy.
 pub const BYTES_MIN: u64 = 16 * 1024;
@@ -45,7 +45,7 @@ pub fn limit(pipes: usize) {
 
 struct Pipe {
     read: OwnedFd,
-    write: OwnedFd,
+    write: WriteEnd,
     is_large: bool,
 }
 
@@ -53,7 +53,7 @@ impl Pipe {
     fn open() -> Option<Self> {
         let one_more = |open| (open < LIMIT.load(Relaxed)).then_some(open + 1);
         OPEN.fetch_update(Relaxed, Relaxed, one_more).ok()?;
-        let Ok((read, write)) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK) else {
+        let Ok((read, write)) = pipe() else {
             OPEN.fetch_sub(1, Relaxed);
             return None;
         };
@@ -128,7 +128,7 @@ impl Piped {
         if wanted > PIPE_SIZE {
             ends.enlarge();
         }
-        if let Some(bytes @ 1..) = pages.splice_into(ends.write.as_fd(), range) {
+        if let Some(bytes @ 1..) = pages.splice_into(&ends.write, range) {
             return Some(Self { ends, bytes, has_more: bytes < wanted });
         }
         ends.recycle();

@@ -42,7 +42,9 @@ impl fmt::Debug for Upgraded {
     }
 }
 
-impl Socket for Upgraded {
+#[expect(unsafe_code, reason = "`Socket` is an unsafe trait")]
+// SAFETY: it owns a `Socket`, and never replaces it.
+unsafe impl Socket for Upgraded {
     fn tcp(&self) -> Option<&TcpStream> {
         self.io.tcp()
     }

@@ -309,7 +309,9 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     Ok((Box::new(stream), protocol))
 }
 
-impl Socket for Stream {
+#[expect(unsafe_code, reason = "`Socket` is an unsafe trait")]
+// SAFETY: each variant owns its socket, and no I/O method replaces it.
+unsafe impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Plain(socket) => Some(socket),

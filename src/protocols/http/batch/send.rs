@@ -71,7 +71,7 @@ impl Sender {
             }
         }
         for message in messages.iter_mut().skip(taken) {
-            // SAFETY: the socket of a message is open.
+            // SAFETY: `Batched` and the contract of `Socket` keep the socket open while its message is queued.
             let socket = unsafe { BorrowedFd::borrow_raw(message.socket) };
             let (bytes, flags) = (message.payload(batch), message.flags());
             let sent = SockRef::from(&socket).send_with_flags(bytes, flags);

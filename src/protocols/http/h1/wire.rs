@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use socket2::SockRef;
-use tokio::io::Interest;
+use tokio::io::{AsyncWrite as _, Interest};
 use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
@@ -186,7 +186,7 @@ impl<IO: Socket> Wire<IO> {
     /// Reads once, behind what is there. At least `room` bytes are asked for.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<io::Result<usize>> {
         self.read.reserve(room);
-        poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut self.read)
+        poll_read_buf(Pin::new(&mut self.io), cx, &mut self.read)
     }
 
     /// Reads once, and allocates a buffer only if data arrives.
@@ -194,7 +194,7 @@ impl<IO: Socket> Wire<IO> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
         }
-        poll_first_bytes(self.io.get_mut(), cx, &mut self.read)
+        poll_first_bytes(&mut self.io, cx, &mut self.read)
     }
 
     /// Whether something was read, or the stream has ended. No task is woken for what comes later.
@@ -204,8 +204,8 @@ impl<IO: Socket> Wire<IO> {
             || unreadable_socket(self.io.get()).is_none() && self.poll_fill_lazy(cx).is_ready()
     }
 
-    pub(super) fn socket(&mut self) -> &mut IO {
-        self.io.get_mut()
+    pub(super) fn socket(&mut self) -> &mut Batched<IO> {
+        &mut self.io
     }
 
     pub(super) fn is_plain_tcp(&self) -> bool {
@@ -269,8 +269,8 @@ impl<IO: Socket> Wire<IO> {
             let corked = self.io.get().plain_tcp().filter(|_| corks);
             let count = match corked.and_then(|socket| send_corked(socket, all)) {
                 Some(count) => count,
-                None if is_flat => ready!(Pin::new(self.io.get_mut()).poll_write(cx, flat))?,
-                None => ready!(Pin::new(self.io.get_mut()).poll_write_vectored(cx, all))?,
+                None if is_flat => ready!(Pin::new(&mut self.io).poll_write(cx, flat))?,
+                None => ready!(Pin::new(&mut self.io).poll_write_vectored(cx, all))?,
             };
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -283,7 +283,7 @@ impl<IO: Socket> Wire<IO> {
             self.written += ready!(Piped::poll_drain(&mut self.piped, socket, cx))? as u64;
         }
         if self.unflushed {
-            ready!(Pin::new(self.io.get_mut()).poll_flush(cx))?;
+            ready!(Pin::new(&mut self.io).poll_flush(cx))?;
             self.unflushed = false;
         }
         Poll::Ready(Ok(()))
@@ -305,7 +305,7 @@ impl<IO: Socket> Wire<IO> {
 
     /// Ends the writing side.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.io.get_mut()).poll_shutdown(cx)
+        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }
 

@@ -347,7 +347,9 @@ async fn a_body_that_nobody_reads_does_not_stop_others() {
 /// Counts what it is written.
 struct Counting(DuplexStream, Arc<AtomicUsize>);
 
-impl Socket for Counting {}
+#[expect(unsafe_code, reason = "`Socket` is an unsafe trait")]
+// SAFETY: it returns no socket.
+unsafe impl Socket for Counting {}
 
 impl AsyncRead for Counting {
     fn poll_read(

@@ -79,7 +79,7 @@ impl Session {
             return Poll::Ready(Event::Unsent(unsent));
         }
         let mut read = BytesMut::new();
-        Poll::Ready(match poll_first_bytes(io.get_mut(), cx, &mut read) {
+        Poll::Ready(match poll_first_bytes(io, cx, &mut read) {
             Poll::Ready(Ok(0)) => Event::Ended(CloseReason::Closed),
             Poll::Ready(Ok(_)) => Event::Read(read),
             Poll::Ready(Err(error)) if error.kind() == ErrorKind::ConnectionReset => Event::Reset,
