@@ -1,6 +1,7 @@
 //! Ports that are opened at run time, in addition to the entry points of the startup configuration.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -28,17 +29,17 @@ pub fn options_for(name: &str) -> Option<Options> {
 }
 
 /// The entry point name of a port that this process has open or could open.
-pub fn check_available(port: u16, udp: bool) -> Result<String, String> {
+pub fn check_available(port: u16, udp: bool) -> io::Result<String> {
     let name = entry_point_name(port, udp);
     if open().contains(&name) {
         return Ok(name);
     }
-    let address: Address = name.parse().map_err(|error| format!("{error}"))?;
+    let address: Address = name.parse().map_err(io::Error::other)?;
     let tried = match address.protocol {
         Protocol::Tcp => listen::listen(&address, false, 1).map(drop),
         Protocol::Udp => listen::receive(&address, false, 1).map(drop),
     };
-    tried.map(|()| name).map_err(|error| error.to_string())
+    tried.map(|()| name)
 }
 
 pub fn set_open(name: &str, is_open: bool) {
@@ -72,9 +73,9 @@ mod tests {
         let name = entry_point_name(port, false);
         assert!(check_available(port, false).is_err());
         set_open(&name, true);
-        assert_eq!(check_available(port, false).as_ref(), Ok(&name), "it is ours");
+        assert_eq!(check_available(port, false).unwrap(), name, "it is ours");
         set_open(&name, false);
         drop(other);
-        assert_eq!(check_available(port, false), Ok(name));
+        assert_eq!(check_available(port, false).unwrap(), name);
     }
 }

@@ -22,7 +22,7 @@ use pontoon_base::wildcard;
 use pontoon_http::{Handler, Request, Response, ResponseFuture, pinned};
 use pontoon_service::ai;
 use pontoon_service::ai::Fallback;
-use pontoon_service::{BuildError, Lookup, Service};
+use pontoon_service::{BuildError, HealthCheckDisabled, Lookup, Service};
 use serde_json::json;
 
 use self::target::{Setback, Target};
@@ -281,7 +281,7 @@ impl Service for Shared {
             .any(|target| !self.0.gateway.targets.is_resting(&target.profile.id, None))
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         Ok(())
     }
 

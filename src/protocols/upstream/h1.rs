@@ -289,7 +289,7 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
                 match h1::parse_response(input, &mut self.scanned, &LIMITS, method) {
                     Ok(Some(head)) => return Poll::Ready(Ok(head)),
                     Ok(None) => {}
-                    Err(reason) => return Poll::Ready(Err(Error::Head(reason))),
+                    Err(invalid) => return Poll::Ready(Err(Error::Head(invalid.0))),
                 }
             }
             match ready!(self.wire.poll_fill_lazy(cx)) {

@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::store::{File, Resolved, Root};
-use super::{BuildError, Service};
+use super::{BuildError, HealthCheckDisabled, Service};
 
 /// Content codings with the suffixes of their files, best first.
 const CODINGS: [(&str, &str); 3] = [("br", "br"), ("zstd", "zst"), ("gzip", "gz")];
@@ -252,7 +252,7 @@ impl Service for Site {
         true
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use pontoon_http::{Handler, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Hrw, Member};
-use super::{BuildError, Lookup, Service, child, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, options};
 
 pub(crate) struct HighestRandomWeight {
     children: Box<[(Arc<dyn Service>, Member)]>,
@@ -61,11 +61,11 @@ impl Service for HighestRandomWeight {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         if self.watched {
             return Ok(());
         }
-        Err("healthCheck not enabled in config for this HRW service")
+        Err(HealthCheckDisabled { kind: "HRW" })
     }
 
     fn as_any(&self) -> &dyn Any {

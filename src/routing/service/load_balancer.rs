@@ -27,7 +27,7 @@ use super::health::{Checker, Health, Passive};
 use super::learned::LearnedSessions;
 use super::state::{AdminState, ServerStatus, State};
 use super::sticky::Sticky;
-use super::{BuildError, Service, options};
+use super::{BuildError, HealthCheckDisabled, Service, options};
 
 pub(crate) struct LoadBalancer {
     pub(super) name: Arc<str>,
@@ -329,10 +329,10 @@ impl Service for LoadBalancer {
         (0..self.servers.len()).any(|index| self.usable(index))
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         match self.checker {
             Some(_) => Ok(()),
-            None => Err("healthCheck not enabled in config for this weighted service"),
+            None => Err(HealthCheckDisabled { kind: "weighted" }),
         }
     }
 

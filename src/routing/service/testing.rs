@@ -12,7 +12,7 @@ use pontoon_replica::sessions::Sessions;
 use pontoon_upstream as upstream;
 use tokio::time::Instant;
 
-use super::{BuildError, Lookup, Service};
+use super::{BuildError, HealthCheckDisabled, Lookup, Service};
 
 pub(super) fn transport() -> Arc<upstream::Transport> {
     upstream::Transport::build(&upstream::Options::default()).unwrap()
@@ -133,11 +133,11 @@ impl Service for Fake {
         self.state.lock().up
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         if self.checked {
             return Ok(());
         }
-        Err("healthCheck not enabled in config for this weighted service")
+        Err(HealthCheckDisabled { kind: "weighted" })
     }
 
     fn as_any(&self) -> &dyn Any {

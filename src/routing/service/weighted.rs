@@ -9,7 +9,7 @@ use pontoon_http::{Handler, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Member, Phases, Wrr};
 use super::sticky::Sticky;
-use super::{BuildError, Lookup, Service, child, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, options};
 
 pub(crate) struct Weighted {
     children: Box<[Part]>,
@@ -95,11 +95,11 @@ impl Service for Weighted {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         if self.watched {
             return Ok(());
         }
-        Err("healthCheck not enabled in config for this weighted service")
+        Err(HealthCheckDisabled { kind: "weighted" })
     }
 
     fn as_any(&self) -> &dyn Any {

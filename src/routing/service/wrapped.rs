@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
 
 use super::health::Checker;
-use super::{ServerStatus, Service, State};
+use super::{HealthCheckDisabled, ServerStatus, Service, State};
 
 /// An internal endpoint as a service.
 pub struct Endpoint(pub SharedHandler);
@@ -24,7 +24,7 @@ impl Service for Endpoint {
         true
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl<H: Handler + 'static> Service for WithMiddlewares<H> {
         self.service.up()
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         self.service.reports_health()
     }
 

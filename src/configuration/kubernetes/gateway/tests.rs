@@ -33,7 +33,7 @@ fn gateways(options: KubernetesGateway, entry_points: Vec<EntryPoint>) -> Gatewa
         entry_points,
         custom_resources: None,
         given: Default::default(),
-        opened: |_port, _udp| Err(String::new()),
+        opened: |_port, _udp| Err(std::io::ErrorKind::AddrInUse.into()),
     }
 }
 

@@ -90,7 +90,7 @@ pub struct Gateways {
     pub custom_resources: Option<KubernetesCrd>,
     pub given: Given,
     /// The name of an entry point that is no more than a port, for datagrams or not; or why it cannot be had.
-    pub opened: fn(u16, bool) -> Result<String, String>,
+    pub opened: fn(u16, bool) -> std::io::Result<String>,
 }
 
 impl Translate for Gateways {

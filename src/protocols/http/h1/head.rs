@@ -499,19 +499,26 @@ fn origin_of_absolute(uri: Uri, headers: &mut HeaderMap) -> Result<Uri, Rejectio
     Ok(Uri::from(path))
 }
 
+/// A response head that violates RFC 9112 or a limit, with the reason.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidResponse(pub &'static str);
+
 /// Takes a response's head from `input`; `None` where more is needed. `method` is the request's.
 pub fn response(
     input: &mut BytesMut,
     scanned: &mut usize,
     limits: &Limits,
     method: &Method,
-) -> Result<Option<ResponseHead>, &'static str> {
+) -> Result<Option<ResponseHead>, InvalidResponse> {
     let line = if may_be_complete(input, scanned) {
-        FIELDS.with_borrow_mut(|fields| status_line(input, limits, fields))?
+        FIELDS
+            .with_borrow_mut(|fields| status_line(input, limits, fields))
+            .map_err(InvalidResponse)?
     } else {
         None
     };
-    let too_large = "the response headers are too large";
+    let too_large = InvalidResponse("the response headers are too large");
     let Some((used, status, version)) = line else {
         return if input.len() > limits.head_bytes_max { Err(too_large) } else { Ok(None) };
     };
@@ -520,9 +527,11 @@ pub fn response(
         return Err(too_large);
     }
     let head = input.split_to(used).freeze();
-    let (mut headers, facts) =
-        FIELDS.with_borrow(|fields| collect(&head, fields, ADDED_TO_RESPONSES))?;
-    let framing = response_framing(&mut headers, &facts, method, status, version)?;
+    let (mut headers, facts) = FIELDS
+        .with_borrow(|fields| collect(&head, fields, ADDED_TO_RESPONSES))
+        .map_err(InvalidResponse)?;
+    let framing =
+        response_framing(&mut headers, &facts, method, status, version).map_err(InvalidResponse)?;
     let keep_alive = facts.keeps_alive(version)
         && framing != Framing::UntilClose
         // Both at once: RFC 9112 lets it be read as chunked, but then the connection ends.

@@ -24,7 +24,9 @@ pub use framing::Framing;
 
 pub use framing::{DecodeError, Decoder};
 
-pub use head::{Limits, ResponseHead, origin_form, parse_length, response as parse_response};
+pub use head::{
+    InvalidResponse, Limits, ResponseHead, origin_form, parse_length, response as parse_response,
+};
 
 pub use head::{Rejection, RequestHead, request as parse_request};
 

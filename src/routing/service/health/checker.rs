@@ -27,7 +27,26 @@ pub trait Probe: Send + Sync {
     fn server(&self) -> &Arc<str>;
 
     /// Probes once. The error is the reason why the server is unhealthy.
-    async fn check(&self) -> Result<(), String>;
+    async fn check(&self) -> Result<(), ProbeError>;
+}
+
+/// Why a probe has found its server unhealthy.
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    #[error(transparent)]
+    Fetch(#[from] upstream::FetchError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error("received status {0}")]
+    Status(u16),
+    #[error("received status {status}, gRPC status {code:?}")]
+    Grpc { status: u16, code: Option<http::HeaderValue> },
+    #[error("not serving")]
+    NotServing,
+    #[error("unexpected response")]
+    UnexpectedResponse,
 }
 
 /// A server's probe, and the health state that it updates.
@@ -136,7 +155,7 @@ impl Checker {
             // Closed never: the semaphore lives as long as this.
             let Ok(permit) = self.permits.acquire().await else { return };
             let asked = Instant::now();
-            let result = probe.check().await;
+            let result = probe.check().await.map_err(|error| error.to_string());
             drop(permit);
             self.record(probe, health, result, asked.elapsed());
             // Counted from when it was due, so that slow answers do not stretch the rhythm.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::options::PassiveHealthCheck;
 
-pub use checker::{Checker, Probe, Schedule, Target, Timing};
+pub use checker::{Checker, Probe, ProbeError, Schedule, Target, Timing};
 
 /// Health of one server. A server is healthy until it is known not to be.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use pontoon_upstream::{self as upstream, Server, Trailers};
 
 use super::super::BuildError;
 use super::super::options::HealthCheck;
-use super::checker::Probe;
+use super::checker::{Probe, ProbeError};
 
 /// The size limit of a gRPC response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -88,7 +88,7 @@ impl HttpProbe {
     }
 
     /// Asks once.
-    async fn run(&self) -> Result<(), String> {
+    async fn run(&self) -> Result<(), ProbeError> {
         let (request, timeout) = (self.request(), self.timeout);
         // A server may have stopped to take connections, and still answer on those that it has.
         let server = self.server.unpooled();
@@ -102,8 +102,8 @@ impl HttpProbe {
         // `fetch` keeps the limit itself; a second look at the clock costs nothing and trusts nobody.
         match tokio::time::timeout(self.timeout, answer).await {
             Ok(Ok(answer)) => check_response(self.mode, &answer),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no response within {:?}", self.timeout)),
+            Ok(Err(error)) => Err(error.into()),
+            Err(_elapsed) => Err(ProbeError::Timeout(self.timeout)),
         }
     }
 
@@ -130,26 +130,26 @@ impl Probe for HttpProbe {
         &self.url
     }
 
-    async fn check(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<(), ProbeError> {
         self.run().await
     }
 }
 
 /// Fails unless the response shows a healthy server.
-fn check_response(mode: Mode, answer: &Response<Bytes>) -> Result<(), String> {
+fn check_response(mode: Mode, answer: &Response<Bytes>) -> Result<(), ProbeError> {
     let status = answer.status().as_u16();
     match mode {
         Mode::Http(0) if (200..400).contains(&status) => Ok(()),
         Mode::Http(expected) if i64::from(status) == expected => Ok(()),
-        Mode::Http(_) => Err(format!("received status {status}")),
+        Mode::Http(_) => Err(ProbeError::Status(status)),
         Mode::Grpc => {
             let trailers = answer.extensions().get::<Trailers>().map(|trailers| &trailers.0);
             let call = grpc::Status::new(answer.headers(), trailers);
             if status != 200 || call.failure().is_some() {
-                return Err(format!("received status {status}, gRPC status {:?}", call.code()));
+                return Err(ProbeError::Grpc { status, code: call.code().cloned() });
             }
             let is_serving = grpc::unary_message(answer.body()).starts_with(GRPC_SERVING);
-            if is_serving { Ok(()) } else { Err("not serving".to_owned()) }
+            if is_serving { Ok(()) } else { Err(ProbeError::NotServing) }
         }
     }
 }

@@ -1,11 +1,10 @@
 //! `healthCheck` of a TCP load balancer: connects, says something, and looks at what comes back.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use pontoon_service::health::{Checker, Health, Probe, Schedule, Target, Timing};
+use pontoon_service::health::{Checker, Health, Probe, ProbeError, Schedule, Target, Timing};
 use pontoon_upstream::{self as upstream, StreamServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -79,16 +78,16 @@ struct Talk {
 }
 
 impl Talk {
-    async fn run(&self) -> io::Result<Result<(), String>> {
+    async fn run(&self) -> Result<(), ProbeError> {
         let mut stream = self.upstream.connect(&self.header).await?;
         stream.write_all(self.send.as_bytes()).await?;
         stream.flush().await?;
         let mut heard = vec![0; self.expect.len()];
         stream.read_exact(&mut heard).await?;
         if heard != self.expect.as_bytes() {
-            return Ok(Err("unexpected response".to_owned()));
+            return Err(ProbeError::UnexpectedResponse);
         }
-        Ok(Ok(()))
+        Ok(())
     }
 }
 
@@ -98,12 +97,10 @@ impl Probe for Talk {
         &self.address
     }
 
-    async fn check(&self) -> Result<(), String> {
-        match timeout(self.timeout, self.run()).await {
-            Ok(Ok(judged)) => judged,
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no response within {:?}", self.timeout)),
-        }
+    async fn check(&self) -> Result<(), ProbeError> {
+        timeout(self.timeout, self.run())
+            .await
+            .map_err(|_elapsed| ProbeError::Timeout(self.timeout))?
     }
 }
 
@@ -144,9 +141,9 @@ mod tests {
             drop(listener);
         };
         let probes = async {
-            assert_eq!(good.check().await, Ok(()));
-            assert!(bad.check().await.unwrap_err().contains("unexpected response"));
-            assert_eq!(open.check().await, Ok(()), "a connection is enough");
+            good.check().await.unwrap();
+            assert!(bad.check().await.unwrap_err().to_string().contains("unexpected response"));
+            open.check().await.expect("a connection is enough");
         };
         tokio::join!(server, probes);
         assert!(open.check().await.is_err(), "nobody listens");

@@ -215,7 +215,7 @@ fn a_head_may_come_byte_by_byte() {
     panic!("never whole");
 }
 
-fn answer(text: &str, method: &Method) -> Result<ResponseHead, &'static str> {
+fn answer(text: &str, method: &Method) -> Result<ResponseHead, InvalidResponse> {
     Ok(response(&mut BytesMut::from(text), &mut 0, &LIMITS, method)?.expect("a whole head"))
 }
 
@@ -238,14 +238,14 @@ fn responses_are_framed_by_request_and_status() {
     let both = answer(both, &Method::GET).unwrap();
     assert_eq!(both.framing, Framing::Chunked);
     assert!(!both.keep_alive && !both.headers.contains_key("content-length"));
-    for bad_request in [
+    for bad in [
         "HTTP/1.1 200 OK\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\n",
         "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
         "HTTP/2.0 200 OK\r\n\r\n",
         "nonsense\r\n\r\n",
     ] {
-        assert!(answer(bad_request, &Method::GET).is_err(), "{bad:?}");
+        assert!(answer(bad, &Method::GET).is_err(), "{bad:?}");
     }
 }
 
