@@ -211,7 +211,8 @@ fn missing_sockets(configuration: &Configuration) -> Vec<(&str, Reason)> {
     let mut found = Vec::new();
     for (name, service) in configuration.http.iter().flat_map(|http| &http.services) {
         let servers = service.load_balancer.iter().flat_map(|balancer| &balancer.servers);
-        let sockets = servers.filter_map(|server| pontoon_upstream::Server::socket_of(&server.url));
+        let sockets =
+            servers.filter_map(|server| pontoon_upstream::Server::socket_path(&server.url));
         for path in sockets.filter(|path| matches!(path.try_exists(), Ok(false))) {
             let path = path.display();
             let text =

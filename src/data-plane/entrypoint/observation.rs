@@ -234,7 +234,7 @@ impl Observation {
     fn count_response(&mut self, piece: Option<&Result<Piece, BodyError>>, length: Option<u64>) {
         let Some(Ok(piece)) = piece else {
             if let (Some(Err(error)), Some(inner)) = (piece, &mut self.inner) {
-                inner.failure.get_or_insert_with(|| Box::new(Failure::of_body(error)));
+                inner.failure.get_or_insert_with(|| Box::new(Failure::from_body_error(error)));
             }
             self.inner = None;
             self.recorded = None;

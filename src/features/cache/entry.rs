@@ -211,7 +211,7 @@ impl Head {
         }
         *response.body_mut() = body();
         if pontoon_http::has_failed(&response) {
-            response.extensions_mut().insert(Failure::of_status(self.status.as_u16()));
+            response.extensions_mut().insert(Failure::from_status(self.status.as_u16()));
             response.extensions_mut().insert(FromService);
         }
         response
@@ -240,7 +240,7 @@ impl Entry {
     }
 
     pub(crate) fn body(&self) -> Body {
-        content::of(&self.content, 0..self.size())
+        content::body(&self.content, 0..self.size())
     }
 
     /// About the memory that it takes.

@@ -1,4 +1,4 @@
-//! Bodies: streamed both ways, never gathered unless a middleware says so.
+//! Request and response bodies. They stream in both directions, and are buffered only if a middleware requires it.
 //!
 //! A body yields frames or, to a reader that asks for it, bytes in a pipe (`splice.rs`). A wrapper
 //! sees all bytes unless it uses [`Body::counted`], so middlewares need not know about splicing.
@@ -18,10 +18,10 @@ use super::{fields, h1};
 /// Why a body ended early. The text names the side.
 pub type BodyError = Box<dyn Error + Send + Sync>;
 
-/// A request's body has not come within the read timeout.
+/// The request body did not arrive within the read timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the body timed out")]
-pub struct Late;
+pub struct ReadTimeout;
 
 /// What a body gives to a reader that can splice.
 pub enum Piece {
@@ -135,7 +135,7 @@ impl Body {
         B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Send + Unpin + 'static,
         S: FnMut(Option<&Result<Frame<Bytes>, BodyError>>) + Send + Unpin + 'static,
     {
-        Self::stream(Watched { body, see })
+        Self::stream(Inspected { body, see })
     }
 
     /// This body; `guard` is dropped with it, when what it counts is over.
@@ -164,7 +164,11 @@ impl Body {
     where
         T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Send + Unpin + 'static,
     {
-        if self.may_have_trailers() { Self::stream(Treated { body: self, treat }) } else { self }
+        if self.may_have_trailers() {
+            Self::stream(MapTrailers { body: self, treat })
+        } else {
+            self
+        }
     }
 
     #[inline]
@@ -177,10 +181,10 @@ impl Body {
         }
     }
 
-    /// This body without its length: HTTP/1 sends it in chunks.
+    /// This body with an unknown length, so that HTTP/1 sends it chunked.
     #[must_use]
-    pub fn unmeasured(self) -> Self {
-        Self::stream(Unmeasured(self))
+    pub fn without_length(self) -> Self {
+        Self::stream(UnknownLength(self))
     }
 
     /// This body with what has been read of it put back: `data`, and `trailers` for its end.
@@ -191,13 +195,13 @@ impl Body {
     }
 }
 
-/// A body with a say in its trailers.
-struct Treated<T> {
+/// A body whose trailers a function may change or reject.
+struct MapTrailers<T> {
     body: Body,
     treat: T,
 }
 
-impl<T> Source for Treated<T>
+impl<T> Source for MapTrailers<T>
 where
     T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Send + Unpin,
 {
@@ -227,10 +231,10 @@ where
     }
 }
 
-/// A body that does not tell its length.
-struct Unmeasured(Body);
+/// A body that does not report its length.
+struct UnknownLength(Body);
 
-impl HttpBody for Unmeasured {
+impl HttpBody for UnknownLength {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -308,13 +312,13 @@ impl<C: FnMut(Option<&Result<Piece, BodyError>>) + Send + Unpin> Source for Coun
     }
 }
 
-/// A body and who is shown what it gives.
-struct Watched<B, S> {
+/// A body with a callback for each frame.
+struct Inspected<B, S> {
     body: B,
     see: S,
 }
 
-impl<B, S> HttpBody for Watched<B, S>
+impl<B, S> HttpBody for Inspected<B, S>
 where
     B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin,
     S: FnMut(Option<&Result<Frame<Bytes>, BodyError>>) + Unpin,

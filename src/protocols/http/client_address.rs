@@ -108,9 +108,9 @@ pub enum Strategy {
     Excluding(Networks),
 }
 
-/// What a [`Strategy`] selects.
+/// The address that a [`Strategy`] selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found<'a> {
+pub enum Selected<'a> {
     Ip(IpAddr),
     /// An entry of `X-Forwarded-For` that is not an address.
     Text(&'a [u8]),
@@ -118,21 +118,21 @@ pub enum Found<'a> {
 
 impl Strategy {
     /// `None` if `X-Forwarded-For` has no such entry. As in Traefik, the header counts as earlier middlewares have left it.
-    pub fn of<'a>(&self, request: &'a Request) -> Option<Found<'a>> {
-        let found = |entry: &'a [u8]| parse(entry).map_or(Found::Text(entry), Found::Ip);
+    pub fn of<'a>(&self, request: &'a Request) -> Option<Selected<'a>> {
+        let found = |entry: &'a [u8]| parse(entry).map_or(Selected::Text(entry), Selected::Ip);
         let exchange = request.exchange();
         let remote = || exchange.connection.remote.ip().to_canonical();
         match self {
-            Self::Client => Some(Found::Ip(exchange.client())),
-            Self::Connection => Some(Found::Ip(remote())),
+            Self::Client => Some(Selected::Ip(exchange.client())),
+            Self::Connection => Some(Selected::Ip(remote())),
             Self::Default => {
-                Some(Found::Ip(exchange.named_client.get().copied().unwrap_or_else(remote)))
+                Some(Selected::Ip(exchange.named_client.get().copied().unwrap_or_else(remote)))
             }
             Self::Depth(depth) => entries(request.headers()).nth(depth.checked_sub(1)?).map(found),
             Self::Excluding(networks) => entries(request.headers())
                 .filter(|entry| !entry.is_empty())
                 .map(found)
-                .find(|found| !matches!(found, Found::Ip(ip) if networks.contains(*ip))),
+                .find(|found| !matches!(found, Selected::Ip(ip) if networks.contains(*ip))),
         }
     }
 }

@@ -66,7 +66,7 @@ pub(crate) enum Part {
     Range(Range<u64>),
 }
 
-pub fn of(content: &Content, range: Range<u64>) -> Body {
+pub fn body(content: &Content, range: Range<u64>) -> Body {
     match content {
         Content::Heap(bytes) => slice(bytes, &range).into(),
         Content::Pages(_) | Content::Disk(_) => {

@@ -6,14 +6,14 @@ use ::http::{HeaderValue, StatusCode, header};
 use pontoon_base::log_throttle;
 use tracing::{debug, error};
 
-use super::{Body, BodyError, Failure, Late, Response};
+use super::{Body, BodyError, Failure, ReadTimeout, Response};
 
 /// Who failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Client,
     Upstream,
-    Ourselves,
+    Proxy,
 }
 
 /// Why a request got no answer from a server. The status codes are Traefik's.
@@ -63,7 +63,7 @@ pub enum ProxyError {
     UpstreamTimeout { server: String },
     /// No response within the router's `writeTimeout`. 504.
     #[error("no response within the router's timeout")]
-    Late,
+    ResponseTimeout,
     /// Our own fault. 500.
     #[error("{0}")]
     Internal(String),
@@ -120,7 +120,11 @@ pub struct NothingSent;
 impl ProxyError {
     /// The client's body ended with `error`.
     pub fn client_body(error: &BodyError) -> Self {
-        if error.is::<Late>() { Self::ClientTimeout } else { Self::ClientBody(error.to_string()) }
+        if error.is::<ReadTimeout>() {
+            Self::ClientTimeout
+        } else {
+            Self::ClientBody(error.to_string())
+        }
     }
 
     pub fn status(&self) -> StatusCode {
@@ -136,7 +140,7 @@ impl ProxyError {
             Self::ClientTimeout
             | Self::ConnectTimeout { .. }
             | Self::UpstreamTimeout { .. }
-            | Self::Late => StatusCode::GATEWAY_TIMEOUT,
+            | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
             Self::Certificate { .. } | Self::NotHttp { .. } | Self::Internal(_) => {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
@@ -159,8 +163,8 @@ impl ProxyError {
             | Self::Upstream { .. }
             | Self::NotHttp { .. }
             | Self::UpstreamTimeout { .. }
-            | Self::Late => Side::Upstream,
-            Self::Internal(_) => Side::Ourselves,
+            | Self::ResponseTimeout => Side::Upstream,
+            Self::Internal(_) => Side::Proxy,
         }
     }
 
@@ -249,6 +253,6 @@ mod tests {
     #[test]
     fn a_late_body_is_told_from_a_broken_one() {
         let status = |error: BodyError| ProxyError::client_body(&error).status().as_u16();
-        assert_eq!((status(Late.into()), status("broken".into())), (504, 400));
+        assert_eq!((status(ReadTimeout.into()), status("broken".into())), (504, 400));
     }
 }

@@ -53,8 +53,8 @@ const ESCAPED_BY_GO: &AsciiSet = &UNRESERVED_IS_PLAIN
 #[derive(Clone, Copy)]
 pub(super) struct EmptyPath;
 
-/// The path that middlewares go on from: empty where one has taken it off as a whole. Servers get `/` then.
-pub fn left(request: &Request) -> &str {
+/// The path that the next middleware starts from. It is empty if all of it was stripped; upstreams then get `/`.
+pub fn current(request: &Request) -> &str {
     let emptied = request.extensions().get::<EmptyPath>().is_some();
     if emptied { "" } else { request.uri().path() }
 }

@@ -68,7 +68,7 @@ pub fn partial(
             StatusCode::PARTIAL_CONTENT,
             CONTENT_RANGE,
             described(range),
-            content::of(content, range.clone()),
+            content::body(content, range.clone()),
         ),
         _ => {
             let boundary = format!("{:032x}", rand::random::<u128>());

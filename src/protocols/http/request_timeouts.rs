@@ -45,7 +45,7 @@ impl Handler for TimeoutHandler {
         answer.unwrap_or_else(|_elapsed| {
             let write = Some(Deadline::At(end + ERROR_WRITE_TIMEOUT));
             apply_deadlines(&exchange, Deadlines { read: None, write });
-            Err(ProxyError::Late)
+            Err(ProxyError::ResponseTimeout)
         })
     }
 }

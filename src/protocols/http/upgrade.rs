@@ -119,8 +119,8 @@ pub fn channel() -> (Sender, OnUpgrade) {
 }
 
 impl Sender {
-    /// Hands the stream over. It is closed if nobody waits for it.
-    pub fn give(self, upgraded: Upgraded) {
+    /// Hands over the upgraded stream, or closes it if nothing awaits it.
+    pub fn send(self, upgraded: Upgraded) {
         drop(self.0.send(upgraded));
     }
 }
@@ -194,7 +194,7 @@ mod tests {
         far.write_all(b"world").await.unwrap();
         drop(far);
         let (sender, on_upgrade) = channel();
-        sender.give(Upgraded::new(near, Bytes::from_static(b"hello ")));
+        sender.send(Upgraded::new(near, Bytes::from_static(b"hello ")));
         let mut text = String::new();
         on_upgrade.await.unwrap().read_to_string(&mut text).await.unwrap();
         assert_eq!(text, "hello world");

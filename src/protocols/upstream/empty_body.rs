@@ -28,7 +28,9 @@ pub(super) async fn probe(body: &mut Body) -> Result<(), BodyError> {
     *body = match first.transpose()?.map(http_body::Frame::into_data) {
         None => Body::Empty,
         Some(Ok(data)) => rest.behind(data, None),
-        Some(Err(last)) => Body::Empty.behind(Bytes::new(), last.into_trailers().ok()).unmeasured(),
+        Some(Err(last)) => {
+            Body::Empty.behind(Bytes::new(), last.into_trailers().ok()).without_length()
+        }
     };
     Ok(())
 }

@@ -153,19 +153,19 @@ impl Server {
     }
 
     /// The path of the socket, if `url` is `unix:PATH` or `unix://PATH`.
-    pub fn socket_of(url: &str) -> Option<&Path> {
+    pub fn socket_path(url: &str) -> Option<&Path> {
         let path = url.strip_prefix("unix:")?;
         Some(Path::new(path.strip_prefix("//").unwrap_or(path)))
     }
 
     /// A server of a load balancer: at a Unix socket, or as [`Self::new`].
-    pub fn of_service(
+    pub fn for_service(
         url: &str,
         preserve_path: bool,
         pass_host_header: bool,
         transport: Arc<Transport>,
     ) -> Result<Self, BuildError> {
-        let Some(path) = Self::socket_of(url) else {
+        let Some(path) = Self::socket_path(url) else {
             return Self::new(url, preserve_path, pass_host_header, transport);
         };
         if !path.is_absolute() || path.as_os_str().len() > SOCKET_PATH_MAX {

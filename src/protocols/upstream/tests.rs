@@ -420,7 +420,7 @@ async fn a_switch_of_protocols_becomes_a_tunnel() {
         assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
         assert_eq!(response.headers()["connection"], "Upgrade");
         let (mut client, near) = tokio::io::duplex(64);
-        sender.give(pontoon_http::Upgraded::new(near, Bytes::from_static(b"pi")));
+        sender.send(pontoon_http::Upgraded::new(near, Bytes::from_static(b"pi")));
         client.write_all(b"ng").await.unwrap();
         let mut text = String::new();
         client.read_to_string(&mut text).await.unwrap();

@@ -39,7 +39,7 @@ struct Prefixer {
 #[async_trait]
 impl Middleware for Prefixer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let prefixed = format!("{}{}", self.prefix, path::left(&request));
+        let prefixed = format!("{}{}", self.prefix, path::current(&request));
         path::replace(&mut request, &path::with_leading_slash(prefixed))?;
         next.run(request).await
     }
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(request.uri(), "/?a");
         let seen = passed(&AddPrefix { prefix: "/v1".into() }, request).await;
         assert_eq!(seen.uri(), "/v1?a");
-        assert_eq!(path::left(&seen), "/v1");
+        assert_eq!(path::current(&seen), "/v1");
     }
 
     #[test]

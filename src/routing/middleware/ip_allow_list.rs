@@ -3,7 +3,7 @@
 //! Traefik v3: HTTP middlewares, `IPAllowList`; its old name `ipWhiteList` lives here too.
 
 use ::http::StatusCode;
-use pontoon_http::client_address::Found;
+use pontoon_http::client_address::Selected;
 use pontoon_http::networks::Networks;
 use pontoon_http::{Request, Response};
 use pontoon_options::options;
@@ -94,11 +94,11 @@ impl Inline for Checker {
 
     fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         let reason = match self.address.of(request) {
-            Some(Found::Ip(ip)) if self.allowed.contains(ip) => None,
-            Some(Found::Ip(ip)) => {
+            Some(Selected::Ip(ip)) if self.allowed.contains(ip) => None,
+            Some(Selected::Ip(ip)) => {
                 Some(format!("Rejecting IP {ip}: \"{ip}\" matched none of the trusted IPs"))
             }
-            Some(Found::Text(text)) => {
+            Some(Selected::Text(text)) => {
                 Some(format!("Rejecting IP {}: it is not an address", text.escape_ascii()))
             }
             None => Some("Rejecting IP : empty IP address".to_owned()),

@@ -1,7 +1,7 @@
 //! `ipDenyList`: rejects listed addresses.
 
 use ::http::StatusCode;
-use pontoon_http::client_address::Found;
+use pontoon_http::client_address::Selected;
 use pontoon_http::networks::Ranges;
 use pontoon_http::{Request, Response};
 use pontoon_options::options;
@@ -78,10 +78,12 @@ impl Inline for Checker {
 
     fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         let reason = match self.address.of(request) {
-            Some(Found::Ip(ip)) => {
+            Some(Selected::Ip(ip)) => {
                 self.denied.contains(ip).then_some("the address is on the deny list")
             }
-            Some(Found::Text(_)) | None => Some("`ipStrategy` finds no address in X-Forwarded-For"),
+            Some(Selected::Text(_)) | None => {
+                Some("`ipStrategy` finds no address in X-Forwarded-For")
+            }
         };
         reason.map(|reason| because(reason, status_response(self.status)))
     }

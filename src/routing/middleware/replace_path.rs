@@ -46,7 +46,7 @@ struct Replacer {
 #[async_trait]
 impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let replaced = HeaderValue::try_from(path::left(&request))
+        let replaced = HeaderValue::try_from(path::current(&request))
             .map_err(|_error| ProxyError::BadRequest("the path is not a valid header value"))?;
         path::replace(&mut request, &self.path)?;
         request.headers_mut().append(REPLACED_PATH, replaced);

@@ -79,7 +79,7 @@ struct Replacer {
 #[async_trait]
 impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let old = path::left(&request);
+        let old = path::current(&request);
         let Some(new) = self.rewrite.apply(old) else { return next.run(request).await };
         let told = self.told.header(old)?;
         if path::decode(&new).is_none() {

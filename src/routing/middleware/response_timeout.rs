@@ -48,7 +48,7 @@ impl Middleware for Limit {
             return next.run(request).await;
         };
         let answer = timeout_at(end, next.run(request)).await;
-        let response = answer.unwrap_or(Err(ProxyError::Late))?;
+        let response = answer.unwrap_or(Err(ProxyError::ResponseTimeout))?;
         Ok(response.map(|body| match body {
             Body::Empty | Body::Full(_) => body,
             Body::Client(_) | Body::Stream(_) => {

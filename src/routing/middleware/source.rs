@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use ::http::{HeaderName, HeaderValue};
 use ipnet::Ipv6Net;
 use pontoon_http::Request;
-use pontoon_http::client_address::{Found, Strategy};
+use pontoon_http::client_address::{Selected, Strategy};
 use pontoon_http::networks::Networks;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -144,8 +144,8 @@ impl Source {
     pub fn of<'a>(&self, request: &'a Request) -> Cow<'a, [u8]> {
         match self {
             Self::Address(address) => match address.of(request) {
-                Some(Found::Ip(ip)) => request.exchange().address_text(ip),
-                Some(Found::Text(text)) => Cow::Borrowed(text),
+                Some(Selected::Ip(ip)) => request.exchange().address_text(ip),
+                Some(Selected::Text(text)) => Cow::Borrowed(text),
                 None => Cow::Borrowed(b""),
             },
             Self::Header(name) => Cow::Borrowed(
@@ -200,10 +200,10 @@ impl Address {
     }
 
     /// The address of `request`; `None` where the header that should hold it is too short.
-    pub(super) fn of<'a>(&self, request: &'a Request) -> Option<Found<'a>> {
+    pub(super) fn of<'a>(&self, request: &'a Request) -> Option<Selected<'a>> {
         Some(match self.strategy.of(request)? {
-            Found::Ip(ip) => Found::Ip(masked(ip, self.subnet)),
-            text @ Found::Text(_) => text,
+            Selected::Ip(ip) => Selected::Ip(masked(ip, self.subnet)),
+            text @ Selected::Text(_) => text,
         })
     }
 }

@@ -64,7 +64,7 @@ struct Stripper {
 impl Middleware for Stripper {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         for prefix in &self.prefixes {
-            let path = path::left(&request);
+            let path = path::current(&request);
             let Some(rest) = path::strip_prefix(path, prefix.text.as_bytes()) else { continue };
             let rest = if self.one_slash { rest.strip_prefix('/').unwrap_or(rest) } else { rest };
             let rest = path::rest(rest);

@@ -39,7 +39,7 @@ struct Stripper {
 #[async_trait]
 impl Middleware for Stripper {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        if let Some((rest, prefix)) = self.stripped(path::left(&request)) {
+        if let Some((rest, prefix)) = self.stripped(path::current(&request)) {
             strip_prefix::put(&mut request, &rest, prefix)?;
         }
         next.run(request).await

@@ -240,7 +240,7 @@ impl LoadBalancer {
     pub(super) fn record_outcome(&self, server: &Server, result: &Result<Response, ProxyError>) {
         let failure = match result {
             Ok(response) if response.status().is_server_error() => {
-                Failure::of_status(response.status().as_u16())
+                Failure::from_status(response.status().as_u16())
             }
             Ok(_) => {
                 server.outcomes.succeeded();
@@ -388,7 +388,7 @@ fn usable<'a>(
     let (mut usable, mut refused) = (Vec::with_capacity(order.len()), Vec::new());
     for server in order {
         let transport = Arc::clone(transport);
-        match upstream::Server::of_service(&server.url, server.preserve_path, pass_host, transport)
+        match upstream::Server::for_service(&server.url, server.preserve_path, pass_host, transport)
         {
             Ok(upstream) => usable.push((server, upstream)),
             Err(error) => refused.push((&server.url, error.to_string())),

@@ -59,7 +59,7 @@ impl From<&Error> for Failure {
         let kind = match error {
             Error::NoServer => FailureKind::NoHealthyServer,
             Error::Connect { source, .. } => {
-                FailureKind::of_connect(stage_of(source), source.kind())
+                FailureKind::from_connect_stage(stage_of(source), source.kind())
             }
             Error::StartTls { .. } => FailureKind::Tls,
         };

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::encode::{put_field, put_status_line};
 use super::framing::DecodeError;
-use crate::{BodyError, Deadlines, Late, Piece, Source};
+use crate::{BodyError, Deadlines, Piece, ReadTimeout, Source};
 
 /// Interim heads that wait to be written; a handler that sends more loses them.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
@@ -35,7 +35,7 @@ impl ReadError {
     /// Converts the error for the body's reader. A timeout is the same error in all HTTP versions.
     fn to_body_error(self) -> BodyError {
         match self {
-            Self::Timeout => Late.into(),
+            Self::Timeout => ReadTimeout.into(),
             Self::Decode(_) | Self::Closed => self.into(),
         }
     }

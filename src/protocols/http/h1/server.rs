@@ -173,7 +173,7 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
                 Disposition::Close => ended = Some(CloseReason::Closed),
                 Disposition::Upgrade(sender) => {
                     let (io, read) = connection.wire.into_parts();
-                    sender.give(Upgraded::new(io, read));
+                    sender.send(Upgraded::new(io, read));
                     return Err(CloseReason::Upgraded);
                 }
             },

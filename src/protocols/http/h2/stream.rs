@@ -20,7 +20,7 @@ use super::request::Rejection;
 use super::shared::Shared;
 use super::upload::Upload;
 use crate::interim::Interim;
-use crate::{Body, BodyError, Late, Response, plain_text, reason};
+use crate::{Body, BodyError, ReadTimeout, Response, plain_text, reason};
 
 /// How long a client may pause while sending an unread body after its response, and how long it may take in total. Some
 /// clients lose a response that is directly followed by a reset.
@@ -185,7 +185,7 @@ impl<F: Future<Output = Response>> Stream<F> {
             }
         }
         if !self.is_sent() && self.timer.poll(cx).is_ready() {
-            debug!(reason = %Late, "response abandoned");
+            debug!(reason = %ReadTimeout, "response abandoned");
             return Progress::Failed(Code::INTERNAL_ERROR);
         }
         if let ResponseState::Sending(sending) = &mut self.answer {

@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::*;
-use crate::{BodyError, Late};
+use crate::{BodyError, ReadTimeout};
 
 fn settings() -> Settings {
     Settings {
@@ -512,5 +512,5 @@ async fn a_body_that_does_not_come_in_time_fails() {
     let (response, mut send) = client.send_request(request(Method::POST, "/"), false).unwrap();
     send.send_data(Bytes::from_static(b"half"), false).unwrap();
     let mut body = response.await.unwrap().into_body();
-    assert_eq!(body.data().await.unwrap().unwrap(), Late.to_string());
+    assert_eq!(body.data().await.unwrap().unwrap(), ReadTimeout.to_string());
 }

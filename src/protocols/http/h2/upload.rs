@@ -18,7 +18,7 @@ use super::flow::ReceiveWindow;
 use super::frame::{Code, ProtocolError};
 use super::shared::Shared;
 use crate::interim::Interim;
-use crate::{BodyError, Late};
+use crate::{BodyError, ReadTimeout};
 
 /// Bytes of a request's body that a client may send ahead.
 pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;
@@ -317,7 +317,7 @@ impl HttpBody for RequestBody {
         }
         // First, so that a sender who never pauses does not escape.
         if self.timer.poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(Late.into())));
+            return Poll::Ready(Some(Err(ReadTimeout.into())));
         }
         let cell = self.cell.clone();
         let mut state = cell.lock();

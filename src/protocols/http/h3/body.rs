@@ -11,7 +11,7 @@ use pontoon_base::timer::Timer;
 use super::frames::{self, Error, Head, Incoming, Section};
 use super::{Shared, code, head};
 use crate::interim::Interim;
-use crate::{Body, BodyError, Late, h1};
+use crate::{Body, BodyError, ReadTimeout, h1};
 
 /// The body of request `id`, subject to the read timeout. `length` is its `Content-Length`.
 pub(super) async fn request_body(
@@ -159,7 +159,7 @@ impl HttpBody for RequestBody {
         }
         // First, so that a sender who never pauses does not escape.
         if self.state != State::Ended && self.timer.poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(Late.into())));
+            return Poll::Ready(Some(Err(ReadTimeout.into())));
         }
         let polled = ready!(RequestBody::poll_frame(&mut self, cx));
         if let Err(error) = &polled {

@@ -18,7 +18,7 @@ use super::turns::WriteScheduler;
 use super::{Shared, body, code, head, varint};
 use crate::h2;
 use crate::interim::Interim;
-use crate::{Body, Informational, Late, Response, pinned, plain_text};
+use crate::{Body, Informational, ReadTimeout, Response, pinned, plain_text};
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +94,7 @@ where
         },
         _ = stopped.as_mut() => return Outcome::Completed,
         () = late => {
-            debug!(reason = %Late, "response abandoned");
+            debug!(reason = %ReadTimeout, "response abandoned");
             return Outcome::Completed;
         }
         never = incoming.discard() => match never {},

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::{BodyError, Late};
+use crate::{BodyError, ReadTimeout};
 
 fn settings() -> Settings {
     Settings {
@@ -520,7 +520,7 @@ async fn heads_and_bodies_that_do_not_come_in_time_fail() {
     let (mut slow, mut receive) = connection.open_bi().await.unwrap();
     slow.write_all(&[&whole[..], b"\x00\x09half"].concat()).await.unwrap();
     let answer = receive.read_to_end(1000).await.unwrap();
-    assert!(String::from_utf8_lossy(&answer).contains(&Late.to_string()));
+    assert!(String::from_utf8_lossy(&answer).contains(&ReadTimeout.to_string()));
 }
 
 /// The frame of a head: a GET for `/`, or with other pseudo-header fields and more fields.

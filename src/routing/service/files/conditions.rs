@@ -31,7 +31,7 @@ pub(super) fn respond(
     }
     headers.insert(CONTENT_LENGTH, file.size().into());
     if method == Method::GET {
-        *response.body_mut() = content::of(&file.content, 0..file.size());
+        *response.body_mut() = content::body(&file.content, 0..file.size());
     }
     response
 }

@@ -51,7 +51,7 @@ impl HttpProbe {
         timeout: Duration,
         transport: &Arc<upstream::Transport>,
     ) -> Result<Self, BuildError> {
-        let is_socket = Server::socket_of(url).is_some();
+        let is_socket = Server::socket_path(url).is_some();
         let base: Uri =
             (if is_socket { "http://localhost" } else { url }).parse().map_err(|error| {
                 BuildError::Other(format!("error parsing server URL {url}: {error}").into())
@@ -72,7 +72,7 @@ impl HttpProbe {
         }
         let address = if is_socket { url.to_string() } else { address(options, &base, mode)? };
         let server =
-            Server::of_service(&address, false, true, Arc::clone(transport)).map_err(|error| {
+            Server::for_service(&address, false, true, Arc::clone(transport)).map_err(|error| {
                 BuildError::Server { url: address.clone(), problem: error.to_string() }
             })?;
         Ok(Self {
