@@ -35,7 +35,7 @@ pub enum ProxyError {
     #[error("reading the client's body: {0}")]
     ClientBody(String),
     /// The client's body did not come within `readTimeout`. 504, as Traefik answers.
-    #[error("reading the client's body: {Late}")]
+    #[error("reading the client's body: {ReadTimeout}")]
     ClientTimeout,
     /// A rule asks for what is in the body, and that is too large or cannot be read.
     #[error("{reason}")]

@@ -54,7 +54,7 @@ pub struct Record {
     pub username: Option<String>,
     /// How many `forwardAuth` middlewares have been asked.
     pub authenticators: u32,
-    /// `request_…`; only where [`super::Noted`] says so.
+    /// `request_…`; only where [`super::CapturedFields`] says so.
     pub request_headers: Option<Box<HeaderMap>>,
     /// `RetryAttempts`: tries after the first.
     pub retry_attempts: u32,
@@ -64,9 +64,9 @@ pub struct Record {
     pub asked: Option<Instant>,
     /// From then until the head of its response.
     pub origin_duration: std::time::Duration,
-    /// `OriginContentSize`, as far as the body was taken; only where [`super::Noted`] says so.
+    /// `OriginContentSize`, as far as the body was taken; only where [`super::CapturedFields`] says so.
     pub origin_bytes: Option<u64>,
-    /// `origin_…`; only where [`super::Noted`] says so.
+    /// `origin_…`; only where [`super::CapturedFields`] says so.
     pub origin_headers: Option<Box<HeaderMap>>,
     /// Present where the service has seen another protocol than the client speaks.
     pub translated: Option<GrpcWebResponse>,

@@ -25,7 +25,7 @@ const INTERIM_BYTES_MAX: usize = 64 * 1024;
 pub(crate) enum ReadError {
     #[error(transparent)]
     Decode(DecodeError),
-    #[error("{Late}")]
+    #[error("{ReadTimeout}")]
     Timeout,
     #[error("the request has already completed")]
     Closed,
