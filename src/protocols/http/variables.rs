@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use ::http::HeaderName;
-use ::http::header::{COOKIE, HOST};
+use ::http::header::HOST;
 use ::http::uri::PathAndQuery;
 use percent_encoding::utf8_percent_encode;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
@@ -48,15 +48,20 @@ enum Part {
     TlsServerName,
 }
 
+/// A template uses a variable that does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("unknown variable `${0}`; write `$$` for a dollar sign")]
+pub struct UnknownVariable<'t>(&'t str);
+
 impl Template {
     pub fn new(text: &str) -> Self {
         Self::parse(text, false).0
     }
 
     /// With Pontoon's own variables, and `$$` for a dollar sign. The error is the first variable that is unknown.
-    pub fn strict(text: &str) -> Result<Self, &str> {
+    pub fn strict(text: &str) -> Result<Self, UnknownVariable<'_>> {
         let (template, unknown) = Self::parse(text, true);
-        unknown.map_or(Ok(template), Err)
+        unknown.map(UnknownVariable).map_or(Ok(template), Err)
     }
 
     pub fn has_request_id(&self) -> bool {
@@ -176,8 +181,10 @@ impl Part {
             Self::ClientAddress => String::from_utf8_lossy(connection.remote_ip.as_bytes()),
             Self::Header(name) => lines(request, name).join(",").into(),
             Self::Cookie(name) => {
-                let cookies = lines(request, &COOKIE).join(";");
-                value(cookies.split(';').map(str::trim), name).into()
+                // As in nginx, quotes stay.
+                let found = crate::cookies::pairs(request.headers())
+                    .find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+                String::from_utf8_lossy(found.unwrap_or_default())
             }
             Self::Argument(name) => value(uri.query().unwrap_or_default().split('&'), name).into(),
             Self::Client => exchange.client().to_string().into(),

@@ -26,12 +26,7 @@ impl Variables {
     pub(super) fn new(options: &Headers) -> Result<Option<Self>, BuildError> {
         let templates = |option: &'static str, headers: &BTreeMap<String, String>| {
             let parse = |(name, value): (&String, &String)| {
-                let unknown = |it| {
-                    BuildError::option(
-                        option,
-                        format!("`{name}`: unknown variable `${it}`; write `$$` for a dollar sign"),
-                    )
-                };
+                let unknown = |error| BuildError::option(option, format!("`{name}`: {error}"));
                 Ok((header_name(option, name)?, Template::strict(value).map_err(unknown)?))
             };
             headers
