@@ -1,6 +1,6 @@
 //! The country and the autonomous system of an address, for rules, middlewares and logs.
 //!
-//! A process has one database for each. Whoever loads them installs a lookup function here.
+//! A process has one database for each. The feature that loads them installs its lookup functions here.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Which routers, servers and authenticators fail most of their requests, with or without a health check.
+//! Detects routers, servers and authenticators that fail most of their requests, with or without a health check.
 //!
 //! Each has its own [`Outcomes`], so a change of its configuration starts the count again. Until its first failure, that
 //! is empty and a request costs one load.

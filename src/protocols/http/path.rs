@@ -1,13 +1,13 @@
 //! Edits the path of a request while it stays percent-encoded and valid (RFC 3986), as Go's `net/url` and `path` do.
 //!
-//! A clean path has nothing that a server could still resolve: routers and the server see the same folders. Servers do not
-//! agree on what they resolve, so each reading counts ([`clean`]):
-//! - `.` and `..` also with escaped dots, and with parameters behind them (`..;x`), which servlet containers cut off first;
-//! - an empty segment also where it has only parameters (`/;x/admin`), but for the last, which may be a session's id;
-//! - `\`, `%5C` and `%2F` as slashes where they stand beside `.` or `..`. Everywhere else an escaped slash belongs to a name
-//!   (`/api/queues/%2F/jobs`), and `encodedCharacters` refuses it where a server takes it for more.
+//! A clean path has nothing left to normalize, so routers and the upstream see the same segments. Servers differ in what they
+//! normalize, so [`clean`] covers every interpretation:
+//! - `.` and `..`, also percent-encoded or with parameters (`..;x`), which servlet containers strip first;
+//! - empty segments, also those with only parameters (`/;x/admin`), except for the last, which may be a session id;
+//! - a backslash, `%5C` or `%2F` next to `.` or `..`, which counts as a slash. Elsewhere an encoded slash is part of a segment
+//!   (`/api/queues/%2F/jobs`); `encodedCharacters` can reject it for servers that treat it as a separator.
 //!
-//! Parameters of other segments stay, and rules see them: `/admin;x/users` is not `/admin/users` to a rule.
+//! Parameters of other segments are kept, and rules see them: `/admin;x/users` is not `/admin/users` to a rule.
 //!
 //! Differs: dot segments with parameters or beside escaped slashes and backslashes are resolved, too.
 

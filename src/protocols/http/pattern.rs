@@ -1,4 +1,4 @@
-//! Regular expressions as Go reads them, run by the `regex` crate: linear time, limited size.
+//! Regular expressions in Go's syntax, translated for the `regex` crate, which matches in linear time and bounded memory.
 //!
 //! Go and Rust agree on most of RE2's syntax. What differs is rewritten: `\d`, `\w` and `\s` are ASCII in Go; inside
 //! brackets, `[`, `&&`, `--` and `~~` are plain characters there; a `{` that begins no repetition is one, too;

@@ -1,6 +1,7 @@
-//! Variables of nginx in a text, such as `https://$host/start?rd=$escaped_request_uri`, filled in for each request.
+//! Templates with nginx's variables, such as `https://$host/start?rd=$escaped_request_uri`, which are expanded for each
+//! request.
 //!
-//! Traefik v3.7: annotations of ingress-nginx. The names are nginx's (embedded variables), those that Traefik knows.
+//! Traefik v3.7: annotations of ingress-nginx. The supported variables are those that Traefik supports.
 //!
 //! Differs: `$http_host` is the client's `Host`, as in nginx; `$scheme` is `https` where a trusted proxy in front has ended TLS.
 

@@ -1,4 +1,4 @@
-//! Which server a client gets, and when it changes.
+//! Tests how sessions are bound to servers, and when they move.
 
 use proptest::prelude::*;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The examples of RFC 7541, and what must hold for any bytes.
+//! The examples of RFC 7541, and property tests with arbitrary input.
 
 use ::http::HeaderName;
 use proptest::prelude::*;
