@@ -170,7 +170,7 @@ impl Observation {
             self.inner = Some(inner);
         }
         let inner = self.inner.as_mut()?;
-        let failure = Failure::of(response, &inner.exchange.record());
+        let failure = Failure::from_response(response, &inner.exchange.record());
         inner.failure = failure.map(Box::new);
         inner.failure.as_deref()
     }

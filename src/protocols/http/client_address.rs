@@ -118,7 +118,7 @@ pub enum Selected<'a> {
 
 impl Strategy {
     /// `None` if `X-Forwarded-For` has no such entry. As in Traefik, the header counts as earlier middlewares have left it.
-    pub fn of<'a>(&self, request: &'a Request) -> Option<Selected<'a>> {
+    pub fn select<'a>(&self, request: &'a Request) -> Option<Selected<'a>> {
         let found = |entry: &'a [u8]| parse(entry).map_or(Selected::Text(entry), Selected::Ip);
         let exchange = request.exchange();
         let remote = || exchange.connection.remote.ip().to_canonical();

@@ -96,9 +96,9 @@ impl Template {
         Self(Box::new([Part::Text(text.to_owned())]))
     }
 
-    /// The text for `request`.
-    pub fn of(&self, request: &Request) -> String {
-        self.0.iter().map(|part| part.of(request)).collect()
+    /// Substitutes the values of `request` for the variables.
+    pub fn expand(&self, request: &Request) -> String {
+        self.0.iter().map(|part| part.expand(request)).collect()
     }
 }
 
@@ -158,7 +158,7 @@ impl Part {
         })
     }
 
-    fn of<'a>(&'a self, request: &'a Request) -> Cow<'a, str> {
+    fn expand<'a>(&'a self, request: &'a Request) -> Cow<'a, str> {
         let uri = request.uri();
         let target = || uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let exchange = request.exchange();
@@ -243,7 +243,7 @@ mod tests {
         for (name, value) in headers {
             parts.headers.append(*name, value.parse().unwrap());
         }
-        Template::new(text).of(&Request::new(Box::new(parts), Body::Empty, exchange))
+        Template::new(text).expand(&Request::new(Box::new(parts), Body::Empty, exchange))
     }
 
     #[test]

@@ -52,8 +52,8 @@ pub(super) struct SendOptions<'a> {
 }
 
 impl<'a> SendOptions<'a> {
-    /// Of a request of our own, for a client or not.
-    pub(super) fn of(client: Option<&'a Arc<Client>>) -> Self {
+    /// For a request that the proxy makes itself, on behalf of `client` if there is one.
+    pub(super) fn internal(client: Option<&'a Arc<Client>>) -> Self {
         let started = Instant::now();
         Self {
             leaves_http: false,
@@ -228,7 +228,7 @@ impl Server {
             }
         }
         let mut result = self.forward(outgoing, over).await;
-        outgoing.note(&mut result);
+        outgoing.record_result(&mut result);
         result
     }
 

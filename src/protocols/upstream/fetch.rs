@@ -93,7 +93,7 @@ impl Server {
         timeout: Duration,
     ) -> Result<::http::Response<Body>, FetchError> {
         let (mut parts, body) = request.into_parts();
-        let way = SendOptions::of(None);
+        let way = SendOptions::internal(None);
         let answer = tokio::time::timeout(timeout, self.own_round_trip(&mut parts, body, way));
         let answer = answer.await.map_err(|_elapsed| FetchError::Timeout(timeout))?;
         Ok(answer.map_err(from_proxy_error)?.response)
@@ -105,7 +105,7 @@ impl Server {
         request: ::http::Request<Bytes>,
         exchange: &Exchange,
     ) -> Result<::http::Response<Body>, ProxyError> {
-        let ((mut parts, body), way) = (request.into_parts(), SendOptions::of(None));
+        let ((mut parts, body), way) = (request.into_parts(), SendOptions::internal(None));
         self.record_attempt(&mut exchange.record(), way.started);
         let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut record = exchange.record();
@@ -192,7 +192,7 @@ impl Server {
     ) -> Result<::http::Response<Body>, FetchError> {
         let client = parts.extensions.remove::<Arc<Client>>();
         let client = client.as_ref();
-        let way = SendOptions::of(client);
+        let way = SendOptions::internal(client);
         if client.is_none() {
             parts.headers.entry(USER_AGENT).or_insert(OUR_NAME);
         }

@@ -57,10 +57,10 @@ impl Outgoing {
     }
 
     /// Notes what has become of the request so far.
-    pub fn note(&self, result: &mut Result<Response, ProxyError>) {
+    pub fn record_result(&self, result: &mut Result<Response, ProxyError>) {
         let exchange = self.request.exchange();
         if exchange.connection.noted.any() {
-            note(result, exchange);
+            record_result(result, exchange);
         }
         let mut record = exchange.record();
         record.origin_status = match &result {
@@ -72,7 +72,7 @@ impl Outgoing {
 }
 
 /// Notes for the access log what a server has answered, or the proxy in its place.
-fn note(result: &mut Result<Response, ProxyError>, exchange: &Arc<Exchange>) {
+fn record_result(result: &mut Result<Response, ProxyError>, exchange: &Arc<Exchange>) {
     let noted = exchange.connection.noted;
     let mut record = exchange.record();
     let response = match result {

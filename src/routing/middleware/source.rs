@@ -201,7 +201,7 @@ impl Address {
 
     /// The address of `request`; `None` where the header that should hold it is too short.
     pub(super) fn of<'a>(&self, request: &'a Request) -> Option<Selected<'a>> {
-        Some(match self.strategy.of(request)? {
+        Some(match self.strategy.select(request)? {
             Selected::Ip(ip) => Selected::Ip(masked(ip, self.subnet)),
             text @ Selected::Text(_) => text,
         })

@@ -56,7 +56,7 @@ impl LoadBalancer {
             }
         }
         let mut result = failure.map_or(result, Err);
-        outgoing.note(&mut result);
+        outgoing.record_result(&mut result);
         (chosen, None, result)
     }
 

@@ -192,7 +192,7 @@ impl LoadBalancer {
         }
         let client = match &self.hash_by {
             None => Cow::Borrowed(request.exchange().connection.remote_ip.as_bytes()),
-            Some(text) => Cow::Owned(text.of(request).into_bytes()),
+            Some(text) => Cow::Owned(text.expand(request).into_bytes()),
         };
         self.pick(request.headers(), &client, may)
     }

@@ -133,7 +133,7 @@ impl Refusal {
         if let Some(url) = &self.sign_in
             && answer.status() == StatusCode::UNAUTHORIZED
         {
-            return redirect(&url.of(request));
+            return redirect(&url.expand(request));
         }
         let (head, body) = answer.into_parts();
         let mut response = Response::new(Body::from(body));

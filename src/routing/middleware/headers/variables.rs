@@ -49,9 +49,10 @@ impl Variables {
         }
         let fields = |templates: &Templates| {
             let field = |(name, template): &(HeaderName, Template)| {
-                let value =
-                    HeaderValue::from_bytes(in_a_header(&template.of(request)).trim().as_bytes())
-                        .ok();
+                let value = HeaderValue::from_bytes(
+                    in_a_header(&template.expand(request)).trim().as_bytes(),
+                )
+                .ok();
                 Some((name.clone(), value.filter(|value| !value.is_empty())?))
             };
             templates.iter().filter_map(field).collect()
