@@ -77,7 +77,7 @@ experimental:
   kubernetesIngressNginx: false
   abortOnPluginFailure: false
   fastProxy: {enabled: false, debug: false}
-  # WebAssembly plugins only; each needs its `hash`.
+  # Built-in plugins (files/built-in-plugins.txt), and WebAssembly plugins, which need their `hash`.
   plugins: {}
   # Not supported: mount the `.wasm` file with `volumes`, and set it as the `source` of an entry of `plugins`.
   localPlugins: {}

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::{output, output_within, program};
@@ -249,6 +249,38 @@ async fn a_value_that_is_unknown_or_not_supported_is_named() {
         let made = helm(&["template", "edge", CHART, "--set", value]).output().await.unwrap();
         let error = String::from_utf8_lossy(&made.stderr).into_owned();
         assert!(!made.status.success() && error.contains(told), "{value}: {error}");
+    }
+}
+
+/// A unit test of `pontoon-adapters` keeps the chart's list equal to the binary's. This one compares how both apply it.
+#[tokio::test]
+async fn the_chart_and_the_binary_accept_the_same_plugins_without_a_hash() {
+    let listed = include_str!("../../../deploy/kubernetes/chart/files/built-in-plugins.txt");
+    let plugin = |module: &str| json!({"moduleName": module, "version": "v1.0.0"});
+    let spellings = listed.lines().flat_map(|module| {
+        let versioned = format!("GitHub.com/{}/v2", module.to_uppercase());
+        [plugin(module), plugin(&format!("github.com/{module}")), plugin(&versioned)]
+    });
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("values.yml");
+    for (plugins, is_accepted) in [
+        (spellings.collect(), true),
+        (vec![plugin("github.com/other/badger")], false),
+        (vec![plugin("github.com/fosrl/badger/vendor")], false),
+        (vec![json!({"moduleName": "github.com/fosrl/badger", "source": "own.wasm"})], false),
+        (vec![json!({"source": "own.wasm"})], false),
+    ] {
+        let named = plugins.iter().enumerate().map(|(index, it)| (format!("p{index}"), it));
+        let values = json!({"experimental": {"plugins": named.collect::<BTreeMap<_, _>>()}});
+        std::fs::write(&path, values.to_string()).unwrap();
+        let mut binary = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        binary.arg("check");
+        for mut command in [binary, helm(&["template", "edge", CHART, "--values"])] {
+            let result = command.arg(&path).output().await.unwrap();
+            let text = String::from_utf8([result.stdout, result.stderr].concat()).unwrap();
+            assert_eq!(result.status.success(), is_accepted, "{command:?}: {values}: {text}");
+            assert!(is_accepted || text.contains("`hash`"), "{command:?}: {values}: {text}");
+        }
     }
 }
 

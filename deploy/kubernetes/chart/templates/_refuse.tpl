@@ -7,11 +7,15 @@
 {{- else if regexMatch "^v?[23]\\." (toString .image.tag) -}}
 {{- $wrong = append $wrong (printf "image.tag: `%s` is a release of Traefik: remove it" (toString .image.tag)) -}}
 {{- end -}}
+{{- $builtIn := $.Files.Get "files/built-in-plugins.txt" | trim | splitList "\n" -}}
 {{- range $name, $plugin := .experimental.plugins -}}
-{{- if not $plugin.hash }}{{ $wrong = append $wrong (printf "experimental.plugins: plugins are not loaded without their `hash`, which %s lacks; only WebAssembly plugins are supported" $name) }}{{ end -}}
+{{- $module := regexReplaceAll "/v[0-9]{1,2}$" ($plugin.moduleName | toString | trim | lower | trimPrefix "github.com/") "" -}}
+{{- if not (or $plugin.hash (and (has $module $builtIn) (not $plugin.source))) -}}
+{{- $wrong = append $wrong (printf "experimental.plugins: plugins are not loaded without their `hash`, which %s lacks; only built-in and WebAssembly plugins are supported (docs/guides/PLUGINS.md)" $name) -}}
+{{- end -}}
 {{- end -}}
 {{- if .experimental.localPlugins -}}
-{{- $wrong = append $wrong "experimental.localPlugins: mount the .wasm file with `volumes`, and set it as the `source` of an entry of experimental.plugins" -}}
+{{- $wrong = append $wrong "experimental.localPlugins: mount the .wasm file with `volumes`, and set it as the `source` of an entry of experimental.plugins; a built-in plugin needs only its `moduleName` there" -}}
 {{- end -}}
 {{- if .hub.token }}{{ $wrong = append $wrong "hub.token: Traefik Hub is not supported" }}{{ end -}}
 {{- if .rbac.secretResourceNames -}}
