@@ -3,7 +3,7 @@
 pub(crate) mod allocator;
 mod control_plane;
 mod crowdsec;
-mod extensions;
+mod features;
 mod limits;
 pub(crate) mod liveness;
 mod ports;
@@ -14,7 +14,6 @@ mod shutdown;
 pub(crate) mod socket;
 mod sources;
 mod startup_changes;
-mod startup_pages;
 pub(crate) mod systemd;
 
 use std::collections::{BTreeSet, HashMap};
@@ -44,19 +43,18 @@ use pontoon_entrypoint::{self as entrypoint, Bound};
 use pontoon_http::SharedHandler;
 use pontoon_observe::{self as observe, Observer, Observers};
 use pontoon_plan as plan;
-use pontoon_plugins as plugins;
 use pontoon_presence::helper::Helper;
 use pontoon_provider::Entries;
 use pontoon_provider::file::FileProvider;
 use pontoon_replica::challenges::Challenges;
 use pontoon_replica::sessions::Sessions;
 use pontoon_startup::{self as startup, Loaded, Startup};
-use pontoon_upstream::{self as upstream, Transport};
+use pontoon_upstream as upstream;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 
 use crate::app::systemd::Manager;
-use extensions::Extensions;
+use features::Features;
 use ports::Ports;
 use shutdown::{Told, leave, serve_until, watch_signals};
 
@@ -154,13 +152,12 @@ async fn serve(
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
     let (presence, mut steering) = presence::start(&startup, &store, &readiness, helper)?;
     let (settled, leaving) = (SettledLater::default(), CancellationToken::new());
-    let extensions = Extensions::new(&startup);
+    let features = Features::new(&startup, presence.clone());
     let inputs = control_plane::Inputs {
         startup: &startup,
         origin,
         observers: &observers,
-        extensions: &extensions,
-        presence: presence.clone(),
+        features: &features,
     };
     let plane = Box::pin(control_plane::start(inputs, &store, readiness, &tasks)).await?;
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
@@ -169,7 +166,7 @@ async fn serve(
     services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
-    let settings = settings::settings_with(&startup, services, &extensions)?;
+    let settings = settings::settings_with(&startup, services, &features)?;
     let issued = Some(control::tls::acme::served(&store, resolvers.as_deref()));
     let settings = Arc::new(Settings { limits, issued, ..settings });
     connect(&observers, &plane, &settings, resolvers.as_ref());
@@ -194,7 +191,7 @@ async fn serve(
     follower.first().await;
     tasks.spawn(follower.run());
     staple(&startup, &store, &view, &tasks)?;
-    let providers = start_providers(&startup, plane, resolvers, &tasks);
+    let providers = start_providers(&startup, plane, resolvers, features.dependencies, &tasks);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(&store, &view, &providers).await;
     }
@@ -239,9 +236,6 @@ async fn store(startup: &Startup, routes: Option<&Entries>) -> Result<Store> {
 fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
     let manager = Arc::new(Manager::from_environment());
     manager.ready();
-    if let Err(error) = startup_pages::release() {
-        debug!(%error, "cannot release the pages that startup has used");
-    }
     let told = manager.clone();
     let (handles, stop) = (cores.handles().cloned().collect(), tasks.stop_token());
     tasks.spawn(async move { told.keep_alive(handles, stop).await });
@@ -300,8 +294,7 @@ fn follow_identity(startup: &Startup, settings: &Settings, tasks: &Group) {
 /// With `ocsp`: keeps certificates stapled.
 fn staple(startup: &Startup, store: &Store, view: &follow::View, tasks: &Group) -> Result<()> {
     if let Some(ocsp) = &startup.ocsp {
-        let transport = Transport::build(&upstream::Options::default()).context("ocsp")?;
-        let stapler = Stapler::new(ocsp.responder_overrides.clone(), transport);
+        let stapler = Stapler::new(ocsp.responder_overrides.clone());
         tasks.spawn(stapler.run(store.clone(), view.clone(), tasks.stop_token()));
     }
     Ok(())
@@ -320,9 +313,10 @@ fn start_providers(
     startup: &Startup,
     plane: ControlPlane,
     resolvers: Option<Arc<Resolvers>>,
+    mut dependencies: Vec<Arc<dyn Dependencies>>,
     tasks: &Group,
 ) -> Vec<&'static str> {
-    let ControlPlane { store, providers: sources, readiness, files, plugins, .. } = plane;
+    let ControlPlane { store, providers: sources, readiness, files, .. } = plane;
     let migration = control::tls::acme::Migration(store.clone(), readiness.view.clone());
     let (mut providers, problems) = providers(startup);
     sources.set(&providers);
@@ -360,7 +354,6 @@ fn start_providers(
         Arc::new(Members(store.clone())),
         Arc::new(migration),
     ];
-    let mut dependencies: Vec<Arc<dyn Dependencies>> = vec![Arc::new(crowdsec::Streams(plugins))];
     dependencies.extend(resolvers.clone().map(|resolvers| resolvers as Arc<dyn Dependencies>));
     duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
     tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
@@ -486,8 +479,8 @@ pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
     {
         found.push(error.to_string());
     }
-    found.extend(plugins::problems(startup));
-    found.extend(services::login_roles(startup).err());
+    found.extend(Features::new(startup, None).check(startup));
+    found.extend(services::login_roles(startup).err().map(|error| error.to_string()));
     found
 }
 
@@ -524,14 +517,8 @@ fn connect(
     settings: &Settings,
     resolvers: Option<&Arc<Resolvers>>,
 ) {
-    let (gateway, presence) = (plane.gateway.clone(), plane.presence.clone());
-    let caches = plane.plugins.loaded.caches.clone();
-    let families = move || {
-        let mut families = gateway.statistics.families();
-        families.extend(caches.families());
-        families.extend(presence.iter().flat_map(pontoon_presence::Presence::families));
-        families
-    };
+    let features = plane.features.all.clone();
+    let families = move || features.iter().flat_map(|feature| feature.metrics()).collect();
     observers.connect(Arc::new(Numbers {
         view: plane.readiness.view.clone(),
         store: plane.store.clone(),

@@ -3,7 +3,7 @@
 
 #![expect(clippy::string_slice, clippy::unwrap_used, reason = "a helper of a test fails the test")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,69 +13,60 @@ use walkdir::WalkDir;
 /// Lines that a file may have; tests in `tests.rs` files are not counted.
 const LINES_MAX: usize = 800;
 
-/// Crates of which only the listed ones may depend on these. Cargo rejects cycles and undeclared imports; this keeps the
-/// edges out that would compile, but that docs/ARCHITECTURE.md forbids.
-const USERS: &[(&[&str], &[&str])] = &[
-    // The core does not import features.
-    (&["ai", "ai-formats"], &["ai", "api"]),
-    (&["plugins", "waf", "wasm"], &["plugins", "backup", "api"]),
-    (&["backup"], &["api"]),
-    (&["adapters"], &["plugins"]),
-    (&["bans"], &["adapters", "plugins", "api"]),
-    (&["cache", "login"], &["plugins", "api"]),
-    (&["identity"], &["ai", "login", "api"]),
-    (&["presence"], &["api"]),
-    // A change to Raft does not rebuild the proxy.
-    (
-        &["cluster"],
-        &[
-            "limits", "control", "ai", "bans", "cache", "login", "adapters", "plugins", "presence",
-            "backup", "api",
-        ],
-    ),
-    // Only the program needs the Kubernetes providers.
-    (&["kubernetes"], &[]),
-    // The data plane knows nothing of where its configuration comes from.
-    (&["provider", "acme"], &["kubernetes", "startup", "control", "backup", "api"]),
-    (&["compile"], &["control", "api"]),
-    // Routers, middlewares and services do not know each other.
-    (&["router"], &["dynamic", "plan", "entrypoint", "compile", "control", "ai", "api"]),
-    (
-        &["middleware"],
-        &[
-            "dynamic",
-            "compile",
-            "provider",
-            "kubernetes",
-            "startup",
-            "control",
-            "ai",
-            "bans",
-            "cache",
-            "identity",
-            "login",
-            "adapters",
-            "plugins",
-            "api",
-        ],
-    ),
-    (&["service"], &["tcp", "udp", "dynamic", "compile", "control", "ai", "api"]),
+/// The directories of `src/`, lowest first. A crate depends only on its own layer and those below. `api` is below the features
+/// here so that it imports none; [`FORBIDDEN`] has the other direction.
+const LAYERS: [&str; 8] = [
+    "foundation",
+    "protocols",
+    "routing",
+    "data-plane",
+    "configuration",
+    "control-plane",
+    "api",
+    "features",
 ];
+
+/// Dependencies that the layers allow, but docs/ARCHITECTURE.md does not: a crate or layer, and what it must not import.
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    // Neither features nor the crates that they build on know the control loops.
+    ("features", CONTROL),
+    ("feature", CONTROL),
+    ("artifacts", CONTROL),
+    ("limits", CONTROL),
+    ("peers", CONTROL),
+    // Routers, middlewares and services do not know each other.
+    ("router", &["middleware", "service", "identity", "tcp", "udp"]),
+    ("middleware", &["router", "service", "tcp", "udp"]),
+    ("service", &["router", "middleware", "identity"]),
+    ("tcp", &["router", "middleware"]),
+    ("udp", &["router", "middleware"]),
+    ("data-plane", &["middleware", "service"]),
+    // Compiling does not know where its documents come from.
+    ("compile", &["provider", "acme", "startup"]),
+    ("configuration", &["compile"]),
+];
+const CONTROL: &[&str] = &["control", "backup", "api", "compile", "provider", "acme"];
+
+/// The features that build on another one.
+const FEATURE_DEPENDENCIES: [[&str; 2]; 2] = [["adapters", "bans"], ["auth", "ai"]];
 
 /// Crates that only their home may name (docs/ARCHITECTURE.md).
 const HOMES: &[(&str, &[&str])] = &[
     (
         "openraft",
         &[
-            "cluster/src/raft",
-            "cluster/src/transport",
-            "cluster/src/codec.rs",
-            "cluster/src/lead.rs",
-            "cluster/src/start.rs",
+            "cluster/src/protocol",
+            "cluster/src/storage",
+            "cluster/src/consensus",
+            "cluster/src/peer/receiver.rs",
+            "cluster/src/peer/start.rs",
         ],
     ),
-    ("sled", &["cluster/src/store"]),
-    ("tonic", &["cluster/src/transport", "cluster/src/codec.rs"]),
+    ("sled", &["cluster/src/storage"]),
+    (
+        "tonic",
+        &["cluster/src/transport", "cluster/src/peer/server.rs", "cluster/src/peer/receiver.rs"],
+    ),
     ("hyper", &["src/protocols/http", "src/protocols/upstream", "src/data-plane/entrypoint"]),
     (
         "hyper_util",
@@ -188,19 +179,62 @@ fn bracketed(code: &str) -> (Vec<&str>, &str) {
     (members, &code[start..])
 }
 
+/// A crate at `src/LAYER/DIRECTORY`, or within that.
+struct Crate {
+    layer: String,
+    directory: String,
+    dependencies: Vec<String>,
+}
+
+/// By name, without `pontoon-`.
+fn crates() -> BTreeMap<String, Crate> {
+    let src = root().join("src");
+    let paths = WalkDir::new(&src).into_iter().map(|entry| entry.unwrap().into_path());
+    let read = |manifest: PathBuf| {
+        let text = fs::read_to_string(&manifest).unwrap();
+        let name = text.split("name = \"pontoon-").nth(1).unwrap().split('"').next().unwrap();
+        let used =
+            text.lines().filter_map(|line| line.strip_prefix("pontoon-")?.split(['.', ' ']).next());
+        let mut parts = manifest
+            .strip_prefix(&src)
+            .unwrap()
+            .iter()
+            .map(|part| part.to_string_lossy().into_owned());
+        let (layer, directory) = (parts.next().unwrap(), parts.next().unwrap());
+        (
+            name.to_owned(),
+            Crate { layer, directory, dependencies: used.map(str::to_owned).collect() },
+        )
+    };
+    paths.filter(|path| path.ends_with("Cargo.toml")).map(read).collect()
+}
+
 #[test]
 fn crates_depend_only_on_what_the_architecture_allows() {
-    let manifests = WalkDir::new(root().join("src")).into_iter().map(|entry| entry.unwrap());
+    let crates = crates();
+    let rank = |layer: &str| LAYERS.iter().position(|known| *known == layer).expect(layer);
     let (mut wrong, mut edges) = (Vec::new(), 0);
-    for manifest in manifests.filter(|entry| entry.file_name() == "Cargo.toml") {
-        let text = fs::read_to_string(manifest.path()).unwrap();
-        let name = text.split("name = \"pontoon-").nth(1).unwrap().split('"').next().unwrap();
-        for used in text.lines().filter_map(|line| line.strip_prefix("pontoon-")) {
-            let used = used.split(['.', ' ']).next().unwrap();
+    for (name, user) in &crates {
+        for used in &user.dependencies {
             edges += 1;
-            if USERS.iter().any(|(crates, users)| crates.contains(&used) && !users.contains(&name))
-            {
-                wrong.push(format!("{}: `{name}` depends on `{used}`", manifest.path().display()));
+            let fits_layers = match used.as_str() {
+                "state" => true,
+                // A change to Raft does not rebuild the proxy.
+                "cluster" => rank(&user.layer) >= rank("control-plane"),
+                // Only the binary needs the Kubernetes providers.
+                "kubernetes" => false,
+                _ if crates[used].layer == "features" => {
+                    let pair = [user.directory.as_str(), crates[used].directory.as_str()];
+                    user.layer == "features"
+                        && (pair[0] == pair[1] || FEATURE_DEPENDENCIES.contains(&pair))
+                }
+                _ => rank(&user.layer) >= rank(&crates[used].layer),
+            };
+            let is_forbidden = FORBIDDEN.iter().any(|(who, what)| {
+                (who == name || *who == user.layer) && what.contains(&used.as_str())
+            });
+            if !fits_layers || is_forbidden {
+                wrong.push(format!("`{name}` depends on `{used}`"));
             }
         }
     }
@@ -209,10 +243,37 @@ fn crates_depend_only_on_what_the_architecture_allows() {
 }
 
 #[test]
+fn each_feature_implements_the_interface_and_is_listed() {
+    let list = fs::read_to_string(root().join("src/app/features.rs")).unwrap();
+    for entry in fs::read_dir(root().join("src/features")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let files = rust_files(&format!("src/features/{name}"));
+        assert!(
+            files.iter().any(|(_, text)| text.contains("impl Feature for")),
+            "{name} has no `Feature`"
+        );
+        assert!(
+            list.contains(&format!("use pontoon_{name}::")),
+            "src/app/features.rs lacks {name}"
+        );
+    }
+}
+
+#[test]
+fn peers_are_called_only_through_topics() {
+    let untyped = [".ask_leader(", ".ask_others(", ".ask_peer(", ".answer_others("];
+    for (path, text) in rust_files("src") {
+        let count = untyped.iter().filter(|call| text.contains(**call)).count();
+        let expected = if path == "src/control-plane/peers/topic.rs" { untyped.len() } else { 0 };
+        assert_eq!(count, expected, "{path}: use `pontoon_peers::Topic`");
+    }
+}
+
+#[test]
 fn large_dependencies_are_named_at_home_only() {
     let mut wrong = Vec::new();
     for (path, text) in sources() {
-        for (name, homes) in HOMES {
+        for (name, homes) in HOMES.iter().filter(|(name, _)| text.contains(name)) {
             let names_it =
                 text.lines().filter(|line| !line.trim_start().starts_with("//")).any(|line| {
                     line.contains(&format!(" {name}::"))
@@ -225,6 +286,21 @@ fn large_dependencies_are_named_at_home_only() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// A `Server` that is built by hand ignores the policy of docs/guides/OUTBOUND.md.
+#[test]
+fn calls_that_are_not_proxied_use_the_outbound_client() {
+    let proxying =
+        ["src/protocols/upstream/", "src/routing/service/", "src/features/ai/provider.rs"];
+    for (path, text) in sources() {
+        let builds_server = text.contains("pontoon_upstream")
+            && ["Server::new(", "Server::for_service("]
+                .iter()
+                .any(|call| text.replace("StreamServer", "").contains(call));
+        let is_proxying = proxying.iter().any(|place| path.starts_with(place));
+        assert!(!builds_server || is_proxying, "{path}: use `outbound::Client`");
+    }
 }
 
 #[test]
@@ -320,8 +396,13 @@ fn examples_for_contributors_are_lines_of_the_code() {
 #[test]
 fn the_map_names_every_folder() {
     let page = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).unwrap();
-    for folder in ["src", "cluster/src", "jepsen-like/src"] {
-        let Ok(entries) = fs::read_dir(root().join(folder)) else { continue };
+    let layers = LAYERS.iter().filter(|layer| **layer != "api").map(|layer| format!("src/{layer}"));
+    for folder in ["src", "src/control-plane/control", "cluster/src", "jepsen-like/src"]
+        .map(String::from)
+        .into_iter()
+        .chain(layers)
+    {
+        let Ok(entries) = fs::read_dir(root().join(&folder)) else { continue };
         for entry in entries.filter_map(Result::ok).filter(|entry| entry.path().is_dir()) {
             let name = entry.file_name().to_string_lossy().into_owned();
             assert!(

@@ -6,13 +6,13 @@ use http::{HeaderValue, StatusCode};
 use pontoon_backup::{Backups, Error, Summary};
 use pontoon_cluster::{Applied, RestoreAuthor, RestoreError, is_internal};
 use pontoon_control::providers::orphaned_documents;
+use pontoon_feature::api::problem::{Problem, with_causes};
 use pontoon_http::Response;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::large_bodies;
 use super::parts::{Inner, broken};
-use super::problem::{Problem, with_causes};
 
 impl Inner {
     fn backups(&self) -> Result<&Backups, Problem> {
@@ -21,7 +21,7 @@ impl Inner {
     }
 
     pub(super) async fn backup(&self, permit: OwnedSemaphorePermit) -> Result<Response, Problem> {
-        let snapshot = self.backups()?.take().await?;
+        let snapshot = self.backups()?.take().await.map_err(to_problem)?;
         let summary = HeaderValue::try_from(json!(Summary::from(&snapshot)).to_string());
         let pieces = snapshot.encrypt().map(|piece| piece.map_err(Into::into));
         let mut response = large_bodies::stream("application/octet-stream", pieces, permit);
@@ -33,7 +33,7 @@ impl Inner {
 
     /// The body of the response to a dry run.
     pub(super) async fn preview_restore(&self, file: &File) -> Result<Value, Problem> {
-        let preview = self.backups()?.prepare(file).await?.preview;
+        let preview = self.backups()?.prepare(file).await.map_err(to_problem)?.preview;
         Ok(
             json!({ "dryRun": true, "needsForce": !self.has_only_provided().await?, "restore": preview }),
         )
@@ -46,9 +46,10 @@ impl Inner {
         force: bool,
         author: RestoreAuthor<'_>,
     ) -> Result<(Applied, Value), Problem> {
-        let restoration = self.backups()?.prepare(file).await?;
+        let restoration = self.backups()?.prepare(file).await.map_err(to_problem)?;
         let force = force || self.has_only_provided().await?;
-        let applied = self.backups()?.restore(file, &restoration, force, author).await?;
+        let applied =
+            self.backups()?.restore(file, &restoration, force, author).await.map_err(to_problem)?;
         let preview = restoration.preview;
         tracing::info!(restored = ?preview.restored_credentials, still_revoked = ?preview.revoked_credentials, "backup restored");
         Ok((applied, json!(preview)))
@@ -67,24 +68,22 @@ impl Inner {
     }
 }
 
-impl From<Error> for Problem {
-    fn from(error: Error) -> Self {
-        let detail = with_causes(&error);
-        let status = match error {
-            Error::Restore(RestoreError::Read(error)) => return error.into(),
-            Error::Restore(RestoreError::Propose(error)) => return error.into(),
-            Error::Format(_) | Error::Restore(RestoreError::Backup(_)) => {
-                StatusCode::UNPROCESSABLE_ENTITY
-            }
-            Error::Snapshot(_)
-            | Error::Incomplete(..)
-            | Error::Restore(RestoreError::Refused(_)) => StatusCode::CONFLICT,
-            Error::Data(_)
-            | Error::Write(..)
-            | Error::Files(_)
-            | Error::Interrupted(_)
-            | Error::Restore(RestoreError::Interrupted(_)) => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        Self::new(status, detail)
-    }
+fn to_problem(error: Error) -> Problem {
+    let detail = with_causes(&error);
+    let status = match error {
+        Error::Restore(RestoreError::Read(error)) => return error.into(),
+        Error::Restore(RestoreError::Propose(error)) => return error.into(),
+        Error::Format(_) | Error::Restore(RestoreError::Backup(_)) => {
+            StatusCode::UNPROCESSABLE_ENTITY
+        }
+        Error::Snapshot(_) | Error::Incomplete(..) | Error::Restore(RestoreError::Refused(_)) => {
+            StatusCode::CONFLICT
+        }
+        Error::Data(_)
+        | Error::Write(..)
+        | Error::Files(_)
+        | Error::Interrupted(_)
+        | Error::Restore(RestoreError::Interrupted(_)) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    Problem::new(status, detail)
 }

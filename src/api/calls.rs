@@ -10,16 +10,19 @@ use bytes::Bytes;
 use http::Method;
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
-use pontoon_login::Login;
+use pontoon_identity::Login;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
+use super::guesses::Guesses;
 use super::large_bodies::{check_size, spool, timed_out, too_large, unreadable};
 use super::list::Query;
+use super::mask::Masker;
 use super::parts::{Asked, Caller, Head, Inner, Parts, broken};
-use super::problem::Problem;
-use super::route::Row;
+use super::placeholders::Placeholders;
+use super::route::{Routes, Row, Target};
 use super::tokens::{self, Tokens};
 
 /// Longest wait for a body.
@@ -70,6 +73,9 @@ impl Calls {
         let (writes, reads) = (semaphore(WRITE_UNITS), semaphore(READS_MAX));
         let watches = semaphore(WATCHES_MAX);
         let inner = Arc::new(Inner {
+            placeholders: Placeholders::new(parts.store.cluster()),
+            guesses: Guesses::default(),
+            routes: Routes::new(parts.features.all.iter().flat_map(|it| it.clone().routes())),
             optimistic_write: Semaphore::new(1),
             parts,
             tokens,
@@ -80,23 +86,35 @@ impl Calls {
             diagnosis: Diagnosis::default(),
         });
         diagnosis::start(&inner);
-        super::unhealthy_servers::start(&inner.parts);
         drop(inner.parts.control.spawn(share_token_digest(Arc::downgrade(&inner))));
         Ok(Self(inner))
     }
 
-    /// Whether a token or a login gives the caller a role. Blocks.
-    pub(super) fn has_role(&self, headers: &http::HeaderMap, login: Option<&Login>) -> bool {
-        self.0.role(headers, login).is_some()
+    /// The masker for a caller. The owner can create an `admin` token, so it sees what that role sees. Blocks.
+    pub(super) fn masker(
+        &self,
+        headers: &http::HeaderMap,
+        login: Option<&Login>,
+        is_owner: bool,
+    ) -> Masker {
+        self.0.masker(if is_owner {
+            Some(tokens::Role::Admin)
+        } else {
+            self.0.role(headers, login)
+        })
+    }
+
+    pub(super) fn handles(&self, method: &Method, segments: &[&str]) -> bool {
+        self.0.routes.covers(method, segments)
     }
 
     async fn call(&self, request: Request) -> Result<Response, Problem> {
         let path = request.uri().path();
         let inside = path.strip_prefix(self.0.parts.base_path.as_str()).unwrap_or(path);
-        let (call, values) = Row::find(request.method(), inside)?;
+        let (call, values) = self.0.routes.find(request.method(), inside)?;
         let query = Query::parse(request.uri().query().unwrap_or_default());
         if call.callers.write() {
-            check_parameters(call, &query)?;
+            check_parameters(&call, &query)?;
         }
         let (parts, body, _) = request.into_parts();
         if call.is_probe {
@@ -112,13 +130,16 @@ impl Calls {
         let own_login = login.clone();
         let identified = control.spawn_blocking(move || {
             if is_free {
-                return Ok((String::new(), Caller::Owner));
+                return Ok((String::new(), Caller::Owner, Some(tokens::Role::Admin)));
             }
-            inner.authorise(call.callers, &headers, own_login.as_ref())
+            let role = inner.role(&headers, own_login.as_ref());
+            inner
+                .authorise(call.callers, &headers, own_login.as_ref())
+                .map(|(author, caller)| (author, caller, role))
         });
-        let (author, caller) = identified.await.map_err(|_error| broken())??;
+        let (author, caller, role) = identified.await.map_err(|_error| broken())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
-        let permit = permit(&self.0, call, announced)?;
+        let permit = permit(&self.0, &call, announced)?;
         // A body that is announced and does not come would hold the place of a call that needs none.
         let (body, spooled) = match parts.method {
             Method::GET | Method::HEAD => (Bytes::new(), None),
@@ -129,8 +150,12 @@ impl Calls {
             }
             _ => (gather(body, call.body_bytes_max).await?, None),
         };
-        let head = Head { headers: parts.headers, query, author, caller, login };
-        let work = (call.work)(self.0.clone(), Asked { head, body, spooled, values, permit });
+        let head = Head { headers: parts.headers, query, author, caller, role, login };
+        let asked = Asked { head, body, spooled, values, permit };
+        let work = match call.target {
+            Target::Core(work) => work(self.0.clone(), asked),
+            Target::Feature(handler) => Box::pin(self.0.clone().call_feature(handler, asked)),
+        };
         control.spawn(work).await.map_err(|_error| broken())?
     }
 }
@@ -226,8 +251,8 @@ mod tests {
     #[test]
     fn what_is_only_to_be_tried_is_never_done() {
         let status = |method: &Method, path: &str, query: &str| {
-            let (call, _) = Row::find(method, path).unwrap();
-            let checked = check_parameters(call, &Query::parse(query));
+            let (call, _) = Routes::new([]).find(method, path).unwrap();
+            let checked = check_parameters(&call, &Query::parse(query));
             checked.map_err(|problem| problem.status().as_u16())
         };
         let put = |query| status(&Method::PUT, "/api/config", query);

@@ -7,15 +7,15 @@ use pontoon_acme::book::Batch;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::operations::{Action, Operation, Reason};
 use pontoon_acme::state::{self, Place, key_of};
-use pontoon_ai_formats::json::set;
 use pontoon_base::clock;
 use pontoon_cluster::{Reply, Revision};
 use pontoon_control::tls::acme::propose;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
+use pontoon_json::set;
 use serde_json::{Value, json};
 
 use super::parts::{Head, Inner};
-use super::problem::Problem;
 use super::{answer, certificates};
 
 /// Longest wait for the leader's result; after it, the response is 202.

@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, key_of, place_of};
-use pontoon_ai_formats::json::set;
 use pontoon_base::hex;
+use pontoon_json::set;
 use pontoon_tls::Pair;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use x509_parser::nom::Parser as _;
-use x509_parser::prelude::{FromDer, X509Certificate, X509CertificateParser, X509Name};
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificateParser, X509Name};
 use x509_parser::public_key::PublicKey;
+
+pub(super) use pontoon_feature::api::{instant, timestamp};
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
 /// that, it is the last quarter: whoever renews has begun to by then.
@@ -171,16 +171,6 @@ pub(super) fn add_order(one: &mut Value, record: &Record, served: bool) {
     if !record.last_error.is_empty() {
         one["lastError"] = json!(record.last_error);
     }
-}
-
-/// A time since 1970, in RFC 3339.
-pub(super) fn timestamp(time: std::time::Duration) -> String {
-    instant(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
-}
-
-pub(super) fn instant(seconds: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
 fn first<'a>(

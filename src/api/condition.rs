@@ -2,8 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 use pontoon_cluster::{Expected, Revision};
-
-use super::problem::Problem;
+use pontoon_feature::api::problem::Problem;
 
 /// What a write wants to find.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,9 +11,8 @@ use pontoon_config::decode::nearest;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::{self, Document, Format, Node};
 use pontoon_dynamic::{Configuration, for_all_kinds};
+use pontoon_feature::api::problem::{Mistake, Problem};
 use serde_json::{Map, Value, json};
-
-use super::problem::{Mistake, Problem};
 
 /// Entries by key, as the log holds them.
 pub(crate) type Stored = Entries<Arc<str>, Entry>;
@@ -29,7 +28,10 @@ macro_rules! kinds {
 
 for_all_kinds!(kinds);
 
-const CERTIFICATES: &str = "tls/certificates/";
+pub(super) const CERTIFICATES: &str = "tls/certificates/";
+/// A peer of 0.2.0 would store most placeholders as if they were the secrets. While there may be one, a response with
+/// placeholders has this member, which that peer rejects and this release ignores.
+pub(super) const UPGRADE_GUARD: &str = "placeholdersNeedUpgradedPeer";
 
 /// One object of the document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,13 +136,16 @@ fn unsupported(given: &str, wanted: &str) -> Problem {
 fn parse(body: &Bytes, format: Format) -> Result<Document, Problem> {
     let text = std::str::from_utf8(body)
         .map_err(|error| Problem::bad_request(format!("the body is not UTF-8: {error}")))?;
-    let parsed = Document::parse("", text, format).map_err(|error| {
+    let mut parsed = Document::parse("", text, format).map_err(|error| {
         let detail = match error.line {
             0 => error.message.clone(),
             line => format!("line {line}, column {}: {}", error.column, error.message),
         };
         Problem::bad_request(format!("the body cannot be read: {detail}"))
     })?;
+    if let node::Value::Map(entries) = &mut parsed.root.value {
+        entries.retain(|entry| entry.key != UPGRADE_GUARD);
+    }
     match parsed.second {
         Some(_) => Err(Problem::bad_request("the body can contain only one document")),
         None => Ok(parsed),
@@ -198,8 +203,8 @@ pub(crate) fn path_of(key: &str) -> String {
     format!("{}.{}", kind.replace('/', "."), name_of(key))
 }
 
-/// The document as one JSON object in Traefik's form.
-pub(crate) fn to_json(stored: &Stored) -> Value {
+/// The document as one JSON object in Traefik's form. `edit` gets the key and the object of each entry.
+pub(crate) fn to_json(stored: &Stored, mut edit: impl FnMut(&str, &mut Value)) -> Value {
     let mut root = Map::new();
     for (key, entry) in stored {
         let mut parts = key.splitn(3, '/');
@@ -207,7 +212,8 @@ pub(crate) fn to_json(stored: &Stored) -> Value {
         else {
             continue;
         };
-        let value: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
+        let mut value: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
+        edit(key, &mut value);
         let section = root.entry(section).or_insert_with(|| json!({}));
         let Some(section) = section.as_object_mut() else { continue };
         if key.starts_with(CERTIFICATES) {
@@ -225,7 +231,7 @@ pub(crate) fn to_json(stored: &Stored) -> Value {
 
 /// Applies a merge patch to the document.
 pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Wanted, Problem> {
-    let mut document = to_json(stored);
+    let mut document = to_json(stored, |_, _| {});
     merge(&mut document, patch);
     entries(&parse(&document.to_string().into(), Format::Json)?)
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Frame;
 use pontoon_http::{Body, BodyError, Response};
-use pontoon_login::Login;
+use pontoon_identity::Login;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 

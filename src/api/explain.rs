@@ -24,6 +24,27 @@ pub struct Asked {
     model: Option<String>,
 }
 
+/// Why a request cannot be explained.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("`{0}` is not a method")]
+    Method(String),
+    #[error("`{0}` is not a URL: {1}")]
+    Url(String, http::uri::InvalidUri),
+    #[error("the scheme of the URL must be http or https, not {0}")]
+    Scheme(String),
+    #[error("`{0}` is not an IP address")]
+    Client(String),
+    #[error("more than {HEADERS_MAX} headers")]
+    TooManyHeaders,
+    #[error("`{0}` is not a header: write `Name: value`")]
+    Header(String),
+    #[error("there is no entry point `{0}`")]
+    EntryPoint(String),
+    #[error(transparent)]
+    Target(Box<dyn std::error::Error + Send + Sync>),
+}
+
 impl Asked {
     /// `headers` are `Name: value`. The host is that of the URL, unless one of them says another. A URL without scheme
     /// is one with `http://`, as for curl.
@@ -32,31 +53,29 @@ impl Asked {
         url: &str,
         headers: &[&str],
         client: Option<&str>,
-    ) -> Result<Self, String> {
-        let bad_method = |_source| format!("`{method}` is not a method");
+    ) -> Result<Self, Error> {
+        let bad_method = |_source| Error::Method(method.to_owned());
         let method = Method::from_bytes(method.as_bytes()).map_err(bad_method)?;
         let whole = url.starts_with('/') || url == "*" || url.contains("://");
         let text = if whole { url.to_owned() } else { format!("http://{url}") };
-        let uri: Uri = text.parse().map_err(|error| format!("`{url}` is not a URL: {error}"))?;
+        let uri: Uri = text.parse().map_err(|error| Error::Url(url.to_owned(), error))?;
         let secure = match uri.scheme_str() {
             None | Some("http" | "ws") => false,
             Some("https" | "wss") => true,
             Some(other) => {
-                return Err(format!("the scheme of the URL must be http or https, not {other}"));
+                return Err(Error::Scheme(other.to_owned()));
             }
         };
         let client = match client {
             None => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            Some(text) => {
-                text.parse().map_err(|_source| format!("`{text}` is not an IP address"))?
-            }
+            Some(text) => text.parse().map_err(|_source| Error::Client(text.to_owned()))?,
         };
         if headers.len() > HEADERS_MAX {
-            return Err(format!("more than {HEADERS_MAX} headers"));
+            return Err(Error::TooManyHeaders);
         }
         let mut map = HeaderMap::new();
         for line in headers {
-            let bad = || format!("`{line}` is not a header: write `Name: value`");
+            let bad = || Error::Header((*line).to_owned());
             let (name, value) = line.split_once(':').ok_or_else(bad)?;
             let name: HeaderName = name.trim().parse().map_err(|_source| bad())?;
             let value = HeaderValue::from_str(value.trim()).map_err(|_source| bad())?;
@@ -66,7 +85,7 @@ impl Asked {
             && let Some(authority) = uri.authority()
         {
             let host = pontoon_http::url::host_of(authority.as_str());
-            let host = HeaderValue::from_str(host).map_err(|error| error.to_string())?;
+            let host = HeaderValue::from_str(host).map_err(|error| Error::Target(error.into()))?;
             map.insert(header::HOST, host);
         }
         Ok(Self { method, uri, headers: map, client, secure, model: None })
@@ -90,7 +109,7 @@ impl Asked {
         compiled: &Compiled,
         settings: &Settings,
         entry_point: Option<&str>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Error> {
         self.answer_with(compiled, settings, entry_point, |_, _| None)
     }
 
@@ -101,7 +120,7 @@ impl Asked {
         settings: &Settings,
         entry_point: Option<&str>,
         addresses: &Addresses,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Error> {
         self.answer_with(compiled, settings, entry_point, |explained, host| {
             Flow::of_explained(compiled, addresses, explained, host)
         })
@@ -114,13 +133,13 @@ impl Asked {
         settings: &Settings,
         entry_point: Option<&str>,
         flow: impl Fn(&Explanation, Option<&str>) -> Option<Flow>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Error> {
         if let Some(name) = entry_point.filter(|name| !settings.entry_points.contains_key(*name)) {
-            return Err(format!("there is no entry point `{name}`"));
+            return Err(Error::EntryPoint(name.to_owned()));
         }
         let late = Late { model: self.model.as_deref(), ..Late::default() };
         let target = Target::new(&self.method, &self.uri, &self.headers, self.client)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Error::Target(error.into()))?;
         let usual_port = if self.secure { 443 } else { 80 };
         let port = self.uri.authority().map(|authority| authority.port_u16().unwrap_or(usual_port));
         let question =

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use http::StatusCode;
 use pontoon_cluster::{Change, Compacted, MEMBERS, PEOPLE, Revision, SERVER_STATES};
 use pontoon_control::membership::members::FIRST_COPY;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use serde_json::Value;
 
 use super::changes::Changes;
 use super::parts::{Head, Inner, number};
-use super::problem::Problem;
 use super::{answer, watch};
 
 const LIMIT_DEFAULT: usize = 100;

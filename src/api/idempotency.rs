@@ -4,11 +4,11 @@
 
 use http::header;
 use pontoon_cluster::Idempotency;
+use pontoon_feature::api::problem::Problem;
 use sha2::{Digest as _, Sha256};
 
 use super::document::Write;
 use super::parts::Head;
-use super::problem::Problem;
 
 /// Longest key.
 const KEY_BYTES_MAX: usize = 256;
@@ -73,6 +73,7 @@ mod tests {
             map.append(*name, value.parse().unwrap());
         }
         Head {
+            role: None,
             login: None,
             headers: map,
             query: Query::parse(query),

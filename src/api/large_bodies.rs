@@ -9,13 +9,13 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::{Body, BodyError, Response};
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::parts::broken;
-use super::problem::Problem;
 
 /// Longest wait for the client to send or take the next piece.
 const IDLE_MAX: Duration = Duration::from_secs(30);

@@ -2,23 +2,21 @@
 //!
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
-mod ai;
 mod backups;
-mod bans;
-mod cache;
 pub mod calls;
 mod certificate_actions;
 mod certificates;
 mod changes;
 mod condition;
-mod credentials;
 pub mod dashboard;
 mod diagnosis;
 mod document;
 mod elements;
 mod events;
 pub mod explain;
+mod features;
 pub mod flow;
+mod guesses;
 mod history;
 mod idempotency;
 mod index;
@@ -26,7 +24,6 @@ mod items;
 mod large_bodies;
 mod list;
 pub mod login_roles;
-mod logins;
 mod maintenance;
 mod mask;
 mod members;
@@ -34,8 +31,7 @@ mod on_demand;
 mod overview;
 pub mod parts;
 pub mod ping;
-mod plugins;
-mod problem;
+mod placeholders;
 mod read;
 mod replicated_tokens;
 mod requests;
@@ -60,32 +56,32 @@ use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use pontoon_backup::Backups;
 use pontoon_control::providers::files::Files;
-use serde::Serialize;
+use pontoon_feature::api::{json_response as answer, traefik_error, with_missing_peers};
+use pontoon_peers::Gathered;
 use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
 pub use document::OBJECT_KINDS;
+pub use features::RunningFeatures;
 
-use pontoon_ai::gateway::Gateway;
 use pontoon_base::task::run_blocking;
 use pontoon_compile::Report;
-use pontoon_control::membership::admission::Admission;
 use pontoon_control::documents::Store;
-use pontoon_control::plan::follow::{InForce, View};
+use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::{Everywhere, Rates};
+use pontoon_control::plan::follow::{InForce, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use pontoon_observe::traffic::Kind as Counted;
-use pontoon_plugins::Loader;
-use pontoon_presence::Presence;
 use pontoon_provider::Providers;
 
 use calls::{Calls, Owner};
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};
+use mask::Masker;
 use ping::Readiness;
 
 /// What the API tells of the startup configuration.
@@ -94,8 +90,7 @@ pub struct Facts {
     pub base_path: String,
     /// Entry points: name to options as JSON.
     pub entry_points: Vec<(String, Value)>,
-    /// The whole, anonymised.
-    pub anonymous: Value,
+    pub startup: support::StartupOptions,
     /// `features` of the overview.
     pub features: Value,
     /// `providers` of the overview.
@@ -111,8 +106,7 @@ pub struct Facts {
 /// The running parts of this peer that the API tells of.
 #[derive(Clone)]
 pub struct ControlPlane {
-    pub plugins: Arc<Loader>,
-    pub gateway: Arc<Gateway>,
+    pub features: RunningFeatures,
     pub store: Store,
     pub providers: Providers,
     pub readiness: Readiness,
@@ -120,8 +114,6 @@ pub struct ControlPlane {
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
-    /// Present with `cluster.publicAddresses` or `cluster.floatingAddresses`.
-    pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// Present in a cluster.
@@ -130,6 +122,16 @@ pub struct ControlPlane {
     pub files: Option<Arc<Files>>,
     /// What has changed in the startup configuration file since the start.
     pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
+}
+
+impl ControlPlane {
+    /// Responds to the APIs of other peers, even if this one has none.
+    pub fn serve_peers(&self) {
+        if let Some(cluster) = self.store.cluster() {
+            diagnosis::serve_peers(cluster);
+            unhealthy_servers::serve_peers(cluster, self.readiness.view.clone());
+        }
+    }
 }
 
 /// Traefik's calls that are worked on at once; others wait. Each takes a thread.
@@ -182,7 +184,7 @@ impl Reads {
     }
 
     /// The traffic that a list is to be sorted by, if that is asked: other peers tell theirs.
-    async fn rates(self: &Arc<Self>, path: &str, query: &str) -> Option<Arc<Rates>> {
+    async fn rates(self: &Arc<Self>, path: &str, query: &str) -> Option<Arc<Gathered<Rates>>> {
         let kind = match path {
             "api/http/routers" => Counted::Router,
             "api/http/services" => Counted::Service,
@@ -232,7 +234,7 @@ impl Handler for Api {
         }
         let segments: Vec<&str> = inside.split('/').collect();
         if let Some(more) = &self.more
-            && is_ours(request.method(), &segments)
+            && more.handles(request.method(), &segments)
         {
             return more.handle(request).await;
         }
@@ -244,14 +246,18 @@ impl Handler for Api {
         };
         let is_owner = request.extensions().get::<Owner>().is_some();
         let (more, headers) = (self.more.clone(), request.headers().clone());
-        let login = request.extensions().get::<pontoon_login::Login>().cloned();
+        let login = request.extensions().get::<pontoon_identity::Login>().cloned();
         // There may be a hundred thousand objects: a core that proxies has no time for them.
         let work = run_blocking(&self.reads.control, &self.places, move || {
             let segments: Vec<&str> = inside.split('/').collect();
             let query = list::Query::parse(uri.query().unwrap_or_default());
-            let is_trusted =
-                is_owner || more.is_some_and(|calls| calls.has_role(&headers, login.as_ref()));
-            reads.read(&segments, &query, rates.as_deref(), is_trusted)
+            let masker = more.map(|calls| calls.masker(&headers, login.as_ref(), is_owner));
+            let by_name = rates.as_ref().map(|rates| &rates.value);
+            let response = reads.read(&segments, &query, by_name, &masker.unwrap_or_default());
+            response.map(|response| match rates {
+                Some(rates) => with_missing_peers(response, &rates.missing),
+                None => response,
+            })
         });
         let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
         // Of the paths that there are, only GET is routed.
@@ -264,50 +270,17 @@ impl Handler for Api {
     }
 }
 
-/// True for the calls that Traefik does not have.
-fn is_ours(method: &Method, segments: &[&str]) -> bool {
-    (method == Method::DELETE && matches!(segments, ["api", "certificates", _]))
-        || matches!(
-            segments,
-            [
-                "api",
-                "config"
-                    | "cluster"
-                    | "servers"
-                    | "explain"
-                    | "check"
-                    | "ready"
-                    | "plugins"
-                    | "waf"
-                    | "bans"
-                    | "cache"
-                    | "logins"
-                    | "geoip"
-                    | "maintenance"
-                    | "ai"
-                    | "problems"
-                    | "requests"
-                    | "resolvers"
-                    | "summary"
-                    | "tokens"
-                    | "traffic",
-                ..
-            ] | ["api", "certificates", "import" | "export"]
-                | ["api", "certificates", _, "renew" | "revoke"]
-        )
-}
-
 impl Reads {
     fn read(
         &self,
         segments: &[&str],
         query: &list::Query,
         rates: Option<&Rates>,
-        is_trusted: bool,
+        masker: &Masker,
     ) -> Result<Response, ProxyError> {
         let now = &*self.view.load();
         let report = &now.compiled.report;
-        let shown = |kind, one: Item<'_>, element| visible(kind, one, element, is_trusted);
+        let shown = |kind, one: Item<'_>, element| visible(kind, one, element, masker);
         match segments {
             // No name is empty.
             ["api", .., ""] => Err(ProxyError::NotFound),
@@ -317,8 +290,9 @@ impl Reads {
                 version.headers_mut().insert(header::CONTENT_TYPE, kind);
                 Ok(version)
             }
-            ["api", "support-dump"] => Ok(self.dump(report)),
-            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &rawdata(report, is_trusted))),
+            ["api", "support-dump"] => self.dump(report),
+            ["api", "schema"] => Ok(answer(StatusCode::OK, &self.schemas(masker))),
+            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &elements::rawdata(report, masker))),
             ["api", "overview"] => {
                 Ok(answer(StatusCode::OK, &overview::of(now, &self.store.inventory(), &self.facts)))
             }
@@ -381,20 +355,30 @@ impl Reads {
         found.map_or_else(|| missing("certificate", name), |one| answer(StatusCode::OK, &one))
     }
 
-    fn dump(&self, report: &Report) -> Response {
+    fn schemas(&self, masker: &Masker) -> Value {
+        json!({
+            "startup": (self.facts.startup.schema)(),
+            "dynamic": schemars::schema_for!(pontoon_dynamic::Configuration),
+            "plugins": masker.plugins.as_ref().map(|plugins| plugins.schemas()),
+        })
+    }
+
+    fn dump(&self, report: &Report) -> Result<Response, ProxyError> {
         let version = json!({
             "version": env!("CARGO_PKG_VERSION"),
             "codename": "pontoon",
             "startDate": self.facts.started,
         });
-        let bytes = |value: &Value| serde_json::to_vec(value).unwrap_or_default();
-        let runtime = support::anonymous(&elements::rawdata(report));
         let files = [
-            ("version.json", bytes(&version)),
-            ("static-config.json", bytes(&self.facts.anonymous)),
-            ("runtime-config.json", bytes(&runtime)),
+            ("version.json", version),
+            ("static-config.json", support::anonymize(self.facts.startup.redacted())),
+            (
+                "runtime-config.json",
+                support::anonymize(elements::rawdata(report, &Masker::default())),
+            ),
         ];
         support::dump(&files, pontoon_base::clock::now().as_secs())
+            .map_err(|error| ProxyError::Internal(error.to_string()))
     }
 
     fn version(&self) -> Value {
@@ -416,25 +400,8 @@ impl Reads {
 }
 
 /// `element` of the object `one`, as a caller may see it.
-fn visible(kind: Kind, one: Item<'_>, mut element: Value, is_trusted: bool) -> Value {
-    if !is_trusted && kind.word() == "router" {
-        mask::hide_written_servers(&mut element);
-    } else if !is_trusted {
-        mask::hide_written(one.name, &mut element);
-    }
-    element
-}
-
-fn rawdata(report: &Report, is_trusted: bool) -> Value {
-    let mut all = elements::rawdata(report);
-    for section in ["middlewares", "services"].into_iter().filter(|_| !is_trusted) {
-        for (name, element) in
-            all.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten()
-        {
-            mask::hide_written(name, element);
-        }
-    }
-    all
+fn visible(kind: Kind, one: Item<'_>, element: Value, masker: &Masker) -> Value {
+    masker.redact_element(&format!("{}/{}s", kind.protocol(), kind.word()), one.name, element)
 }
 
 fn named(options: &Value, name: &str) -> Value {
@@ -451,28 +418,6 @@ fn decoded(segment: &str) -> Cow<'_, str> {
     percent_decode_str(segment).decode_utf8_lossy()
 }
 
-/// A JSON answer.
-pub fn answer(status: StatusCode, value: &impl Serialize) -> Response {
-    let mut bytes = serde_json::to_vec(value).unwrap_or_default();
-    bytes.push(b'\n');
-    let mut response = Response::new(Body::from(bytes::Bytes::from(bytes)));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-/// An error of Traefik's calls: JSON that says it is text, as Go's `http.Error` makes it.
-fn refusal(status: StatusCode, message: &str) -> Response {
-    let mut response = answer(status, &json!({ "message": message }));
-    let headers = response.headers_mut();
-    let text = HeaderValue::from_static("text/plain; charset=utf-8");
-    headers.insert(header::CONTENT_TYPE, text);
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
-}
-
 fn missing(what: &str, id: &str) -> Response {
-    refusal(StatusCode::NOT_FOUND, &format!("{what} not found: {id}"))
+    traefik_error(StatusCode::NOT_FOUND, &format!("{what} not found: {id}"))
 }

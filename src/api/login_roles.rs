@@ -1,11 +1,11 @@
 //! `api.login`: the roles of users whom `plugin.oidc` has admitted to the API.
 
 use http::{HeaderMap, StatusCode};
+use pontoon_feature::api::problem::Problem;
+use pontoon_identity::Login;
 use pontoon_identity::predicate::{Facts, Predicate};
-use pontoon_login::Login;
 
 use super::parts::Callers;
-use super::problem::Problem;
 use super::tokens::Role;
 
 /// A browser sends cookies by itself, but lets no other site add a header.
@@ -17,14 +17,21 @@ pub struct LoginRoles {
     conditions: Vec<(Role, Predicate)>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("api.login.middleware must be a name with its provider, such as `sso@file`")]
+    Middleware,
+    #[error("api.login.{role}: {reason}")]
+    Condition { role: &'static str, reason: String },
+    #[error("api.login needs a condition in `admin`, `write` or `read`")]
+    NoCondition,
+}
+
 impl LoginRoles {
     /// The conditions are those of the roles admin, write and read; an empty one holds for nobody.
-    pub fn new(middleware: &str, conditions: [&str; 3]) -> Result<Self, String> {
+    pub fn new(middleware: &str, conditions: [&str; 3]) -> Result<Self, Error> {
         if !middleware.contains('@') {
-            return Err(
-                "api.login.middleware must be a name with its provider, such as `sso@file`"
-                    .to_owned(),
-            );
+            return Err(Error::Middleware);
         }
         let given = [Role::Admin, Role::Write, Role::Read]
             .into_iter()
@@ -34,12 +41,12 @@ impl LoginRoles {
             Ok((
                 role,
                 Predicate::try_from(text.to_owned())
-                    .map_err(|error| format!("api.login.{}: {error}", role.as_str()))?,
+                    .map_err(|reason| Error::Condition { role: role.as_str(), reason })?,
             ))
         };
-        let conditions: Vec<_> = given.map(parse).collect::<Result<_, String>>()?;
+        let conditions: Vec<_> = given.map(parse).collect::<Result<_, Error>>()?;
         if conditions.is_empty() {
-            return Err("api.login needs a condition in `admin`, `write` or `read`".to_owned());
+            return Err(Error::NoCondition);
         }
         Ok(Self { middleware: middleware.to_owned(), conditions })
     }

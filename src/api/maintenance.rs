@@ -6,13 +6,13 @@ use http::StatusCode;
 use pontoon_cluster::{Expected, PatchDocument, Reply};
 use pontoon_config::decode::nearest_of;
 use pontoon_control::plan::maintenance::{DOCUMENT, notices};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_middleware::maintenance::Notice;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::parts::{Asked, Inner};
-use super::problem::Problem;
 use super::{answer, certificates};
 
 const NOTICE_BYTES_MAX: usize = 16 << 10;
@@ -100,7 +100,7 @@ impl Inner {
             StatusCode::OK,
             &self
                 .with_progress(
-                    &asked.head,
+                    &asked.head.query,
                     revision,
                     json!({"router": router, "maintenance": is_on}),
                 )

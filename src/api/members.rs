@@ -4,12 +4,12 @@ use http::StatusCode;
 use pontoon_cluster::MemberChange;
 use pontoon_control::documents::PublishError;
 use pontoon_control::providers::files;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use serde_json::json;
 
 use super::answer;
 use super::parts::{Head, Inner};
-use super::problem::Problem;
 
 /// What is wished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Inner {
         })?;
         Ok(answer(
             StatusCode::OK,
-            &self.with_progress(head, revision, json!({ "peer": self.parts.name })).await,
+            &self.with_progress(&head.query, revision, json!({ "peer": self.parts.name })).await,
         ))
     }
 

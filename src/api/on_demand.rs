@@ -7,15 +7,15 @@ use pontoon_acme::book::Batch;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::on_demand::is_host_name;
 use pontoon_acme::state::{key_of, place_of};
-use pontoon_ai_formats::json::set;
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Write};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
+use pontoon_json::set;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::parts::{Asked, Head, Inner, Values};
-use super::problem::Problem;
 use super::{answer, certificates, list};
 
 /// Names in one request.
@@ -52,7 +52,7 @@ impl Inner {
         let edits = [(name.clone(), is_allowed)].into();
         let revision = self.store_names(asked, edits).await?;
         let body = state(&self.parts.store.inventory(), &asked.values.text(0), &name);
-        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head, revision, body).await))
+        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head.query, revision, body).await))
     }
 
     pub(super) async fn edit_names(&self, asked: &Asked) -> Result<Response, Problem> {
@@ -70,7 +70,10 @@ impl Inner {
             add.iter().map(|name| (name, true)).chain(remove.iter().map(|name| (name, false)));
         let edits = all.map(|(name, is_allowed)| Ok((host_name(name)?, is_allowed)));
         let revision = self.store_names(asked, edits.collect::<Result<_, Problem>>()?).await?;
-        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head, revision, json!({})).await))
+        Ok(answer(
+            StatusCode::OK,
+            &self.with_progress(&asked.head.query, revision, json!({})).await,
+        ))
     }
 
     async fn store_names(

@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use pontoon_ai::gateway::Gateway;
-use pontoon_ai_formats::json::set;
 use pontoon_backup::Backups;
+use pontoon_base::clock;
+use pontoon_cluster::records::Kind;
 use pontoon_cluster::{Cluster, Replica, Revision};
 use pontoon_compile::Settings;
 use pontoon_compile::validation::Verdict;
-use pontoon_control::membership::admission::Admission;
 use pontoon_control::documents::Store;
-use pontoon_control::providers::files::Files;
+use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::Everywhere;
-use pontoon_login::{Login, sessions};
-use pontoon_plugins::Loader;
-use pontoon_presence::Presence;
+use pontoon_control::providers::files::Files;
+use pontoon_feature::api::problem::{Mistake, Problem};
+use pontoon_identity::Login;
+use pontoon_json::set;
 use pontoon_provider::Providers;
 use serde_json::{Value, json};
 use tokio::runtime;
@@ -30,14 +30,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::diagnosis::cache::Diagnosis;
 use super::document;
+use super::features::RunningFeatures;
 use super::flow::Addresses;
+use super::guesses::Guesses;
 use super::list::Query;
 use super::login_roles::LoginRoles;
+use super::mask::{Masker, redact_status};
 use super::ping::Readiness;
-use super::problem::{Mistake, Problem};
+use super::placeholders::Placeholders;
 use super::replicated_tokens;
+use super::route::Routes;
 use super::summary::cache::Shared;
 use super::tokens::{self, Role, Token, Tokens};
+pub(super) use pontoon_feature::api::problem::broken;
 
 /// Set once everything is there: the calls are a part of what these settings hold.
 pub type SettledLater = Arc<OnceLock<Weak<Settings>>>;
@@ -49,14 +54,11 @@ pub struct Parts {
     pub store: Store,
     /// What this peer is called.
     pub name: String,
-    pub plugins: Arc<Loader>,
-    pub gateway: Arc<Gateway>,
+    pub features: RunningFeatures,
     pub traffic: Arc<Everywhere>,
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
-    /// Present with `cluster.publicAddresses` or `cluster.floatingAddresses`.
-    pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// Present in a cluster.
@@ -101,6 +103,7 @@ impl Parts {
 
 pub(super) struct Inner {
     pub(super) parts: Parts,
+    pub(super) routes: Routes,
     pub(super) tokens: Option<Tokens>,
     pub(super) writes: Arc<Semaphore>,
     /// Held by the one write that skips its read.
@@ -109,6 +112,8 @@ pub(super) struct Inner {
     pub(super) watches: Arc<Semaphore>,
     pub(super) summary: Shared,
     pub(super) diagnosis: Diagnosis,
+    pub(super) placeholders: Placeholders,
+    pub(super) guesses: Guesses,
 }
 
 /// Who may make a call.
@@ -118,7 +123,7 @@ pub(super) enum Callers {
     All,
     /// Everybody, unless there are tokens: then those with one for reading.
     Readers,
-    /// Those with a token of this role: it tells private keys and hashes of passwords.
+    /// Those with a token of this role, also where no tokens are configured.
     Trusted(Role),
     /// Those with a token of this role, where `api.writable` is true: it changes something.
     Writers(Role),
@@ -152,6 +157,8 @@ pub(super) struct Head {
     /// The name of the token; empty without one.
     pub(super) author: String,
     pub(super) caller: Caller,
+    /// Decides which secrets the caller sees.
+    pub(super) role: Option<Role>,
     pub(super) login: Option<Login>,
 }
 
@@ -169,8 +176,8 @@ pub(super) enum Caller {
 impl Head {
     /// `value` as this caller may see it.
     pub(super) fn visible(&self, mut value: Value) -> Value {
-        if self.caller == Caller::Anonymous {
-            super::mask::hide_written_servers(&mut value);
+        if self.role != Some(Role::Admin) {
+            redact_status(&mut value);
         }
         value
     }
@@ -258,7 +265,9 @@ impl Inner {
     ) -> Option<(&'a LoginRoles, &'a Login)> {
         let found = self.parts.login_roles.as_ref().zip(login);
         found.filter(|(roles, login)| {
-            roles.accepts(login) && sessions::is_live(self.replica(), &login.0.session)
+            let records = self.replica().records();
+            let session = records.of(Kind::Logins).get(&*login.0.session);
+            roles.accepts(login) && session.is_some_and(|record| record.is_live(clock::now_ms()))
         })
     }
 
@@ -266,6 +275,13 @@ impl Inner {
     pub(super) fn role(&self, headers: &HeaderMap, login: Option<&Login>) -> Option<Role> {
         self.token_role(headers)
             .or_else(|| self.valid_login(login).and_then(|(roles, login)| roles.role(login)))
+    }
+
+    pub(super) fn masker(&self, role: Option<Role>) -> Masker {
+        Masker {
+            plugins: self.parts.settings().ok().map(|settings| settings.plugins.clone()),
+            role,
+        }
     }
 
     pub(super) fn token_role(&self, headers: &HeaderMap) -> Option<Role> {
@@ -283,14 +299,14 @@ impl Inner {
     /// `body` with the revision of a write, once that is active: here, or with `wait=all` on all peers.
     pub(super) async fn with_progress(
         &self,
-        head: &Head,
+        query: &Query,
         revision: Revision,
         mut body: Value,
     ) -> Value {
         let timeout = self.parts.timeout;
         set(&mut body, "revision", json!(revision));
         if let Some(cluster) =
-            self.parts.store.cluster().filter(|_| head.query.get("wait") == Some("all"))
+            self.parts.store.cluster().filter(|_| query.get("wait") == Some("all"))
         {
             let peers = cluster.wait_all(revision, timeout).await;
             set(&mut body, "applied", json!(peers.iter().all(|(_, done)| *done)));
@@ -325,12 +341,6 @@ impl Inner {
     pub(super) fn replica(&self) -> &Replica {
         self.parts.store.replica()
     }
-}
-
-/// The control plane has ended, or a call has died there.
-pub(super) fn broken() -> Problem {
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not completed")
-        .with("outcome", json!("unknown"))
 }
 
 /// The mistakes that a compilation found.

@@ -1,27 +1,29 @@
 //! The calls that change nothing: the document and its history, the cluster's state, checks and explanations.
-//!
-//! Documents are answered whole, with private keys and password hashes, to those who hold a token; only the credentials of
-//! the AI gateway are left out.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Cluster, Documents, Revision};
 use pontoon_control::membership::peer_problems::PeerProblem;
+use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{await_consistency, gathered_response};
 use pontoon_http::Response;
+use pontoon_json::set;
+use pontoon_peers::MissingPeers;
 use serde_json::{Value, json};
 
+use super::answer;
 use super::condition::etag;
-use super::document::{self, Object, Stored};
+use super::document::{self, Object, Stored, UPGRADE_GUARD, Wanted};
 use super::events::Events;
 use super::explain::Asked as Explained;
+use super::mask::each_leaf;
 use super::parts::{Asked, Caller, Callers, Head, Inner, broken, mistakes, number};
-use super::problem::Problem;
+use super::placeholders::is_upgraded;
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
-use super::{answer, credentials};
 
 impl Inner {
     pub(super) fn ready(&self) -> Result<Response, Problem> {
@@ -31,13 +33,13 @@ impl Inner {
         }
     }
 
-    pub(super) fn status(&self) -> Result<Response, Problem> {
+    pub(super) fn status(&self, head: &Head) -> Result<Response, Problem> {
         let problems = self.parts.peer_problems.as_ref().map(|problems| problems.current());
         let mut status = shown(self.cluster()?, &problems.unwrap_or_default());
-        if let (Some(presence), Some(fields)) = (&self.parts.presence, status.as_object_mut()) {
-            fields.insert("dns".to_owned(), json!(presence.dns()));
-            fields.insert("floatingAddresses".to_owned(), json!(presence.floating_addresses()));
+        for feature in &self.parts.features.all {
+            feature.extend_status(&mut status);
         }
+        self.key_digests(head, &mut status);
         Ok(answer(StatusCode::OK, &status))
     }
 
@@ -60,29 +62,20 @@ impl Inner {
     }
 
     pub(super) async fn read(&self, head: &Head) -> Result<Arc<Documents>, Problem> {
-        let replica = self.replica();
-        match head.query.get("consistency") {
-            None | Some("linearizable") => {
-                replica.linearizable().await?;
-            }
-            Some("local") => {}
-            Some(other) => {
-                let detail =
-                    format!("consistency must be `linearizable` or `local`, not `{other}`");
-                return Err(Problem::bad_request(detail));
-            }
-        }
-        Ok(replica.documents())
+        await_consistency(self.replica(), &head.query).await?;
+        Ok(self.replica().documents())
     }
 
     pub(super) async fn read_document(&self, head: &Head) -> Result<Response, Problem> {
         let documents = self.read(head).await?;
         let own = documents.documents.get(PROVIDER);
         let revision = own.map_or(Revision(0), |document| document.revision);
-        let mut value =
-            own.map_or_else(|| json!({}), |document| document::to_json(&document.entries));
-        credentials::hide_in_document(&mut value);
-        Ok(tagged(head, revision, &value))
+        let (masker, mut hidden) = (self.masker(head.role), 0);
+        let hide =
+            |key: &str, object: &mut Value| hidden += self.placeholders.hide(&masker, key, object);
+        let value =
+            own.map_or_else(|| json!({}), |document| document::to_json(&document.entries, hide));
+        Ok(tagged(head, revision, &self.with_upgrade_guard(value, hidden)))
     }
 
     pub(super) async fn read_object(
@@ -96,8 +89,51 @@ impl Inner {
         let path = document::path_of(&object.key);
         let entry = entry.ok_or_else(|| Problem::not_found(format!("there is no {path}")))?;
         let mut value: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
-        credentials::hide_in_object(&mut value);
-        Ok(tagged(head, entry.revision, &value))
+        let hidden = self.placeholders.hide(&self.masker(head.role), &object.key, &mut value);
+        Ok(tagged(head, entry.revision, &self.with_upgrade_guard(value, hidden)))
+    }
+
+    fn with_upgrade_guard(&self, mut value: Value, placeholders: usize) -> Value {
+        if placeholders > 0 && !self.parts.store.cluster().is_none_or(is_upgraded) {
+            set(&mut value, UPGRADE_GUARD, json!(true));
+        }
+        value
+    }
+
+    /// The digests of plans and files cover secrets. During an upgrade they stay as the peers of 0.2.0 show them.
+    fn key_digests(&self, head: &Head, status: &mut Value) {
+        if head.role == Some(Role::Admin) || !self.parts.store.cluster().is_some_and(is_upgraded) {
+            return;
+        }
+        each_leaf(status, &mut |path, leaf| {
+            if let Value::String(digest) = leaf
+                && path.iter().any(|name| name == "planDigest" || name == "files")
+            {
+                *digest = self.placeholders.digest(digest);
+            }
+        });
+    }
+
+    /// Resolves the placeholders of a document that is only checked. Compiling an object may contact the servers that it
+    /// names, so a reader gets this only for unchanged objects.
+    fn with_secrets_for_check(&self, head: &Head, mut wanted: Wanted) -> Result<Wanted, Problem> {
+        let document = self.parts.store.document(PROVIDER).unwrap_or_default();
+        if head.role >= Some(Role::Write) {
+            return self.with_secrets(head, wanted, &document.entries);
+        }
+        let (masker, mut originals) = (self.masker(head.role), HashMap::new());
+        for (key, entry) in &document.entries {
+            let mut object: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
+            if self.placeholders.hide(&masker, key, &mut object) > 0 {
+                originals.insert(object.to_string().into_bytes(), entry);
+            }
+        }
+        for bytes in wanted.values_mut() {
+            if let Some(entry) = originals.get(&**bytes) {
+                *bytes = entry.bytes.to_bytes();
+            }
+        }
+        Ok(wanted)
     }
 
     pub(super) async fn watch(self: &Arc<Self>, asked: Asked) -> Result<Response, Problem> {
@@ -141,10 +177,11 @@ impl Inner {
         };
         let (mut explained, request) =
             tokio::task::spawn_blocking(work).await.map_err(|_error| broken())??;
-        if let Some(request) = request {
-            self.explain_caches(&mut explained, &request).await;
-        }
-        Ok(answer(StatusCode::OK, &explained))
+        let missing = match request {
+            Some(request) => self.parts.features.explain(&mut explained, &request).await,
+            None => MissingPeers::new(),
+        };
+        Ok(gathered_response(explained, &missing))
     }
 
     /// The explanation of a request, and its head. Blocks.
@@ -155,7 +192,7 @@ impl Inner {
         let headers = query.all("header");
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
         let asked = Explained::new(method, url, &headers, query.get("client"))
-            .map_err(Problem::bad_request)?
+            .map_err(|error| Problem::bad_request(error.to_string()))?
             .with_model(query.get("model"));
         let explained = asked.answer_with_flow(
             &now.compiled,
@@ -163,7 +200,7 @@ impl Inner {
             query.get("entryPoint"),
             &self.parts.addresses,
         );
-        let mut explained = explained.map_err(Problem::bad_request)?;
+        let mut explained = explained.map_err(|error| Problem::bad_request(error.to_string()))?;
         set(&mut explained, "revision", json!(now.revision));
         Ok((head.visible(explained), asked.into_head()))
     }
@@ -171,7 +208,8 @@ impl Inner {
     /// The problems of a document that is not stored.
     pub(super) async fn check(&self, head: &Head, body: &Bytes) -> Result<Response, Problem> {
         let format = document::format(&head.headers)?;
-        let wanted = match document::decode(body, format) {
+        let decoded = document::decode(body, format);
+        let wanted = match decoded.and_then(|wanted| self.with_secrets_for_check(head, wanted)) {
             Ok(wanted) => wanted,
             Err(problem) => match problem.mistakes() {
                 Some(mistakes) => return Ok(checked(mistakes, &[])),

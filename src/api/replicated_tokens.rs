@@ -4,8 +4,9 @@ use http::StatusCode;
 use pontoon_base::clock;
 use pontoon_cluster::{Expected, PatchDocument, Reply, Revision, Standing};
 use pontoon_config::value::Duration;
-use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
 use pontoon_control::documents::Store;
+use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,7 +14,6 @@ use serde_json::{Value, json};
 use super::answer;
 use super::certificates::timestamp;
 use super::parts::{Caller, Head, Inner, broken, number};
-use super::problem::Problem;
 use super::tokens::{self, Role, Token};
 
 const DOCUMENT: &str = pontoon_cluster::API_TOKENS;
@@ -174,7 +174,7 @@ impl Inner {
         let uses = uses
             .ok_or_else(|| Problem::bad_request(format!("`uses` must be from 1 to {USES_MAX}")))?;
         let token = self.parts.admission.as_ref().ok_or_else(broken)?.invite(ttl, uses);
-        let token = token.map_err(|reason| Problem::new(StatusCode::CONFLICT, reason))?;
+        let token = token.map_err(|error| Problem::new(StatusCode::CONFLICT, error.to_string()))?;
         let expires = timestamp(clock::now() + ttl);
         Ok(answer(
             StatusCode::CREATED,

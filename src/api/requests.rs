@@ -4,17 +4,17 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
 use pontoon_control::monitoring::requests::{Polled, Selection, Served, Watch};
+use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{gathered_response, with_missing_peers};
 use pontoon_http::Response;
+use pontoon_peers::{Gathered, MissingPeers};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::answer;
 use super::events::{CHECK_INTERVAL, Events};
 use super::parts::{Asked, Head, Inner, number};
-use super::problem::Problem;
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
@@ -25,7 +25,7 @@ impl Inner {
         let limit = number(head, "limit")?
             .map_or(LIMIT_DEFAULT, |limit| usize::try_from(limit).unwrap_or(LIMIT_MAX));
         let recent = self.parts.requests.recent(&selection(head)?, limit.min(LIMIT_MAX)).await;
-        Ok(answer(StatusCode::OK, &recent.iter().map(shown).collect::<Vec<_>>()))
+        Ok(gathered_response(recent.value.iter().map(shown).collect(), &recent.missing))
     }
 
     pub(super) async fn watch_requests(
@@ -34,13 +34,13 @@ impl Inner {
     ) -> Result<Response, Problem> {
         let Asked { head, permit, .. } = asked;
         let watch = self.parts.requests.watch(selection(&head)?).await;
-        let watch = watch.ok_or_else(|| Problem::busy("watches"))?;
+        let Gathered { value: watch, missing } = watch.ok_or_else(|| Problem::busy("watches"))?;
         let (response, events) = Events::open(self, head);
         drop(self.parts.control.spawn(async move {
             feed(watch, events).await;
             drop(permit);
         }));
-        Ok(response)
+        Ok(with_missing_peers(response, &missing))
     }
 }
 
@@ -61,9 +61,9 @@ fn shown(served: &Served) -> Value {
 }
 
 async fn feed(mut watch: Watch, mut events: Events) {
-    let mut known_peers = Vec::new();
+    let (mut known_peers, mut known_missing) = (Vec::new(), MissingPeers::new());
     while events.keep_alive().await {
-        let Polled { requests, dropped, peers } = watch.poll().await;
+        let Polled { requests, dropped, peers, missing } = watch.poll().await;
         let mut text = String::new();
         // Writing to a string cannot fail.
         let mut add =
@@ -71,6 +71,10 @@ async fn feed(mut watch: Watch, mut events: Events) {
         if peers != known_peers {
             add("peers", json!(peers));
             known_peers = peers;
+        }
+        if missing != known_missing {
+            add("missingPeers", json!(missing));
+            known_missing = missing;
         }
         for served in &requests {
             add("request", shown(served));

@@ -11,12 +11,12 @@ use pontoon_acme::inventory::Inventory;
 use pontoon_acme::packed::Packed;
 use pontoon_acme::state::{self, Account, Issued, Key, Stored, encoded, key_of};
 use pontoon_acme::storage::{self, Unread};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::parts::{Head, Inner, broken};
-use super::problem::Problem;
 use super::{answer, certificates, large_bodies};
 
 /// What is done with the certificates of a file.

@@ -14,13 +14,13 @@ use pontoon_config::decode;
 use pontoon_control::documents::{PublishError, Store};
 use pontoon_control::plan::follow::View;
 use pontoon_dynamic::Configuration;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::{Handler, ProxyError, Request, Response};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
 use super::answer;
 use super::calls::gather;
-use super::problem::Problem;
 
 const PROVIDER: &str = "rest";
 /// Largest configuration.

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
+use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{Access, Handler, Route, blocking};
 use pontoon_http::Response;
-use pontoon_plugins::artifacts;
 use serde_json::json;
 
 use super::document::{Object, Write};
 use super::members::Wish;
-use super::parts::{Asked, Callers, Inner, Values, broken};
-use super::problem::Problem;
+use super::parts::{Asked, Callers, Inner, Values};
 use super::servers::Named;
 use super::tokens::Role;
 
@@ -29,6 +29,7 @@ const OBJECT_BYTES_MAX: usize = 1 << 20;
 type Work = fn(Arc<Inner>, Asked) -> BoxFuture<'static, Result<Response, Problem>>;
 
 /// What is known of a call before it is carried out.
+#[derive(Clone, Copy)]
 pub(super) struct Row {
     method: &'static str,
     /// A part in braces is a value.
@@ -47,10 +48,32 @@ pub(super) struct Row {
     pub(super) is_probe: bool,
     /// The owner of the process needs no token for it: the first token has to come from somewhere.
     pub(super) is_for_owner: bool,
-    pub(super) work: Work,
+    pub(super) target: Target,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    Core(Work),
+    /// An index into [`Routes::handlers`].
+    Feature(usize),
+}
+
+/// The endpoints of the core, followed by those of features.
+pub(super) struct Routes {
+    rows: Vec<Row>,
+    pub(super) handlers: Vec<Handler>,
 }
 
 const fn row(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+    with_defaults(method, path, callers, Target::Core(work))
+}
+
+const fn with_defaults(
+    method: &'static str,
+    path: &'static str,
+    callers: Callers,
+    target: Target,
+) -> Row {
     Row {
         method,
         path,
@@ -65,7 +88,7 @@ const fn row(method: &'static str, path: &'static str, callers: Callers, work: W
         is_watch: false,
         is_probe: false,
         is_for_owner: false,
-        work,
+        target,
     }
 }
 
@@ -76,7 +99,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 73] = [
+static ROWS: [Row; 51] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -129,7 +152,9 @@ static ROWS: [Row; 73] = [
     row("POST", "/api/check", READ, |inner, asked| {
         Box::pin(async move { inner.check(&asked.head, &asked.body).await })
     }),
-    row("GET", "/api/cluster", ANY, |inner, _| Box::pin(async move { inner.status() })),
+    row("GET", "/api/cluster", ANY, |inner, asked| {
+        Box::pin(async move { inner.status(&asked.head) })
+    }),
     row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, asked| {
         Box::pin(async move { inner.backup(asked.permit).await })
     }),
@@ -210,62 +235,6 @@ static ROWS: [Row; 73] = [
     row("GET", "/api/traffic", ANY, |inner, asked| {
         Box::pin(async move { inner.traffic(&asked.head).await })
     }),
-    row("GET", "/api/plugins", ANY, |inner, _| Box::pin(async move { Ok(inner.plugins().await) })),
-    row("GET", "/api/waf", READ, |inner, _| Box::pin(async move { Ok(inner.firewalls().await) })),
-    row("GET", "/api/waf/incidents/{id}", READ, |inner, asked| {
-        Box::pin(async move { inner.incident(&asked.values.text(0)).await })
-    }),
-    Row {
-        parameters: &["url", "sha256"],
-        knows_dry_run: false,
-        body_bytes_max: artifacts::BYTES_MAX,
-        ..row("PUT", "/api/waf/rules", ADMIN, |inner, asked| {
-            Box::pin(async move { inner.install_rules(&asked).await })
-        })
-    },
-    row("GET", "/api/geoip", READ, |inner, asked| {
-        Box::pin(async move { inner.databases(&asked.head) })
-    }),
-    Row {
-        parameters: &["url", "sha256"],
-        body_bytes_max: artifacts::BYTES_MAX,
-        ..action("PUT", "/api/geoip/database", ADMIN, |inner, asked| {
-            Box::pin(async move { inner.install_database(&asked).await })
-        })
-    },
-    row("GET", "/api/bans", READ, |inner, asked| {
-        Box::pin(blocking(move || Ok(inner.bans(&asked.head))))
-    }),
-    action("POST", "/api/bans", WRITE, |inner, asked| {
-        Box::pin(async move { inner.add_bans(&asked).await })
-    }),
-    action("DELETE", "/api/bans/{address}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.remove_bans(&asked).await })
-    }),
-    action("DELETE", "/api/bans/{address}/{bits}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.remove_bans(&asked).await })
-    }),
-    row("GET", "/api/cache", READ, |inner, _| {
-        Box::pin(async move { Ok(inner.cache_statistics().await) })
-    }),
-    action("POST", "/api/cache/purge", WRITE, |inner, asked| {
-        Box::pin(async move { inner.purge_cache(&asked).await })
-    }),
-    row("GET", "/api/logins", READ, |inner, asked| {
-        Box::pin(blocking(move || Ok(inner.logins(&asked.head))))
-    }),
-    Row {
-        parameters: &["user", "middleware"],
-        ..action("DELETE", "/api/logins", WRITE, |inner, asked| {
-            Box::pin(async move { inner.end_logins(&asked).await })
-        })
-    },
-    Row {
-        parameters: &["user", "middleware"],
-        ..action("DELETE", "/api/logins/{id}", WRITE, |inner, asked| {
-            Box::pin(async move { inner.end_logins(&asked).await })
-        })
-    },
     row("GET", "/api/maintenance", READ, |inner, _| {
         Box::pin(async move { Ok(inner.maintenance()) })
     }),
@@ -275,35 +244,6 @@ static ROWS: [Row; 73] = [
     action("DELETE", "/api/maintenance/{router}", WRITE, |inner, asked| {
         Box::pin(async move { inner.switch_maintenance(&asked, false).await })
     }),
-    row("GET", "/api/ai", READ, |inner, _| Box::pin(async move { Ok(inner.ai().await) })),
-    row("GET", "/api/ai/usage", READ, |inner, asked| {
-        Box::pin(async move { inner.ai_usage(&asked.head).await })
-    }),
-    row("GET", "/api/ai/keys", READ, |inner, asked| {
-        Box::pin(async move { inner.ai_keys(&asked.head).await })
-    }),
-    Row {
-        knows_dry_run: false,
-        ..row("POST", "/api/ai/keys", WRITE, |inner, asked| {
-            Box::pin(async move { inner.create_key(&asked).await })
-        })
-    },
-    Row {
-        knows_dry_run: false,
-        ..row("DELETE", "/api/ai/keys/{name}", WRITE, |inner, asked| {
-            Box::pin(async move { inner.revoke_key(&asked.head, &asked.values.text(0)).await })
-        })
-    },
-    row("GET", "/api/ai/cache", READ, |inner, asked| {
-        Box::pin(async move { Ok(inner.cached(&asked.head).await) })
-    }),
-    Row {
-        parameters: &["id", "middleware", "key", "model"],
-        knows_dry_run: false,
-        ..row("DELETE", "/api/ai/cache", WRITE, |inner, asked| {
-            Box::pin(async move { Ok(inner.drop_cached(&asked.head).await) })
-        })
-    },
     // As in `GET /api/http/services`.
     row("GET", "/api/servers", ANY, |inner, asked| {
         Box::pin(async move { Ok(inner.servers(&asked.head).await) })
@@ -366,13 +306,6 @@ const fn action(method: &'static str, path: &'static str, callers: Callers, work
     Row { knows_dry_run: false, ..row(method, path, callers, work) }
 }
 
-/// Work that reads a file, or looks at many objects.
-async fn blocking(
-    work: impl FnOnce() -> Result<Response, Problem> + Send + 'static,
-) -> Result<Response, Problem> {
-    tokio::task::spawn_blocking(work).await.map_err(|_error| broken())?
-}
-
 /// A call about tokens.
 const fn for_owner(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
     Row { is_for_owner: true, knows_dry_run: false, ..row(method, path, callers, work) }
@@ -412,20 +345,52 @@ impl Row {
             }
         }
     }
+}
 
-    /// From the method and the path below `api.basePath`.
-    pub(super) fn find(method: &Method, path: &str) -> Result<(&'static Self, Values), Problem> {
+impl Routes {
+    pub(super) fn new(features: impl IntoIterator<Item = Route>) -> Self {
+        let (mut rows, mut handlers) = (ROWS.to_vec(), Vec::new());
+        for Route { method, path, access, parameters, body_bytes_max, handler } in features {
+            let callers = match access {
+                Access::Any => ANY,
+                Access::Read => READ,
+                Access::Write => WRITE,
+                Access::Admin => ADMIN,
+            };
+            let defaults = with_defaults(method, path, callers, Target::Feature(handlers.len()));
+            let body_bytes_max = body_bytes_max.unwrap_or(defaults.body_bytes_max);
+            rows.push(Row { body_bytes_max, parameters, knows_dry_run: false, ..defaults });
+            handlers.push(handler);
+        }
+        Self { rows, handlers }
+    }
+
+    /// Whether a request belongs to these endpoints instead of Traefik's. Only `certificates` has both kinds.
+    pub(super) fn covers(&self, method: &Method, segments: &[&str]) -> bool {
+        match segments {
+            ["api", "certificates", "import" | "export"]
+            | ["api", "certificates", _, "renew" | "revoke"] => true,
+            ["api", "certificates", rest @ ..] => method == Method::DELETE && rest.len() == 1,
+            ["api", name, ..] => {
+                self.rows.iter().any(|row| row.path.split('/').nth(2) == Some(name))
+            }
+            _ => false,
+        }
+    }
+
+    /// `path` is below `api.basePath`.
+    pub(super) fn find(&self, method: &Method, path: &str) -> Result<(Row, Values), Problem> {
         // HEAD is answered as GET, without the body.
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-        let first = ROWS.iter().find_map(|row| Some((row, row.values(path)?)));
+        let first = self.rows.iter().find_map(|row| Some((row, row.values(path)?)));
         let (first, values) = first.ok_or_else(unknown)?;
         if first.path.starts_with("/api/config/{") {
             // Whoever mistypes a kind of objects is told so, whatever the method.
             object(&values)?;
         }
-        let alike = || ROWS.iter().filter(|row| row.path == first.path);
+        let alike = || self.rows.iter().filter(|row| row.path == first.path);
         if let Some(row) = alike().find(|row| row.method == method) {
-            return Ok((row, values));
+            return Ok((*row, values));
         }
         let detail = format!("{method} is not allowed for this path");
         let allowed: Vec<&str> = alike().map(|row| row.method).collect();
@@ -441,12 +406,12 @@ mod tests {
 
     /// The row's path, or the status.
     fn find(method: &Method, path: &str) -> Result<&'static str, u16> {
-        let found = Row::find(method, path);
+        let found = Routes::new([]).find(method, path);
         found.map(|(row, _)| row.path).map_err(|problem| problem.status().as_u16())
     }
 
     fn callers(method: &Method, path: &str) -> Callers {
-        Row::find(method, path).unwrap().0.callers
+        Routes::new([]).find(method, path).unwrap().0.callers
     }
 
     #[test]
@@ -471,7 +436,8 @@ mod tests {
         ] {
             assert_eq!(find(&method, path), expected, "{method} {path}");
         }
-        let (_, values) = Row::find(&Method::POST, "/api/certificates/%2A.a.test/renew").unwrap();
+        let (_, values) =
+            Routes::new([]).find(&Method::POST, "/api/certificates/%2A.a.test/renew").unwrap();
         assert_eq!(values.text(0), "*.a.test");
     }
 

@@ -5,23 +5,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
 use pontoon_control as control;
 use pontoon_control::monitoring::failing::{Culprit, Report as Failure, Reports};
 use pontoon_control::plan::servers::{DOCUMENT, Decision, decisions, key};
+use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::with_missing_peers;
 use pontoon_http::Response;
-use pontoon_http::url::without_secrets;
+use pontoon_http::url::{redact, without_secrets};
+use pontoon_json::set;
+use pontoon_peers::Gathered;
 use pontoon_service::health::ProbeResult;
 use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
 
 use super::condition::{Condition, check, etag};
 use super::parts::{Head, Inner};
-use super::problem::Problem;
-use super::unhealthy_servers::{self, Unhealthy};
-use super::{answer, certificates, decoded, list, mask};
+use super::tokens::Role;
+use super::unhealthy_servers;
+use super::{answer, certificates, decoded, list};
 
 /// Most servers that are drained or down at once; entries of servers that are gone count, too.
 const DECISIONS_MAX: usize = 10_000;
@@ -202,13 +205,21 @@ fn some<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The server that is meant, or what there is instead.
-fn find(report: &Report, document: &Document, named: &Named) -> Result<Shown, Problem> {
+fn find(
+    report: &Report,
+    document: &Document,
+    named: &Named,
+    head: &Head,
+) -> Result<Shown, Problem> {
     let mut known = servers(report, document, Some(&named.service));
     let bare = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
-    let fits = |url: &str| bare(url) == named.server || mask::server(url) == named.server;
+    // Below `admin`, secrets are not compared: finding the server would confirm a guess.
+    let wanted = redact(&named.server);
+    let may_compare = wanted == named.server || head.role == Some(Role::Admin);
+    let fits = |url: &str| bare(&redact(url)) == wanted || redact(url) == wanted;
     let mut fitting = known.keys().filter(|(_, server)| fits(server));
     let exact = (named.service.as_str().into(), named.server.as_str().into());
-    let found = match (known.contains_key(&exact), fitting.next(), fitting.next()) {
+    let found = match (may_compare && known.contains_key(&exact), fitting.next(), fitting.next()) {
         (true, ..) => Some(exact),
         (false, Some(only), None) => Some(only.clone()),
         (false, ..) => None,
@@ -217,7 +228,7 @@ fn find(report: &Report, document: &Document, named: &Named) -> Result<Shown, Pr
         return Ok(found);
     }
     if !known.is_empty() {
-        let names: Vec<_> = known.keys().map(|(_, server)| mask::server(server)).collect();
+        let names: Vec<_> = known.keys().map(|(_, server)| redact(server).into_owned()).collect();
         let names = some(names.iter().map(String::as_str));
         let detail =
             format!("service `{}` has no server `{}`; it has {names}", named.service, named.server);
@@ -248,13 +259,15 @@ impl Inner {
     pub(super) async fn servers(&self, head: &Head) -> Response {
         let checks = async {
             match head.query.get("service") {
-                Some(service) => unhealthy_servers::everywhere(&self.parts, service).await,
-                None => Unhealthy::new(),
+                Some(service) => unhealthy_servers::gather(&self.parts, service).await,
+                None => Gathered::default(),
             }
         };
         let requests =
-            control::monitoring::failing::everywhere(&self.parts.name, self.parts.store.cluster());
+            control::monitoring::failing::gather(&self.parts.name, self.parts.store.cluster());
         let (failing, requests) = tokio::join!(checks, requests);
+        let missing = &failing.missing | &requests.missing;
+        let (failing, requests) = (failing.value, requests.value);
         let now = self.parts.readiness.view.load();
         let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));
         let state = head.query.get("state").map(State::named);
@@ -270,13 +283,13 @@ impl Inner {
             }
             head.visible(shown)
         };
-        list::page(all.map(show).collect(), &head.query)
+        with_missing_peers(list::page(all.map(show).collect(), &head.query), &missing)
     }
 
     /// `GET /servers/SERVICE/SERVER/state`
     pub(super) fn read_server(&self, head: &Head, named: &Named) -> Result<Response, Problem> {
         let (now, document) = (self.parts.readiness.view.load(), self.decided());
-        let found = find(&now.compiled.report, &document, named)?;
+        let found = find(&now.compiled.report, &document, named, head)?;
         let entry = document.entries.get(&*key(&found.service, &found.server));
         let mut response = answer(StatusCode::OK, &head.visible(found.to_json()));
         if let Some(entry) = entry {
@@ -296,7 +309,7 @@ impl Inner {
         let store = &self.parts.store;
         self.newest().await?;
         let (now, document) = (self.parts.readiness.view.load(), self.decided());
-        let mut found = find(&now.compiled.report, &document, named)?;
+        let mut found = find(&now.compiled.report, &document, named, head)?;
         let key = key(&found.service, &found.server);
         let current = document.entries.get(&*key).map_or(Revision(0), |entry| entry.revision);
         let expected = Condition::of(&head.headers)?.expected(current)?;
@@ -319,12 +332,12 @@ impl Inner {
             }
             found.decision = (state != State::Ready).then_some(decision);
         }
-        let mut answered = found.to_json();
+        let mut answered = head.visible(found.to_json());
         if dry {
             set(&mut answered, "revision", json!(revision));
             set(&mut answered, "dryRun", json!(true));
         } else {
-            answered = self.with_progress(head, revision, answered).await;
+            answered = self.with_progress(&head.query, revision, answered).await;
         }
         set(&mut answered, "term", json!(store.replica().term()));
         if state != State::Ready && !self.takes_new(&found) {

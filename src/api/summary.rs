@@ -5,20 +5,21 @@ pub(super) mod cache;
 
 use std::sync::Arc;
 
-use http::StatusCode;
 use pontoon_cluster::{Standing, Status};
 use pontoon_compile::Report;
 use pontoon_control::membership::peer_problems::Kind;
+use pontoon_feature::api::gathered_response;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_observe::traffic::Series;
+use pontoon_peers::Gathered;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::cache::{Lag, Last};
 use super::diagnosis::FRESH;
 use super::parts::Inner;
-use super::problem::Problem;
-use super::{answer, traffic};
+use super::traffic;
 
 impl Inner {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {
@@ -31,7 +32,7 @@ impl Inner {
         let (found, ()) = tokio::join!(self.diagnose(), self.refresh_figures(&mut last));
         let found = found?;
         let [bad, warn] = found.counts();
-        let Last { by_peer, counts, lag, .. } = &mut *last;
+        let Last { by_peer: Gathered { value: by_peer, missing }, counts, lag, .. } = &mut *last;
         let mut summary = match cluster {
             Some(cluster) => of_cluster(&cluster.status(), by_peer, lag),
             None => alone(&self.parts.name, self.parts.readiness.view.load().revision.0, by_peer),
@@ -49,7 +50,7 @@ impl Inner {
             fields.insert("failing".to_owned(), found.failing());
             fields.insert("counts".to_owned(), counts.clone());
         }
-        Ok(answer(StatusCode::OK, &summary))
+        Ok(gathered_response(summary, &(&*missing | &found.missing_peers)))
     }
 
     async fn refresh_figures(&self, last: &mut Last) {

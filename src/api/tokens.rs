@@ -11,12 +11,11 @@ use std::time::{Duration, SystemTime};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use pontoon_config::value::text_of;
+use pontoon_feature::api::problem::Problem;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 use tracing::{error, info};
-
-use super::problem::Problem;
 
 /// Largest token file in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;

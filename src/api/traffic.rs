@@ -1,13 +1,15 @@
 //! `GET /api/traffic`: the last hour of up to 100 things, summed over all peers.
 
 use http::StatusCode;
+use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::with_missing_peers;
 use pontoon_http::Response;
-use pontoon_observe::traffic::{Asked, Kind, NAMES_MAX, POINTS_MAX, Series};
+use pontoon_observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Query, Series};
+use pontoon_peers::Gathered;
 use serde_json::{Map, Value, json};
 
 use super::answer;
 use super::parts::{Head, Inner, number};
-use super::problem::Problem;
 
 const POINTS_DEFAULT: usize = 60;
 
@@ -92,38 +94,39 @@ impl Inner {
             return Err(Problem::bad_request(detail));
         }
         let everywhere = &self.parts.traffic;
-        let told: Map<String, Value> = match of {
+        let Gathered { value: all, missing } = match of {
             Of::All => {
-                let all = sum(&everywhere.by_peer(points).await);
-                [("all".to_owned(), shown(&all))].into_iter().collect()
+                everywhere.by_peer(points).await.map(|peers| vec![("all".to_owned(), sum(&peers))])
             }
-            Of::Peer => {
-                let peers = everywhere.by_peer(points).await.into_iter();
-                let peers = peers.map(|(name, series)| match name.as_str() {
+            Of::Peer => everywhere.by_peer(points).await.map(|peers| {
+                let peers = peers.into_iter().map(|(name, series)| match name.as_str() {
                     "" => (self.parts.name.clone(), series),
                     _ => (name, series),
                 });
-                let wanted = peers.filter(|(name, _)| names.is_empty() || names.contains(name));
-                wanted.map(|(name, series)| (name, shown(&series))).collect()
-            }
+                peers.filter(|(name, _)| names.is_empty() || names.contains(name)).collect()
+            }),
             Of::Each(_) if names.is_empty() => {
                 return Err(Problem::bad_request("`name` is missing; it may be given 100 times"));
             }
             Of::Each(kind) => {
                 let service = head.query.get("service").unwrap_or_default();
-                let asked = Asked::names(kind, names.clone(), points).within(service);
-                let (series, missing) = (everywhere.series(&asked).await, everywhere.missing());
-                let partial = |series| {
-                    let mut shown = shown(series);
-                    if let Some(fields) = shown.as_object_mut().filter(|_| !missing.is_empty()) {
-                        fields.insert("missingPeers".to_owned(), json!(missing));
-                    }
-                    shown
-                };
-                names.into_iter().zip(series.iter().map(partial)).collect()
+                let query = Query::names(kind, names.clone(), points).within(service);
+                everywhere
+                    .series(&query)
+                    .await
+                    .map(|series| names.into_iter().zip(series).collect())
             }
         };
-        Ok(answer(StatusCode::OK, &told))
+        // The keys of the response are names, so the list is in each value.
+        let member = |(name, series): (String, Series)| {
+            let mut value = shown(&series);
+            if !missing.is_empty() && matches!(of, Of::Each(_)) {
+                pontoon_json::set(&mut value, "missingPeers", json!(missing));
+            }
+            (name, value)
+        };
+        let body: Value = all.into_iter().map(member).collect();
+        Ok(with_missing_peers(answer(StatusCode::OK, &body), &missing))
     }
 }
 

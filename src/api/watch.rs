@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use pontoon_cluster::{Change, ChangeKind, Cluster, PEOPLE, Replica, Revision, Standing};
+use pontoon_feature::api::problem::Problem;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -13,7 +14,6 @@ use tokio::time::{Instant, timeout};
 
 use super::changes::path_in;
 use super::events::{CHECK_INTERVAL, Events};
-use super::problem::Problem;
 
 /// The provider whose document these calls are about.
 pub(crate) const PROVIDER: &str = PEOPLE;

@@ -14,17 +14,18 @@ use pontoon_cluster::{
 use pontoon_compile::Source;
 use pontoon_compile::named_files::named_files;
 use pontoon_compile::validation::{Verdict, judge};
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
+use pontoon_http::url::redact_in_text;
 use serde_json::{Value, json};
 
 use super::answer;
 use super::changes::Changes;
 use super::condition::{Condition, check, etag};
-use super::credentials;
 use super::document::{self, Difference, Object, Stored, Wanted, Write};
 use super::idempotency;
 use super::parts::{self, Head, Inner, mistakes, number};
-use super::problem::Problem;
+use super::placeholders::changes_secret;
 use super::watch::{self, PROVIDER};
 
 /// Tries of a merge patch while others write, too.
@@ -205,8 +206,10 @@ impl Inner {
         let Asked { head, body, now, .. } = asked;
         let wanted = document::decode(body, document::format(&head.headers)?)?;
         let expected = asked.condition.expected(now.revision)?;
-        let wanted =
-            credentials::restore(document::keep_names(wanted, &now.entries), &now.entries)?;
+        let wanted = document::keep_names(
+            self.with_secrets(asked.head, wanted, &now.entries)?,
+            &now.entries,
+        );
         let checked =
             self.checked(Difference::new(&now.entries, &wanted), &Strict::Whole(&wanted)).await?;
         self.put(asked, wanted, expected, checked).await
@@ -257,8 +260,10 @@ impl Inner {
         for _ in 0..TRIES_MAX {
             check(asked.condition.expected(now.revision)?, now.revision)?;
             let wanted = document::patched(&now.entries, &patch)?;
-            let wanted =
-                credentials::restore(document::keep_names(wanted, &now.entries), &now.entries)?;
+            let wanted = document::keep_names(
+                self.with_secrets(asked.head, wanted, &now.entries)?,
+                &now.entries,
+            );
             let checked =
                 self.checked(Difference::new(&now.entries, &wanted), &Strict::Changed).await?;
             if dry_run(asked.head) {
@@ -278,6 +283,23 @@ impl Inner {
         Err(Problem::busy("writes"))
     }
 
+    /// `wanted` with the stored secrets in the place of their placeholders.
+    pub(super) fn with_secrets(
+        &self,
+        head: &Head,
+        mut wanted: Wanted,
+        stored: &Stored,
+    ) -> Result<Wanted, Problem> {
+        let resolution = self.placeholders.resolve(&mut wanted, stored);
+        let (masker, is_resolved) = (self.masker(head.role), resolution.mistakes.is_empty());
+        // A dry run reports no change if a guess is right.
+        if !masker.is_admin() && (resolution.has_legacy || dry_run(head)) {
+            let is_wrong = !is_resolved || changes_secret(&masker, &wanted, stored);
+            self.guesses.admit(&head.author, is_wrong, tokio::time::Instant::now())?;
+        }
+        if is_resolved { Ok(wanted) } else { Err(Problem::invalid(&resolution.mistakes)) }
+    }
+
     /// The answer to a write that has nothing to do.
     fn unchanged(&self) -> Applied {
         let replica = self.replica();
@@ -287,7 +309,7 @@ impl Inner {
 
     async fn put_object(&self, asked: &Asked<'_>, object: &Object) -> Result<Ended, Problem> {
         let set = object.decode(asked.body, document::format(&asked.head.headers)?)?;
-        let set = credentials::restore(set, &asked.now.entries)?;
+        let set = self.with_secrets(asked.head, set, &asked.now.entries)?;
         let current = revision_of(&asked.now, object);
         let expected = asked.condition.expected(current)?;
         let difference = Difference::of_objects(&asked.now.entries, &set, &[]);
@@ -448,6 +470,12 @@ impl Inner {
             let mut verdict = judge(&sources, &settings, &now.compiled, PROVIDER, &keys);
             verdict.faults.retain(|fault| !told.contains(fault.key.as_str()));
             verdict.faults.extend(named);
+            for fault in &mut verdict.faults {
+                fault.reason = redact_in_text(&fault.reason).into_owned().into();
+            }
+            for warning in &mut verdict.warnings {
+                *warning = redact_in_text(warning).into_owned();
+            }
             verdict
         };
         tokio::task::spawn_blocking(work).await.map_err(|_error| {
@@ -474,7 +502,7 @@ impl Inner {
             }
         };
         let body = json!({ "revision": revision, "term": applied.term, "changes": changes });
-        let mut body = self.with_progress(head, revision, body).await;
+        let mut body = self.with_progress(&head.query, revision, body).await;
         let mut add = |name: &str, value: Value| {
             if let Some(fields) = body.as_object_mut() {
                 fields.insert(name.to_owned(), value);

@@ -10,28 +10,26 @@ use pontoon_backup::Backups;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_control as control;
-use pontoon_control::membership::admission::Admission;
 use pontoon_control::documents::Store;
-use pontoon_control::providers::files::Files;
-use pontoon_control::plan::follow::View;
+use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::Everywhere;
+use pontoon_control::plan::follow::View;
+use pontoon_control::providers::files::Files;
 use pontoon_observe::Observers;
-use pontoon_presence::Presence;
 use pontoon_provider::Providers;
 use pontoon_startup::{Origin, Startup};
 use tokio::sync::watch;
 
-use super::extensions::Extensions;
+use super::features::Features;
 use super::{services, startup_changes};
 
 pub(super) struct Inputs<'a> {
     pub(super) startup: &'a Startup,
     pub(super) origin: Origin,
     pub(super) observers: &'a Observers,
-    pub(super) extensions: &'a Extensions,
-    pub(super) presence: Option<Presence>,
+    pub(super) features: &'a Features,
 }
 
 pub(super) fn readiness(
@@ -50,7 +48,7 @@ pub(super) fn readiness(
 }
 
 pub(super) async fn start(
-    Inputs { startup, origin, observers, extensions, presence }: Inputs<'_>,
+    Inputs { startup, origin, observers, features }: Inputs<'_>,
     store: &Store,
     readiness: Readiness,
     tasks: &Group,
@@ -72,24 +70,25 @@ pub(super) async fn start(
             if file.directory.is_empty() { &file.filename } else { &file.directory }.into(),
         )
     });
-    let plugins = extensions.start(startup, store, tasks).await?;
+    let features = features.start(startup, store, tasks).await?;
     let schedule = startup.cluster.as_ref().and_then(|cluster| cluster.backups.clone());
-    Ok(ControlPlane {
-        backups: cluster
-            .map(|cluster| Backups::start(cluster.clone(), plugins.clone(), schedule, tasks)),
+    let plane = ControlPlane {
+        backups: cluster.map(|cluster| {
+            Backups::start(cluster.clone(), features.context.artifacts.clone(), schedule, tasks)
+        }),
         store: store.clone(),
         providers: Providers::default(),
         readiness,
         traffic,
-        plugins,
-        gateway: extensions.gateway.clone(),
+        features,
         requests: Requests::new(services::own_name(store), cluster.cloned()),
         peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, files.clone(), tasks)),
         files,
         admission: admission(startup, startup_file, cluster)?,
         pending_restart,
-        presence,
-    })
+    };
+    plane.serve_peers();
+    Ok(plane)
 }
 
 fn peer_problems(
@@ -98,7 +97,7 @@ fn peer_problems(
     files: Option<Arc<Files>>,
     tasks: &Group,
 ) -> Arc<PeerProblems> {
-    control::monitoring::failing::share(cluster);
+    control::monitoring::failing::serve(cluster);
     let entry_points = startup.entry_points.keys().cloned().collect();
     let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points, files));
     tasks.spawn(problems.clone().run(tasks.stop_token()));

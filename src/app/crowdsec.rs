@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_adapters::Adapters;
 use pontoon_control::leadership::handover::{Ability, Dependencies};
-use pontoon_plugins::Loader;
 
-pub(super) struct Streams(pub(super) Arc<Loader>);
+pub(super) struct Streams(pub(super) Arc<Adapters>);
 
 #[async_trait]
 impl Dependencies for Streams {
@@ -16,10 +16,10 @@ impl Dependencies for Streams {
     }
 
     fn failing(&self) -> BTreeMap<String, bool> {
-        self.0.loaded.adapters.failing_streams()
+        self.0.failing_streams()
     }
 
     async fn probe(&self, name: &str) -> Ability {
-        if self.0.loaded.adapters.probe_stream(name).await { Ability::Full } else { Ability::None }
+        if self.0.probe_stream(name).await { Ability::Full } else { Ability::None }
     }
 }

@@ -1,68 +1,102 @@
-//! Registers the features that the core does not import: the AI gateway, the firewall and plugins.
+//! The only list of features. The core and the API know them as [`Feature`].
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use pontoon_acme::GoogleIdentity;
-use pontoon_ai::body::MODEL_READER;
-use pontoon_ai::gateway::{Gateway, TokenSource};
-use pontoon_ai::middleware::Middlewares;
-use pontoon_ai::service::Services;
+use anyhow::Result;
+use futures_util::future::try_join_all;
+use pontoon_adapters::Adapters;
+use pontoon_ai::gateway::Gateway;
+use pontoon_api::RunningFeatures;
+use pontoon_artifacts::Artifacts;
+use pontoon_auth::Auth;
+use pontoon_bans::{Bans, trusted_proxies};
 use pontoon_base::task::Group;
+use pontoon_cache::Caches;
 use pontoon_control::documents::Store;
-use pontoon_middleware::plugin::Registry;
+use pontoon_control::leadership::handover::Dependencies;
+use pontoon_feature::{Context, Feature};
+use pontoon_firewall::Firewalls;
+use pontoon_geoip::Databases;
+use pontoon_login::Logins;
 use pontoon_middleware::plugin::distributed_rate_limit::DistributedRateLimit;
-use pontoon_plugins::{self as plugins, Loader, Plugins};
+use pontoon_middleware::plugin::{Builder, Registry};
+use pontoon_peers::lag::Monitored;
+use pontoon_plugins::{BuiltIn, Plugins};
+use pontoon_presence::Presence;
 use pontoon_router::ModelReader;
-use pontoon_service::ai::Builder as AiBuilder;
 use pontoon_startup::Startup;
 
-const GOOGLE_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
+use super::{crowdsec, services};
 
-/// Vertex AI uses the login of Google's DNS provider, which the AI gateway may not import.
-fn google_credentials() -> Result<TokenSource, String> {
-    let identity = Arc::new(GoogleIdentity::of_process(GOOGLE_TOKEN_TIMEOUT)?);
-    Ok(Arc::new(move || {
-        let identity = identity.clone();
-        Box::pin(async move { identity.token().await })
-    }))
+const BUILT_IN: BuiltIn = BuiltIn {
+    replaces: |name, plugin| {
+        name == pontoon_firewall::NAME || pontoon_adapters::is_built_in(plugin)
+    },
+    advice: pontoon_adapters::advice,
+};
+
+pub(super) struct Features {
+    all: Vec<Arc<dyn Feature>>,
+    pub(super) registry: Arc<Registry>,
+    pub(super) ai_services: Arc<dyn pontoon_service::ai::Builder>,
+    /// External services that the leader must reach.
+    pub(super) dependencies: Vec<Arc<dyn Dependencies>>,
 }
 
-/// The state of those features on this peer.
-pub(super) struct Extensions {
-    pub(super) gateway: Arc<Gateway>,
-    plugins: Plugins,
-}
+impl Features {
+    pub(super) const MODEL_READER: ModelReader = pontoon_ai::body::MODEL_READER;
 
-impl Extensions {
-    pub(super) const MODEL_READER: ModelReader = MODEL_READER;
-
-    /// Knows all names, which is enough to check a configuration. Loads no plugin.
-    pub(super) fn new(startup: &Startup) -> Self {
-        let gateway = Arc::new(Gateway::new(google_credentials));
-        let plugins = Plugins::new(
-            startup,
-            vec![Arc::new(Middlewares(gateway.clone())), Arc::new(DistributedRateLimit)],
-        );
-        Self { gateway, plugins }
+    /// Enough to check a configuration. `presence` runs already, because it has its own runtime and privileges.
+    pub(super) fn new(startup: &Startup, presence: Option<Presence>) -> Self {
+        let (gateway, bans) = (Arc::new(Gateway::default()), Bans::new(&trusted_proxies(startup)));
+        let mut all: Vec<Arc<dyn Feature>> = vec![
+            Arc::new(Firewalls::new(startup)),
+            Databases::new(startup),
+            bans.clone(),
+            Caches::new(startup),
+            Arc::new(Logins::default()),
+            Arc::new(Auth(gateway.clone())),
+            gateway.clone(),
+        ];
+        all.extend(presence.map(|presence| Arc::new(presence) as Arc<dyn Feature>));
+        // A declared plugin comes first: it replaces a native one of the same name.
+        let adapters = Arc::new(Adapters::new(startup, bans, builders(&all)));
+        all.insert(0, adapters.clone());
+        all.insert(0, Arc::new(Plugins::new(startup, BUILT_IN)));
+        Self {
+            registry: Arc::new(Registry::new(builders(&all))),
+            ai_services: Arc::new(pontoon_ai::service::Services(gateway)),
+            dependencies: vec![Arc::new(crowdsec::Streams(adapters))],
+            all,
+        }
     }
 
-    /// Loads plugins and rule sets, and starts the exchange with other peers in `tasks`.
+    pub(super) fn check(&self, startup: &Startup) -> Vec<String> {
+        self.all.iter().flat_map(|feature| feature.check(startup)).collect()
+    }
+
     pub(super) async fn start(
         &self,
         startup: &Startup,
         store: &Store,
         tasks: &Group,
-    ) -> Result<Arc<Loader>, plugins::Error> {
-        pontoon_ai::peers::start(&self.gateway, startup, store, tasks);
-        Loader::start(self.plugins.clone(), startup, store, tasks).await
+    ) -> Result<RunningFeatures> {
+        let context = Arc::new(Context {
+            name: services::own_name(store),
+            replica: store.replica().clone(),
+            lag: Monitored::new(store.replica(), tasks),
+            artifacts: Artifacts::new(startup, store.replica().clone()),
+            registry: self.registry.clone(),
+            tasks: tasks.clone(),
+        });
+        let starts = self.all.iter().map(|feature| feature.clone().start(startup, &context));
+        try_join_all(starts).await.map_err(anyhow::Error::from_boxed)?;
+        context.artifacts.remove_unused().await;
+        Ok(RunningFeatures { all: self.all.clone(), context })
     }
+}
 
-    pub(super) fn registry(&self) -> Arc<Registry> {
-        self.plugins.registry.clone()
-    }
-
-    pub(super) fn ai_services(&self) -> Arc<dyn AiBuilder> {
-        Arc::new(Services(self.gateway.clone()))
-    }
+fn builders(features: &[Arc<dyn Feature>]) -> Vec<Arc<dyn Builder>> {
+    let core: Arc<dyn Builder> = Arc::new(DistributedRateLimit);
+    features.iter().filter_map(|feature| feature.clone().middlewares()).chain([core]).collect()
 }

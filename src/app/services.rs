@@ -8,7 +8,7 @@ use http::StatusCode;
 use pontoon_api::calls::Calls;
 use pontoon_api::dashboard::Dashboard;
 use pontoon_api::flow::Addresses;
-use pontoon_api::login_roles::LoginRoles;
+use pontoon_api::login_roles::{self, LoginRoles};
 use pontoon_api::parts::{Parts, SettledLater};
 use pontoon_api::ping::Ping;
 use pontoon_api::rest::Rest;
@@ -73,7 +73,7 @@ pub(super) fn internal_services(
                     (name.clone(), serde_json::to_value(options).unwrap_or_default())
                 })
                 .collect(),
-            anonymous: support::anonymous(&serde_json::to_value(startup).unwrap_or_default()),
+            startup: support::StartupOptions::new(startup),
             features: json!({
                 "tracing": if startup.tracing.is_some() { "OTLP" } else { "" },
                 "metrics": startup.metrics.as_ref().map(observe::options::Metrics::backend).unwrap_or_default(),
@@ -161,18 +161,16 @@ pub(super) fn calls(
         traffic: plane.traffic.clone(),
         requests: plane.requests.clone(),
         peer_problems: plane.peer_problems.clone(),
-        presence: plane.presence.clone(),
         admission: plane.admission.clone(),
         files: plane.files.clone(),
         backups: plane.backups.clone(),
         pending_restart: plane.pending_restart.clone(),
-        plugins: plane.plugins.clone(),
-        gateway: plane.gateway.clone(),
+        features: plane.features.clone(),
         settings,
         readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),
         writable: api.writable,
-        login_roles: login_roles(startup).map_err(anyhow::Error::msg)?,
+        login_roles: login_roles(startup)?,
         token_file: (!api.token_file.is_empty()).then(|| api.token_file.clone().into()),
         timeout: timeout.unwrap_or(CONTROL_GRACE),
         resolvers: startup
@@ -196,7 +194,7 @@ pub(super) fn calls(
 }
 
 /// `api.login`
-pub(super) fn login_roles(startup: &Startup) -> Result<Option<LoginRoles>, String> {
+pub(super) fn login_roles(startup: &Startup) -> Result<Option<LoginRoles>, login_roles::Error> {
     let login = startup.api.as_ref().and_then(|api| api.login.as_ref());
     login
         .map(|login| LoginRoles::new(&login.middleware, [&login.admin, &login.write, &login.read]))

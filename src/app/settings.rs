@@ -16,7 +16,7 @@ use pontoon_startup::{self as startup, Startup};
 use pontoon_tcp as tcp;
 use pontoon_upstream::{self as upstream, Identity, Transport};
 
-use super::extensions::Extensions;
+use super::features::Features;
 use super::{api_base_path, base_path, http_challenges};
 
 /// What the compiler is told by the startup configuration.
@@ -24,19 +24,20 @@ pub(crate) fn settings(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
 ) -> Result<Settings> {
-    settings_with(startup, internal_services, &Extensions::new(startup))
+    settings_with(startup, internal_services, &Features::new(startup, None))
 }
 
 /// As [`settings`], with the plugins that a running peer has loaded.
 pub(super) fn settings_with(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
-    extensions: &Extensions,
+    features: &Features,
 ) -> Result<Settings> {
     let default_transport = default_transport(&startup.servers_transport);
     let identity = startup.spiffe.as_ref().map(|_| Identity::default());
     // Without the Workload API there is a TCP transport, too: it refuses servers with TLS.
     let of_tcp = identity.clone().unwrap_or_default();
+    limit_bodies(startup)?;
     let plan = startup.plan.clone().unwrap_or_default();
     Ok(Settings {
         budget: budget(&plan)?,
@@ -69,10 +70,10 @@ pub(super) fn settings_with(
         internal_services,
         traced: startup.tracing.is_some(),
         limits: Limits::alone(),
-        plugins: extensions.registry(),
+        plugins: features.registry.clone(),
         maintenance: Default::default(),
-        ai: Some(extensions.ai_services()),
-        model_reader: Extensions::MODEL_READER,
+        ai: Some(features.ai_services.clone()),
+        model_reader: Features::MODEL_READER,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
         issued: None,
         sessions: Sessions::default(),
@@ -89,6 +90,14 @@ pub(super) fn settings_with(
         .context("tcpServersTransport of the startup configuration")?,
         identity,
     })
+}
+
+/// `pontoon check` needs the limit too, to warn of bodies that can never be held.
+fn limit_bodies(startup: &Startup) -> Result<()> {
+    let bytes = startup.bodies.as_ref().and_then(|bodies| bodies.max_memory).map(|size| size.0);
+    ensure!(bytes.is_none_or(|bytes| bytes >= 1 << 20), "bodies.maxMemory must be at least 1Mi");
+    pontoon_http::held::BUDGET.set_limit(bytes);
+    Ok(())
 }
 
 fn budget(plan: &startup::Plan) -> Result<Budget> {

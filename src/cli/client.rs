@@ -6,10 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use parking_lot::Mutex;
 use pontoon_config::value::read_text;
+use pontoon_feature::api::MISSING_PEERS;
+use pontoon_http::url::without_secrets;
+use pontoon_upstream::outbound::Route;
 use serde_json::Value;
 
-use super::http::{Answer, Call, Client};
+use super::call::{Answer, Call, Client};
 use super::output;
 use crate::app::socket::Socket;
 
@@ -43,7 +47,7 @@ pub(super) struct Api {
     /// File whose first line is the token
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// PEM file with CA certificates to trust in addition to the public ones
+    /// PEM file with CA certificates to trust in addition to the system's
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
 }
@@ -56,6 +60,11 @@ impl Api {
             Some(socket) => error.context(format!("querying process {}", socket.pid)),
             None => self.unreached(&error),
         })?;
+        if let Some(names) = answer.headers.get(MISSING_PEERS) {
+            warn_of_missing_peers(
+                &percent_encoding::percent_decode(names.as_bytes()).decode_utf8_lossy(),
+            );
+        }
         if (200..300).contains(&answer.status) {
             return Ok(answer);
         }
@@ -94,13 +103,20 @@ impl Api {
         parsed(self.call(call)?)
     }
 
-    fn address(&self) -> &str {
-        self.address.as_deref().unwrap_or(USUAL_ADDRESS)
+    /// For messages.
+    fn address(&self) -> String {
+        without_secrets(self.address.as_deref().unwrap_or(USUAL_ADDRESS))
     }
 
     fn client(&self) -> anyhow::Result<Client> {
         let client = Client {
-            base: self.address().parse().context("--api is not a URL")?,
+            base: self
+                .address
+                .as_deref()
+                .unwrap_or(USUAL_ADDRESS)
+                .parse()
+                .context("--api is not a URL")?,
+            route: Route::Environment,
             socket: None,
             token: self.token()?,
             authorities: self.cacert.clone(),
@@ -143,6 +159,16 @@ impl Api {
             return Ok(text.lines().next().map(|line| line.trim().to_owned()));
         }
         Ok(std::env::var("PONTOON_TOKEN").ok().filter(|token| !token.is_empty()))
+    }
+}
+
+/// Goes to standard error, once for each change of `names`: a command may make several requests.
+pub(super) fn warn_of_missing_peers(names: &str) {
+    static LAST: Mutex<String> = Mutex::new(String::new());
+    if std::mem::replace(&mut *LAST.lock(), names.to_owned()) != names && !names.is_empty() {
+        output::error(&output::one_line(&format!(
+            "warning: incomplete, no response from {names}: see `pontoon cluster status`"
+        )));
     }
 }
 

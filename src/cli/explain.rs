@@ -9,9 +9,9 @@ use pontoon_api::explain::Asked;
 use pontoon_compile::{Compiled, Source, Sources, compile};
 use serde_json::Value;
 
+use super::call::Call;
 use super::check::{self, Installation};
 use super::client::{Api, escape, print};
-use super::http::Call;
 use super::output;
 use crate::app;
 
@@ -120,7 +120,7 @@ fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
     Asked::new(&arguments.method, &arguments.url, &headers, arguments.client.as_deref())
         .map(|asked| asked.with_model(arguments.model.as_deref()))
         .and_then(|asked| asked.answer(&compiled, &settings, arguments.entry_point.as_deref()))
-        .map_err(|problem| anyhow::anyhow!(problem))
+        .map_err(Into::into)
 }
 
 /// What one entry point does, in lines.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use pontoon_plugins::artifacts::{self, Digest};
+use pontoon_artifacts::{self as artifacts, Digest};
 use pontoon_plugins::package;
 use pontoon_wasm::Module;
 

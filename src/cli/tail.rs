@@ -7,8 +7,8 @@ use anyhow::Context as _;
 use clap::Args;
 use serde_json::Value;
 
-use super::client::{Api, escape};
-use super::http::Call;
+use super::call::Call;
+use super::client::{Api, escape, warn_of_missing_peers};
 use super::output;
 
 const EXAMPLES: &str = "Examples:
@@ -79,6 +79,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 "dropped {}: requests come faster than they can be shown; add a filter",
                 output::plural(dropped.get("count").unwrap_or_default(), "line")
             )),
+            ("missingPeers", Value::Array(peers)) => {
+                let names: Vec<_> = peers.iter().filter_map(Value::as_str).collect();
+                warn_of_missing_peers(&names.join(", "));
+            }
             ("peers", Value::Array(peers)) => {
                 let names: Vec<_> = peers.iter().filter_map(Value::as_str).collect();
                 output::error(&output::one_line(&format!("watching {}", names.join(", "))));

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use pontoon_plugins::artifacts::{self, Digest};
+use pontoon_artifacts::{self as artifacts, Digest};
 
+use super::call::Call;
 use super::client::escape;
-use super::http::Call;
 
 /// `source` is a URL, which the peer downloads, or a local file.
 pub(super) fn call(

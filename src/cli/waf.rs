@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use pontoon_plugins::firewall::incidents::{Incident, Proposal};
+use pontoon_firewall::incidents::{Incident, Proposal};
 use serde::Deserialize as _;
 use serde_json::Value;
 

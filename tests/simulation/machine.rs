@@ -70,12 +70,17 @@ impl Host for Machine {
     }
 
     fn offload(&self, work: Work, job: Job) -> BoxFuture<'static, ()> {
+        // The simulated network already delays each call.
+        if work == Work::Handler {
+            job();
+            return async {}.boxed();
+        }
         let machine = self.clone();
         // Like a thread, it goes on when nobody waits for it.
         let running = Handle::current().spawn(async move {
             match work {
                 Work::Sync => machine.sync(job).await,
-                Work::Read | Work::Compute => {
+                Work::Read | Work::Compute | Work::Handler => {
                     sleep(machine.dice.ms(0..=2)).await;
                     job();
                 }

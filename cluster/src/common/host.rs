@@ -15,6 +15,8 @@ pub enum Work {
     Read,
     /// It only takes CPU time.
     Compute,
+    /// It handles a call of another peer.
+    Handler,
 }
 
 /// A blocking job.

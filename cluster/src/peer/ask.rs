@@ -1,15 +1,19 @@
-//! Asking the leader, or each peer, and answering them.
+//! Calls to the leader or to other peers, and their dispatch to handlers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tracing::warn;
 
 use super::questions::{Answer, Answerer, AskError, QUESTION_BYTES_MAX, Question, Whom};
+use crate::common::host::{Host, Work};
 use crate::consensus::contacts::Contacts;
 use crate::consensus::context::PeerContext;
 use crate::consensus::leadership::LeaderState;
@@ -22,8 +26,16 @@ pub(crate) struct Questions {
     contacts: Arc<Contacts>,
     lead: Arc<LeaderState>,
     reports: Arc<Reports>,
-    /// By topic.
-    answerers: Mutex<BTreeMap<(Whom, &'static str), Answerer>>,
+    host: Arc<dyn Host>,
+    topics: Mutex<BTreeMap<(Whom, &'static str), Arc<Topic>>>,
+}
+
+struct Topic {
+    /// The first one that returns a response counts.
+    handlers: Mutex<Vec<Answerer>>,
+    /// One permit: a topic takes at most one thread, and a slow one delays no other.
+    turn: Arc<Semaphore>,
+    was_oversized: AtomicBool,
 }
 
 impl Questions {
@@ -33,13 +45,20 @@ impl Questions {
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             reports,
-            answerers: Mutex::default(),
+            host: Arc::clone(&base.host),
+            topics: Mutex::default(),
         }
     }
 
-    /// The last one for a topic counts.
-    pub(crate) fn set(&self, whom: Whom, topic: &'static str, answerer: Answerer) {
-        self.answerers.lock().insert((whom, topic), answerer);
+    pub(crate) fn register(&self, whom: Whom, topic: &'static str, handler: Answerer) {
+        let new = || {
+            Arc::new(Topic {
+                handlers: Mutex::default(),
+                turn: Arc::new(Semaphore::new(1)),
+                was_oversized: AtomicBool::new(false),
+            })
+        };
+        self.topics.lock().entry((whom, topic)).or_insert_with(new).handlers.lock().push(handler);
     }
 
     pub(crate) async fn ask(
@@ -53,7 +72,9 @@ impl Questions {
         }
         let leader = self.contacts.leader().ok_or(AskError::NoLeader)?;
         let (term, bytes) = if leader == self.own {
-            self.answer(leader, topic, &question).ok_or(AskError::NoLeader)?
+            self.dispatch(Whom::Leader, leader, topic, question.into())
+                .await
+                .ok_or(AskError::NoLeader)?
         } else {
             let link = self.contacts.link(leader).ok_or(AskError::NoLeader)?;
             let question = question.into();
@@ -69,31 +90,45 @@ impl Questions {
         Ok(Answer { term, bytes })
     }
 
-    /// Answers as the leader. A leader that a quorum has not confirmed within one election timeout is silent: no other one
-    /// can have been elected before.
-    pub(crate) fn answer(&self, peer: u64, topic: &str, question: &[u8]) -> Option<(u64, Vec<u8>)> {
-        let term = self.lead.confirmed_term()?;
-        let question = Question { peer: &self.contacts.name(peer), term, bytes: question };
-        let answer = self.dispatch(Whom::Leader, topic, &question)?;
-        Some((term, answer))
-    }
-
-    /// Answers for itself.
-    pub(crate) fn tell(&self, peer: u64, topic: &str, question: &[u8]) -> Option<Vec<u8>> {
-        let question = Question { peer: &self.contacts.name(peer), term: 0, bytes: question };
-        self.dispatch(Whom::Each, topic, &question)
-    }
-
-    fn dispatch(&self, whom: Whom, topic: &str, question: &Question<'_>) -> Option<Vec<u8>> {
-        if question.bytes.len() > QUESTION_BYTES_MAX {
+    /// Runs the handlers of a topic outside Raft's threads. Returns the leader's term, or 0, and the response.
+    ///
+    /// A leader responds only if a quorum has confirmed it within one election timeout: no other can have been elected before.
+    pub(crate) async fn dispatch(
+        &self,
+        whom: Whom,
+        caller: u64,
+        name: &str,
+        request: Bytes,
+    ) -> Option<(u64, Vec<u8>)> {
+        if request.len() > QUESTION_BYTES_MAX {
             return None;
         }
-        let answerer = Arc::clone(self.answerers.lock().get(&(whom, topic))?);
-        let answer = answerer(question)?;
-        (answer.len() <= QUESTION_BYTES_MAX).then_some(answer)
+        let topic = Arc::clone(self.topics.lock().get(&(whom, name))?);
+        let turn = Arc::clone(&topic.turn).acquire_owned().await.ok()?;
+        let (peer, leader) = (self.contacts.name(caller), Arc::clone(&self.lead));
+        let handlers = topic.handlers.lock().clone();
+        let job = move || {
+            let _turn = turn;
+            let term = match whom {
+                Whom::Leader => leader.confirmed_term()?,
+                Whom::Each => 0,
+            };
+            let call = Question { peer: &peer, term, bytes: &request };
+            Some((term, handlers.iter().find_map(|handler| handler(&call))?))
+        };
+        let (term, response) = self.host.run(Work::Handler, job).await.ok()??;
+        let fits = response.len() <= QUESTION_BYTES_MAX;
+        if !fits && !topic.was_oversized.swap(true, Relaxed) {
+            warn!(
+                topic = name,
+                bytes = response.len(),
+                "a response is too large: its caller lists this peer as missing"
+            );
+        }
+        fits.then_some((term, response))
     }
 
-    /// Asks all others that have been heard lately. Who does not answer in time is left out.
+    /// Calls all reachable peers, and omits those that do not respond in time.
     pub(crate) async fn ask_others(
         &self,
         topic: &'static str,

@@ -102,9 +102,9 @@ impl Cluster {
         })
     }
 
-    /// Answers questions on `topic` while this peer leads. The last one for a topic counts.
+    /// Answers questions on `topic` while this peer leads. Of several handlers, the first that responds counts.
     pub fn answer(&self, topic: &'static str, answerer: Answerer) {
-        self.0.core.questions.set(Whom::Leader, topic, answerer);
+        self.0.core.questions.register(Whom::Leader, topic, answerer);
     }
 
     /// Asks all other peers that can be reached, at once: name and answer of each that has one within `timeout`.
@@ -137,9 +137,9 @@ impl Cluster {
         async move { asked.await.ok()? }
     }
 
-    /// Answers other peers' questions on `topic`, whoever leads. The last one for a topic counts.
+    /// Answers other peers' questions on `topic`, whoever leads. Of several handlers, the first that responds counts.
     pub fn answer_others(&self, topic: &'static str, answerer: Answerer) {
-        self.0.core.questions.set(Whom::Each, topic, answerer);
+        self.0.core.questions.register(Whom::Each, topic, answerer);
     }
 
     /// Lets machines with a join token call this peer. Only the first counts.

@@ -17,8 +17,7 @@ pub struct Question<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Answers questions; `None` where there is nothing to say. It is called on the threads that keep Raft alive, so it must
-/// be quick and must not block.
+/// Returns the response to a call, if it has one. It runs on a blocking thread; other calls of its topic wait meanwhile.
 pub type Answerer = Arc<dyn Fn(&Question<'_>) -> Option<Vec<u8>> + Send + Sync>;
 
 /// Who answers.

@@ -15,6 +15,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::components::Components;
+use super::questions::Whom;
 use crate::consensus::proposals::Attempt;
 use crate::membership::changes::{change_of, change_outcome_to};
 use crate::protocol::codec::proto::peers_server::{Peers, PeersServer};
@@ -276,16 +277,12 @@ impl Peers for Service {
         let message = request.into_inner();
         let caller = Some(self.check(message.caller).await?);
         let peer = message.caller.map_or(0, |caller| caller.peer);
-        if message.of_each {
-            let told = self.0.questions.tell(peer, &message.topic, &message.question);
-            let of_each = told.is_some();
-            let answer = told.unwrap_or_default().into();
-            return Ok(Response::new(proto::AskResponse { caller, term: 0, answer, of_each }));
-        }
-        let answered = self.0.questions.answer(peer, &message.topic, &message.question);
-        let (term, answer) = answered.unwrap_or_default();
-        let answer = answer.into();
-        Ok(Response::new(proto::AskResponse { caller, term, answer, of_each: false }))
+        let whom = if message.of_each { Whom::Each } else { Whom::Leader };
+        let response =
+            self.0.questions.dispatch(whom, peer, &message.topic, message.question).await;
+        let of_each = message.of_each && response.is_some();
+        let (term, bytes) = response.unwrap_or_default();
+        Ok(Response::new(proto::AskResponse { caller, term, answer: bytes.into(), of_each }))
     }
 
     async fn arrive(

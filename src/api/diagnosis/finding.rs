@@ -2,23 +2,16 @@
 
 use pontoon_compile::Compiled;
 use pontoon_config::decode;
+use pontoon_http::url::redact_in_text;
+use pontoon_peers::MissingPeers;
 use pontoon_provider::{Place, Providers};
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::SHOWN_MAX;
 use crate::certificates::instant;
 use crate::items::Kind;
 
-/// How bad it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    /// Requests fail, or nothing can be changed.
-    Bad,
-    /// It needs somebody soon.
-    Warn,
-}
+pub(crate) use pontoon_feature::Severity;
 
 /// Something that is wrong.
 #[derive(Debug, Clone)]
@@ -67,6 +60,8 @@ impl Finding {
     }
 
     pub(super) fn saying(self, title: String, detail: String, hint: String) -> Self {
+        let [title, detail, hint] =
+            [title, detail, hint].map(|text| redact_in_text(&text).into_owned());
         Self { title, detail, hint, ..self }
     }
 
@@ -101,6 +96,7 @@ pub(crate) struct Findings {
     warn: Vec<Finding>,
     /// Of both, those that are left out.
     omitted: [usize; 2],
+    pub(crate) missing_peers: MissingPeers,
 }
 
 impl Findings {

@@ -5,10 +5,10 @@
 
 pub(super) mod cache;
 mod certificates;
+mod features;
 mod finding;
 mod objects;
 mod peers;
-mod plugins;
 mod process;
 mod providers;
 mod requests;
@@ -18,17 +18,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use http::HeaderValue;
 use pontoon_cluster::Cluster;
 use pontoon_control::monitoring::failing::{self, Reports};
+use pontoon_feature::api::gathered_response;
+use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
+use pontoon_peers::{Gathered, MissingPeers, Topic};
 use pontoon_provider::source_errors::{self, Trouble};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::certificates::now;
 use super::parts::{Head, Inner, broken};
-use super::problem::Problem;
-use super::{answer, certificates::now};
 use finding::{Finding, Findings};
 
 /// Most that are told of.
@@ -37,18 +39,16 @@ const SHOWN_MAX: usize = 200;
 pub(super) const FRESH: Duration = Duration::from_millis(700);
 /// Between two looks while nobody asks.
 const LOOK: Duration = Duration::from_secs(10);
-/// What a peer asks its leader about providers, which run there.
-const TOPIC: &str = "providers";
-/// Longest wait for that.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
+/// The errors of the providers that run on the leader.
+const TOPIC: Topic<(), BTreeMap<String, Trouble>> =
+    Topic::query("providers", Duration::from_millis(300));
 
-/// Has the leader answer which providers are in trouble, and looks now and then.
+pub(super) fn serve_peers(cluster: &Cluster) {
+    TOPIC.serve_as_leader(cluster, |_, _, ()| Some(source_errors::now()));
+}
+
+/// Starts the periodic diagnosis.
 pub(super) fn start(inner: &Arc<Inner>) {
-    if let Some(cluster) = inner.parts.store.cluster() {
-        let answerer =
-            |_: &pontoon_cluster::Question<'_>| serde_json::to_vec(&source_errors::now()).ok();
-        cluster.answer(TOPIC, Arc::new(answerer));
-    }
     let control = &inner.parts.control;
     let inner = Arc::downgrade(inner);
     drop(control.spawn(async move {
@@ -72,7 +72,7 @@ impl Inner {
         };
         let found = self.diagnose().await?;
         let shown: Vec<Value> = found.iter().take(size).map(Finding::to_json).collect();
-        let mut response = answer(StatusCode::OK, &shown);
+        let mut response = gathered_response(shown.into(), &found.missing_peers);
         response.headers_mut().insert("x-total-count", HeaderValue::from(found.total()));
         Ok(response)
     }
@@ -91,20 +91,18 @@ impl Inner {
             }
         }
         let cluster = self.parts.store.cluster();
-        let troubles = async {
-            match cluster {
-                Some(cluster) => of_leader(cluster).await,
-                None => source_errors::now(),
-            }
-        };
         let (troubles, failing) =
-            tokio::join!(troubles, failing::everywhere(&self.parts.name, cluster));
+            tokio::join!(provider_errors(cluster), failing::gather(&self.parts.name, cluster));
         let inner = self.clone();
         let look = move || inner.look(&troubles, &failing);
         self.parts.control.spawn_blocking(look).await.map_err(|_error| broken())
     }
 
-    fn look(&self, troubles: &BTreeMap<String, Trouble>, failing: &Reports) -> Arc<Findings> {
+    fn look(
+        &self,
+        troubles: &Gathered<BTreeMap<String, Trouble>>,
+        failing: &Gathered<Reports>,
+    ) -> Arc<Findings> {
         let at = Instant::now();
         let in_force = self.parts.readiness.view.load();
         let compiled = &in_force.compiled;
@@ -125,18 +123,17 @@ impl Inner {
         let mut found = Findings::default();
         let of_cluster = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
         all.extend(of_cluster.map(peers::of_problem));
-        all.extend(self.parts.presence.iter().flat_map(peers::of_presence));
         if let Some(cluster) = self.parts.store.cluster() {
             let status = cluster.status();
             all.extend(peers::look(&status, newest));
             newest = peers::newest(&status);
         }
-        all.extend(providers::look(troubles));
+        all.extend(providers::look(&troubles.value));
         all.extend(peers::of_backups(&self.parts));
         all.extend(process::look(&self.parts));
-        all.extend(plugins::look(&self.parts));
+        all.extend(features::look(&self.parts));
         servers::look(&compiled.report, &mut found);
-        requests::look(failing, &compiled.report, &mut found);
+        requests::look(&failing.value, &compiled.report, &mut found);
         found.add_all(&of_plan);
         certificates::look(
             &compiled.listed_certificates,
@@ -155,6 +152,7 @@ impl Inner {
         found.date(&mut date);
         all.retain_mut(date);
         found.put_first(all);
+        found.missing_peers = &troubles.missing | &failing.missing;
         found.place(&self.parts.providers, compiled);
         let found = Arc::new(found);
         let mut last = self.diagnosis.last();
@@ -167,15 +165,14 @@ impl Inner {
     }
 }
 
-/// Providers run on the leader, but for those with a source of each peer's own.
-async fn of_leader(cluster: &Cluster) -> BTreeMap<String, Trouble> {
-    let mut all = source_errors::now();
-    if !cluster.leadership().borrow().me
-        && let Ok(answer) = cluster.ask_leader(TOPIC, Vec::new(), LEADER_TIMEOUT).await
-    {
-        let others: BTreeMap<String, Trouble> =
-            serde_json::from_slice(&answer.bytes).unwrap_or_default();
-        all.extend(others);
+/// Providers run on the leader, except those whose source is local to each peer.
+async fn provider_errors(cluster: Option<&Cluster>) -> Gathered<BTreeMap<String, Trouble>> {
+    let mut all = Gathered { value: source_errors::now(), missing: MissingPeers::new() };
+    if let Some(cluster) = cluster.filter(|cluster| !cluster.leadership().borrow().me) {
+        match TOPIC.call_leader(cluster, &()).await {
+            Ok((_, errors)) => all.value.extend(errors),
+            Err(_) => all.missing.extend(cluster.status().leader),
+        }
     }
     all
 }

@@ -2,8 +2,6 @@
 
 use pontoon_cluster::{PeerStatus, Revision, Status};
 use pontoon_control::membership::peer_problems::{Kind, PeerProblem};
-use pontoon_presence::Presence;
-use pontoon_presence::status::Problem;
 
 use super::finding::{Finding, Severity};
 use crate::certificates::now;
@@ -61,17 +59,6 @@ pub(super) fn of_problem(problem: PeerProblem) -> Finding {
     let severity = if is_bad { Severity::Bad } else { Severity::Warn };
     let finding = Finding::new(severity, "peers", &peer, kind.as_str()).saying(title, detail, hint);
     Finding { settles: i64::try_from(kind.grace().as_secs()).unwrap_or(0), ..finding }
-}
-
-/// Problems of the DNS responder and the floating addresses.
-pub(super) fn of_presence(presence: &Presence) -> Vec<Finding> {
-    let finding = |Problem { kind, subject, title, detail, hint, is_severe, grace }| {
-        let severity = if is_severe { Severity::Bad } else { Severity::Warn };
-        let finding =
-            Finding::new(severity, "peers", &subject, kind).saying(title, detail, hint.to_owned());
-        Finding { settles: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
-    };
-    presence.problems().into_iter().map(finding).collect()
 }
 
 pub(super) fn of_backups(parts: &Parts) -> Option<Finding> {

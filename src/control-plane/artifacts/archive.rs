@@ -22,7 +22,7 @@ pub enum Error {
 type Files = Vec<(String, Vec<u8>)>;
 
 /// The files whose paths are `wanted`.
-pub(super) fn unpack(archive: &[u8], wanted: &dyn Fn(&str) -> bool) -> Result<Files, Error> {
+pub fn unpack(archive: &[u8], wanted: &dyn Fn(&str) -> bool) -> Result<Files, Error> {
     let (mut files, mut left) = (Vec::new(), UNPACKED_BYTES_MAX);
     let mut keep = |path: String, file: &mut dyn Read| {
         if wanted(&path) {

@@ -1,9 +1,6 @@
 //! Plugins and rule sets by their SHA-256: one peer downloads them, the others get them from it in pieces, outside the log.
 //!
 //! Whatever the source, nothing is handed on whose digest is not the one asked for. Copies in `dataDir` let a peer start alone.
-//!
-//! Compiling reads the loaded ones from a registry, and rebuilds `plugin` middlewares when that
-//! changes.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,8 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::hex;
-use pontoon_cluster::Cluster;
-use pontoon_upstream::{self as upstream, Server, Transport};
+use pontoon_cluster::Replica;
+use pontoon_peers::{Codec, Topic};
+use pontoon_startup::Startup;
+use pontoon_upstream::outbound::{Client, Route};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
@@ -25,11 +24,11 @@ use tracing::warn;
 use super::{Error, blocking};
 
 pub const BYTES_MAX: usize = 64 << 20;
-/// Of questions to other peers. It never changes: releases differ.
-const TOPIC: &str = "artifacts";
+const PROGRESS: Topic<Request, Progress> = Topic::json("artifacts", Duration::from_secs(3));
+const PIECE: Topic<Request, Vec<u8>> =
+    Topic { response: Codec::BYTES, ..Topic::json(PROGRESS.name, PROGRESS.timeout) };
 /// Small enough that heartbeats on the same connection do not wait.
 const PIECE_BYTES: usize = 256 * 1024;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a peer waits for the leader's download before it tries by itself.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -47,7 +46,7 @@ impl Digest {
         Self(hex::lower(&Sha256::digest(bytes)))
     }
 
-    pub(super) fn verify(&self, bytes: Bytes) -> Result<Bytes, Error> {
+    pub fn verify(&self, bytes: Bytes) -> Result<Bytes, Error> {
         let got = Self::of(&bytes);
         if got == *self { Ok(bytes) } else { Err(Error::Mismatch { expected: self.clone(), got }) }
     }
@@ -71,14 +70,14 @@ impl fmt::Display for Digest {
 
 /// An artifact, and where it is to be had.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
-    pub(super) digest: Digest,
-    pub(super) path: Option<PathBuf>,
-    pub(super) url: Option<String>,
+pub struct Source {
+    pub digest: Digest,
+    pub path: Option<PathBuf>,
+    pub url: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct Request {
     digest: Digest,
     /// The peer that is to send the piece at `offset`; without one, each tells its [`Progress`].
     from: Option<String>,
@@ -99,31 +98,30 @@ struct Entry {
     is_loading: bool,
 }
 
-/// What this peer has, in memory: other peers are answered on threads that must not block.
+/// The artifacts that this peer offers to others.
 #[derive(Default)]
-struct Shelf(Mutex<HashMap<Digest, Entry>>);
+struct Memory(Mutex<HashMap<Digest, Entry>>);
 
-impl Shelf {
+impl Memory {
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Entry>> {
         self.0.lock()
     }
 
-    fn answer(&self, own_name: &str, question: &[u8]) -> Option<Vec<u8>> {
-        let Question { digest, from, offset } = serde_json::from_slice(question).ok()?;
-        let all = self.lock();
-        let entry = all.get(&digest);
-        let bytes = entry.and_then(|entry| entry.bytes.as_ref());
-        let Some(from) = from else {
-            let is_loading = entry.is_some_and(|entry| entry.is_loading);
-            return serde_json::to_vec(&Progress { bytes: bytes.map(Bytes::len), is_loading }).ok();
-        };
-        let rest = bytes.filter(|_| from == own_name)?.get(offset..)?;
-        rest.chunks(PIECE_BYTES).next().map(<[u8]>::to_vec)
+    fn progress(&self, digest: &Digest) -> Progress {
+        self.lock().get(digest).map_or_else(Progress::default, |entry| Progress {
+            bytes: entry.bytes.as_ref().map(Bytes::len),
+            is_loading: entry.is_loading,
+        })
+    }
+
+    fn piece(&self, digest: &Digest, offset: usize) -> Option<Vec<u8>> {
+        let bytes = self.lock().get(digest)?.bytes.clone()?;
+        bytes.get(offset..)?.chunks(PIECE_BYTES).next().map(<[u8]>::to_vec)
     }
 }
 
 /// Tells other peers that this one is at work on an artifact, until it is dropped.
-struct Loading<'a>(&'a Shelf, &'a Digest);
+struct Loading<'a>(&'a Memory, &'a Digest);
 
 impl Drop for Loading<'_> {
     fn drop(&mut self) {
@@ -133,36 +131,58 @@ impl Drop for Loading<'_> {
     }
 }
 
-pub(super) struct Artifacts {
-    shelf: Arc<Shelf>,
-    cluster: Option<Cluster>,
-    folder: Option<PathBuf>,
+/// The artifacts of one peer.
+pub struct Artifacts {
+    memory: Arc<Memory>,
+    directory: Option<PathBuf>,
+    pub(super) replica: Replica,
+    /// Those that the startup configuration names. The log does not know them.
+    pub(super) pinned: Vec<Digest>,
+    /// Held while a file is on its way into the log, and while those that the log does not name are removed.
+    pub(super) installing: tokio::sync::Mutex<()>,
 }
 
 impl Artifacts {
-    pub(super) fn new(cluster: Option<Cluster>, folder: Option<PathBuf>) -> Self {
-        let shelf = Arc::new(Shelf::default());
-        if let Some(cluster) = &cluster {
-            let (shelf, name) = (shelf.clone(), cluster.status().name);
-            cluster.answer_others(
-                TOPIC,
-                Arc::new(move |question| shelf.answer(&name, question.bytes)),
-            );
+    pub fn new(startup: &Startup, replica: Replica) -> Arc<Self> {
+        let memory = Arc::new(Memory::default());
+        if let Some(cluster) = replica.cluster() {
+            let shared = memory.clone();
+            PROGRESS.serve(cluster, move |_, request| {
+                request.from.is_none().then(|| shared.progress(&request.digest))
+            });
+            // Earlier releases send this request to all peers.
+            let (shared, name) = (memory.clone(), cluster.status().name);
+            PIECE.serve(cluster, move |_, Request { digest, from, offset }| {
+                (from? == name).then(|| shared.piece(&digest, offset))?
+            });
         }
-        Self { shelf, cluster, folder }
+        let plugins = startup
+            .experimental
+            .iter()
+            .flat_map(|all| all.plugins.values().chain(all.local_plugins.values()));
+        Arc::new(Self {
+            memory,
+            directory: startup
+                .cluster
+                .as_ref()
+                .map(|cluster| directory(Path::new(&cluster.data_dir))),
+            replica,
+            pinned: plugins.filter_map(|plugin| plugin.hash.clone().try_into().ok()).collect(),
+            installing: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Gets an artifact and compiles it, and waits until all other peers that are at it have done so.
-    pub(super) async fn load<T: Send + 'static>(
+    pub async fn load<T: Send + 'static, E: From<Error> + Send + 'static>(
         &self,
-        wanted: &Wanted,
-        compile: impl FnOnce(&Bytes) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        let digest = &wanted.digest;
-        self.shelf.lock().entry(digest.clone()).or_default().is_loading = true;
-        let loading = Loading(&self.shelf, digest);
-        let bytes = self.put(digest, self.obtain(wanted).await?).await?;
-        let compiled = blocking(move || compile(&bytes)).await?;
+        source: &Source,
+        compile: impl FnOnce(&Bytes) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E> {
+        let digest = &source.digest;
+        self.memory.lock().entry(digest.clone()).or_default().is_loading = true;
+        let loading = Loading(&self.memory, digest);
+        let bytes = self.put(digest, self.obtain(source).await?).await?;
+        let compiled = blocking(move || Ok(compile(&bytes))).await??;
         drop(loading);
         let end = Instant::now() + BARRIER_WAIT_MAX;
         while Instant::now() < end
@@ -189,15 +209,15 @@ impl Artifacts {
             Ok(bytes)
         });
         let bytes = bytes.await?;
-        self.shelf.lock().entry(digest.clone()).or_default().bytes = Some(bytes.clone());
+        self.memory.lock().entry(digest.clone()).or_default().bytes = Some(bytes.clone());
         Ok(bytes)
     }
 
     /// Forgets all but these.
     pub(super) async fn retain(&self, digests: &[Digest]) {
-        self.shelf.lock().retain(|digest, _| digests.contains(digest));
-        let Some(folder) = &self.folder else { return };
-        let Ok(mut files) = tokio::fs::read_dir(folder).await else { return };
+        self.memory.lock().retain(|digest, _| digests.contains(digest));
+        let Some(directory) = &self.directory else { return };
+        let Ok(mut files) = tokio::fs::read_dir(directory).await else { return };
         while let Ok(Some(file)) = files.next_entry().await {
             let name = Digest::try_from(file.file_name().to_string_lossy().into_owned());
             if name.is_ok_and(|digest| !digests.contains(&digest))
@@ -209,16 +229,16 @@ impl Artifacts {
     }
 
     pub(super) fn held(&self, digest: &Digest) -> Option<Bytes> {
-        self.shelf.lock().get(digest)?.bytes.clone()
+        self.memory.lock().get(digest)?.bytes.clone()
     }
 
     fn copy_of(&self, digest: &Digest) -> Option<PathBuf> {
-        self.folder.as_ref().map(|folder| folder.join(&digest.0))
+        self.directory.as_ref().map(|directory| directory.join(&digest.0))
     }
 
     /// From the nearest place that has it. A copy that a crash has torn is passed over like one that is missing.
-    pub(super) async fn obtain(&self, wanted: &Wanted) -> Result<Bytes, Error> {
-        let Wanted { digest, path, url } = wanted;
+    pub(super) async fn obtain(&self, source: &Source) -> Result<Bytes, Error> {
+        let Source { digest, path, url } = source;
         if let Some(bytes) = self.held(digest) {
             return Ok(bytes);
         }
@@ -231,7 +251,7 @@ impl Artifacts {
                 Err(_) => {}
             }
         }
-        match (self.ask_peers(digest).await, url) {
+        match (self.fetch_from_peers(digest).await, url) {
             (Some(bytes), _) => Ok(bytes),
             (None, Some(url)) => download(url).await,
             (None, None) => Err(failure),
@@ -239,8 +259,8 @@ impl Artifacts {
     }
 
     /// `None` where no peer has it, and the leader is not about to.
-    async fn ask_peers(&self, digest: &Digest) -> Option<Bytes> {
-        let (cluster, end) = (self.cluster.as_ref()?, Instant::now() + LEADER_WAIT_MAX);
+    async fn fetch_from_peers(&self, digest: &Digest) -> Option<Bytes> {
+        let (cluster, end) = (self.replica.cluster()?, Instant::now() + LEADER_WAIT_MAX);
         while Instant::now() < end {
             let peers = self.progress(digest).await;
             for (peer, progress) in &peers {
@@ -265,33 +285,21 @@ impl Artifacts {
     async fn pull(&self, peer: &str, digest: &Digest, size: usize) -> Option<Bytes> {
         let mut bytes = Vec::with_capacity(size);
         while bytes.len() < size {
-            let question = Question {
+            let request = Request {
                 digest: digest.clone(),
                 from: Some(peer.to_owned()),
                 offset: bytes.len(),
             };
-            let answers = self.ask(&question).await;
-            bytes.extend_from_slice(
-                &answers.iter().find(|(name, piece)| name == peer && !piece.is_empty())?.1,
-            );
+            let piece = PIECE.call(self.replica.cluster()?, peer.to_owned(), &request).await;
+            bytes.extend(piece.filter(|piece| !piece.is_empty())?);
         }
         Some(bytes.into())
     }
 
     /// How far the other peers are, by name.
     async fn progress(&self, digest: &Digest) -> HashMap<String, Progress> {
-        let answers = self.ask(&Question { digest: digest.clone(), from: None, offset: 0 }).await;
-        let read = answers
-            .into_iter()
-            .map(|(peer, answer)| (peer, serde_json::from_slice(&answer).unwrap_or_default()));
-        read.collect()
-    }
-
-    async fn ask(&self, question: &Question) -> Vec<(String, Vec<u8>)> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
-        cluster
-            .ask_others(TOPIC, serde_json::to_vec(question).unwrap_or_default(), ANSWER_TIMEOUT)
-            .await
+        let request = Request { digest: digest.clone(), from: None, offset: 0 };
+        PROGRESS.gather(self.replica.cluster(), &request).await.value.into_iter().collect()
     }
 }
 
@@ -305,7 +313,7 @@ pub fn read(path: &Path) -> Result<Bytes, Error> {
     read_within(path, BYTES_MAX)
 }
 
-pub(super) fn read_within(path: &Path, bytes_max: usize) -> Result<Bytes, Error> {
+pub fn read_within(path: &Path, bytes_max: usize) -> Result<Bytes, Error> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path)
         .and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
@@ -320,14 +328,12 @@ pub(super) fn read_within(path: &Path, bytes_max: usize) -> Result<Bytes, Error>
 pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
     let shown = pontoon_http::url::without_secrets(url);
     let fetched = async {
-        let uri: http::Uri = url.parse()?;
-        let server =
-            Server::new(&shown, false, false, Transport::build(&upstream::Options::default())?)?;
-        let target = uri.path_and_query().map_or("/", |target| target.as_str());
+        let client = Client::new(url, Route::Environment)?.following_redirects();
         // Some servers call a `.tar.gz` a gzipped tar, which would be unpacked on its way.
-        let request =
-            http::Request::get(target).header("accept-encoding", "identity").body(Bytes::new())?;
-        let response = server.fetch(request, true, DOWNLOAD_TIMEOUT, BYTES_MAX).await?;
+        let request = http::Request::get(client.target())
+            .header("accept-encoding", "identity")
+            .body(Bytes::new())?;
+        let response = client.fetch(request, DOWNLOAD_TIMEOUT, BYTES_MAX).await?;
         if !response.status().is_success() {
             return Err(format!("the server returned {}", response.status()).into());
         }

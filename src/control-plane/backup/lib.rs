@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pontoon_artifacts::{Artifacts, backup as installed};
 use pontoon_base::task::Group;
 use pontoon_cluster::backup::{self, Snapshot, SnapshotError};
 use pontoon_cluster::{Cluster, RecoveryError, RestoreError, Survivor};
-use pontoon_plugins::{Loader, backup as installed};
 
 pub use self::restore::{Preview, Restoration};
 pub use self::summary::Summary;
@@ -29,13 +29,13 @@ pub enum Error {
     #[error(
         "the backup would lack a file that was installed with `{0}`: install it again, or use another peer"
     )]
-    Incomplete(&'static str, #[source] Option<pontoon_plugins::Error>),
+    Incomplete(&'static str, #[source] Option<pontoon_artifacts::Error>),
     #[error(transparent)]
     Format(#[from] backup::Error),
     #[error("cannot write {}: {}", .0.display(), .1)]
     Write(PathBuf, io::Error),
     #[error(transparent)]
-    Files(#[from] pontoon_plugins::Error),
+    Files(#[from] pontoon_artifacts::Error),
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error("the peer is shutting down")]
@@ -45,18 +45,18 @@ pub enum Error {
 /// Takes and restores backups on a running peer.
 pub struct Backups {
     cluster: Cluster,
-    loader: Arc<Loader>,
+    artifacts: Arc<Artifacts>,
     schedule_failure: Mutex<Option<String>>,
 }
 
 impl Backups {
     pub fn start(
         cluster: Cluster,
-        loader: Arc<Loader>,
+        artifacts: Arc<Artifacts>,
         schedule: Option<pontoon_startup::Backups>,
         tasks: &Group,
     ) -> Arc<Self> {
-        let backups = Arc::new(Self { cluster, loader, schedule_failure: Mutex::default() });
+        let backups = Arc::new(Self { cluster, artifacts, schedule_failure: Mutex::default() });
         if let Some(options) = schedule {
             tasks.spawn_until_stopped(schedule::run(backups.clone(), options));
         }
@@ -67,13 +67,13 @@ impl Backups {
     pub async fn take(&self) -> Result<Snapshot, Error> {
         let mut snapshot = self.cluster.snapshot().await?;
         for reference in installed::missing(&snapshot.backup) {
-            let file = self.loader.fetch(&reference).await;
+            let file = self.artifacts.fetch(&reference).await;
             snapshot
                 .backup
                 .files
                 .push(file.map_err(|error| Error::Incomplete(reference.command, Some(error)))?);
         }
-        snapshot.backup.files.extend(self.loader.plugin_files());
+        snapshot.backup.files.extend(self.artifacts.plugin_files());
         Ok(snapshot)
     }
 

@@ -59,7 +59,7 @@ impl Merge {
             _ if !is_internal(name) => Source::Backup,
             SERVER_STATES | maintenance::DOCUMENT => Source::Backup,
             // Routes of providers may need a file that was installed later.
-            _ if pontoon_plugins::backup::names_files(name) && is_saved => Source::Backup,
+            _ if pontoon_artifacts::backup::names_files(name) && is_saved => Source::Backup,
             Invitation::USES_DOCUMENT => Source::Both,
             acme::DOCUMENT if self.is_descendant => Source::Both,
             _ if self.is_descendant || !is_saved => Source::Cluster,

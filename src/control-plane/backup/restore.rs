@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Seek as _};
 
+use pontoon_artifacts::backup as installed;
 use pontoon_cluster::backup::{self, Backup};
 use pontoon_cluster::records::Kind;
 use pontoon_cluster::{
     Applied, Cluster, Documents, RestoreAuthor, RestorePolicy as _, SERVER_STATES, is_internal,
 };
 use pontoon_control::plan::maintenance;
-use pontoon_plugins::backup as installed;
 use serde::{Deserialize, Serialize};
 
 use crate::merge::{CREDENTIALS, Merge};
@@ -63,7 +63,7 @@ impl Backups {
         force: bool,
         author: RestoreAuthor<'_>,
     ) -> Result<Applied, Error> {
-        let _files = self.loader.restore_files(&restoration.backup.files).await?;
+        let _files = self.artifacts.restore_files(&restoration.backup.files).await?;
         Ok(self.cluster.restore(|| reopen(file), &restoration.merge, force, author).await?)
     }
 }

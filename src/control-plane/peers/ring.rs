@@ -8,13 +8,13 @@ use pontoon_cluster::Cluster;
 use tokio::time::Instant;
 
 /// How long a ring is used before the peers are looked at again.
-const KEPT: Duration = Duration::from_secs(1);
-const PLACES: u32 = 64;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const VIRTUAL_NODES: u32 = 64;
 
 struct Members {
-    made: Instant,
+    built: Instant,
     own: String,
-    places: HashRing<(String, u32)>,
+    nodes: HashRing<(String, u32)>,
 }
 
 #[derive(Default)]
@@ -24,18 +24,18 @@ impl Ring {
     /// The name of the peer that owns `key`; `None` for this peer.
     pub fn owner(&self, cluster: &Cluster, key: &str) -> Option<String> {
         let mut ring = self.0.lock();
-        ring.take_if(|ring| ring.made.elapsed() > KEPT);
+        ring.take_if(|ring| ring.built.elapsed() > REFRESH_INTERVAL);
         let ring = ring.get_or_insert_with(|| {
-            let (status, mut places) = (cluster.status(), HashRing::new());
-            let living = status.peers.iter().filter(|peer| peer.reachable);
-            places.batch_add(
-                living
-                    .flat_map(|peer| (0..PLACES).map(|place| (peer.name.clone(), place)))
+            let (status, mut nodes) = (cluster.status(), HashRing::new());
+            let reachable = status.peers.iter().filter(|peer| peer.reachable);
+            nodes.batch_add(
+                reachable
+                    .flat_map(|peer| (0..VIRTUAL_NODES).map(|node| (peer.name.clone(), node)))
                     .collect(),
             );
-            Members { made: Instant::now(), own: status.name, places }
+            Members { built: Instant::now(), own: status.name, nodes }
         });
-        let (owner, _) = ring.places.get(&key)?;
+        let (owner, _) = ring.nodes.get(&key)?;
         (*owner != ring.own).then(|| owner.clone())
     }
 }

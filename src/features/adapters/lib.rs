@@ -12,6 +12,7 @@ mod crowdsec;
 mod deny_ip;
 mod endpoint;
 mod fail2ban;
+mod feature;
 mod geoblock;
 mod geoblock_local;
 mod htransformation;
@@ -33,62 +34,66 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pontoon_bans::Bans;
-use pontoon_base::task::Group;
-use pontoon_cluster::Replica;
 use pontoon_middleware::guard::Access::{self, Identified, Open, Restricted};
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
 use pontoon_startup::{Plugin, Startup};
+use schemars::Schema;
 use serde_json::Value;
 
-use self::context::Context;
+use self::context::{Adapter, Context};
 use self::crowdsec::Streams;
 
 pub use self::advice::advice;
 
-type Make = fn(&Context<'_>) -> Result<Shared, BuildError>;
+const CORAZA: Adapter = Adapter {
+    build: |context| context.delegate("coraza", context.written),
+    schema: |adapters| {
+        let firewall =
+            adapters.native.iter().find(|it| it.names().iter().any(|name| name == "coraza"));
+        firewall?.schema("coraza")
+    },
+};
 
 /// By module, in lower case and without `github.com/`.
-const MODULES: &[(&str, Access, Make)] = &[
-    ("maxlerebourg/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::build),
-    ("david-garcia-garcia/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::build),
-    ("fosrl/badger", Identified, badger::build),
-    ("pascalminder/geoblock", Restricted, geoblock::build),
-    ("nscuro/traefik-plugin-geoblock", Restricted, geoblock_local::build),
-    ("david-garcia-garcia/traefik-geoblock", Restricted, geoblock_local::build),
-    ("tommoulard/fail2ban", Restricted, fail2ban::build),
-    ("sablierapp/sablier-traefik-plugin", Open, sablier::build),
-    ("sablierapp/sablier", Open, sablier::build),
-    ("sablierapp/sablier/plugins/traefik", Open, sablier::build),
-    ("acouvreur/sablier", Open, sablier::build),
-    ("acouvreur/sablier/plugins/traefik", Open, sablier::build),
-    ("bettercorp/cloudflarewarp", Open, real_ip::cloudflare_warp),
-    ("saltyorg/cloudflarewarp", Open, real_ip::cloudflare_warp),
-    ("agence-gaya/traefik-plugin-cloudflare", Restricted, real_ip::cloudflare_only),
-    ("zekihan/traefik-real-ip", Open, real_ip::first_header),
-    ("soulbalz/traefik-real-ip", Open, real_ip::outside_networks),
-    ("paxxs/traefik-get-real-ip", Open, real_ip::by_marker),
-    ("packruler/traefik-themepark", Open, theme_park::build),
-    ("traefik/plugin-rewritebody", Open, rewrite_body::always),
-    ("packruler/rewrite-body", Open, rewrite_body::monitored),
-    ("xcid/traefik-plugin-rewrite-headers", Open, rewrite_headers::build),
-    ("tommoulard/htransformation", Open, htransformation::build),
-    ("kevtainer/denyip", Restricted, deny_ip::build),
-    ("kvncrw/denyip", Restricted, deny_ip::build),
-    ("traefik/plugin-blockpath", Open, block_path::build),
-    ("traefik/plugin-log4shell", Open, log4shell::build),
-    ("dtomlinson91/traefik-api-key-middleware", Identified, api_key::build),
-    ("traefik-plugins/traefik-jwt-plugin", Identified, jwt::build),
-    ("team-carepay/traefik-jwt-plugin", Identified, jwt::build),
-    ("acouvreur/traefik-modsecurity-plugin", Open, modsecurity::build),
-    ("madebymode/traefik-modsecurity-plugin", Open, modsecurity::build),
-    ("david-garcia-garcia/traefik-modsecurity", Open, modsecurity::build),
-    ("traefik/plugin-simplecache", Open, simple_cache::build),
-    ("darkweak/souin", Open, souin::build),
-    ("sevensolutions/traefik-oidc-auth", Identified, oidc_auth::build),
-    ("jcchavezs/coraza-http-wasm-traefik", Open, |context| {
-        context.delegate("coraza", context.written)
-    }),
+const MODULES: &[(&str, Access, Adapter)] = &[
+    ("maxlerebourg/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::ADAPTER),
+    ("david-garcia-garcia/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::ADAPTER),
+    ("fosrl/badger", Identified, badger::ADAPTER),
+    ("pascalminder/geoblock", Restricted, geoblock::ADAPTER),
+    ("nscuro/traefik-plugin-geoblock", Restricted, geoblock_local::ADAPTER),
+    ("david-garcia-garcia/traefik-geoblock", Restricted, geoblock_local::ADAPTER),
+    ("tommoulard/fail2ban", Restricted, fail2ban::ADAPTER),
+    ("sablierapp/sablier-traefik-plugin", Open, sablier::ADAPTER),
+    ("sablierapp/sablier", Open, sablier::ADAPTER),
+    ("sablierapp/sablier/plugins/traefik", Open, sablier::ADAPTER),
+    ("acouvreur/sablier", Open, sablier::ADAPTER),
+    ("acouvreur/sablier/plugins/traefik", Open, sablier::ADAPTER),
+    ("bettercorp/cloudflarewarp", Open, real_ip::CLOUDFLARE_WARP),
+    ("saltyorg/cloudflarewarp", Open, real_ip::CLOUDFLARE_WARP),
+    ("agence-gaya/traefik-plugin-cloudflare", Restricted, real_ip::CLOUDFLARE_ONLY),
+    ("zekihan/traefik-real-ip", Open, real_ip::FIRST_HEADER),
+    ("soulbalz/traefik-real-ip", Open, real_ip::OUTSIDE_NETWORKS),
+    ("paxxs/traefik-get-real-ip", Open, real_ip::BY_MARKER),
+    ("packruler/traefik-themepark", Open, theme_park::ADAPTER),
+    ("traefik/plugin-rewritebody", Open, rewrite_body::ALWAYS),
+    ("packruler/rewrite-body", Open, rewrite_body::MONITORED),
+    ("xcid/traefik-plugin-rewrite-headers", Open, rewrite_headers::ADAPTER),
+    ("tommoulard/htransformation", Open, htransformation::ADAPTER),
+    ("kevtainer/denyip", Restricted, deny_ip::ADAPTER),
+    ("kvncrw/denyip", Restricted, deny_ip::ADAPTER),
+    ("traefik/plugin-blockpath", Open, block_path::ADAPTER),
+    ("traefik/plugin-log4shell", Open, log4shell::ADAPTER),
+    ("dtomlinson91/traefik-api-key-middleware", Identified, api_key::ADAPTER),
+    ("traefik-plugins/traefik-jwt-plugin", Identified, jwt::ADAPTER),
+    ("team-carepay/traefik-jwt-plugin", Identified, jwt::ADAPTER),
+    ("acouvreur/traefik-modsecurity-plugin", Open, modsecurity::ADAPTER),
+    ("madebymode/traefik-modsecurity-plugin", Open, modsecurity::ADAPTER),
+    ("david-garcia-garcia/traefik-modsecurity", Open, modsecurity::ADAPTER),
+    ("traefik/plugin-simplecache", Open, simple_cache::ADAPTER),
+    ("darkweak/souin", Open, souin::ADAPTER),
+    ("sevensolutions/traefik-oidc-auth", Identified, oidc_auth::ADAPTER),
+    ("jcchavezs/coraza-http-wasm-traefik", Open, CORAZA),
 ];
 
 /// As in [`MODULES`], and without a major version such as `/v2`.
@@ -99,12 +104,12 @@ fn plain(module: &str) -> String {
     versioned.map_or(module, |(module, _)| module).to_owned()
 }
 
-fn find(plugin: &Plugin) -> Option<(Access, Make)> {
+fn find(plugin: &Plugin) -> Option<(Access, Adapter)> {
     let module = plain(&plugin.module_name);
     MODULES
         .iter()
         .find(|(known, ..)| *known == module && plugin.source.is_empty())
-        .map(|(_, access, make)| (*access, *make))
+        .map(|(_, access, adapter)| (*access, *adapter))
 }
 
 /// Whether an adapter takes the place of this plugin, so that nothing has to be loaded.
@@ -114,7 +119,7 @@ pub fn is_built_in(plugin: &Plugin) -> bool {
 
 struct Declared {
     access: Access,
-    make: Make,
+    adapter: Adapter,
     /// Directories with files that providers other than `file` may name.
     mounts: Vec<String>,
 }
@@ -137,20 +142,13 @@ impl Adapters {
             .flat_map(|all| all.plugins.iter().chain(&all.local_plugins));
         let declared = all.filter_map(|(name, plugin)| {
             let mounts = plugin.settings.mounts.iter().filter_map(|mount| mount.split(':').next());
-            let (access, make) = find(plugin)?;
+            let (access, adapter) = find(plugin)?;
             Some((
                 name.clone(),
-                Declared { access, make, mounts: mounts.map(str::to_owned).collect() },
+                Declared { access, adapter, mounts: mounts.map(str::to_owned).collect() },
             ))
         });
         Self { declared: declared.collect(), native, bans, streams: Streams::new() }
-    }
-
-    /// Starts what adapters do in the background.
-    pub async fn start(&self, replica: &Replica, tasks: &Group) {
-        if !self.declared.is_empty() {
-            self.streams.start(replica, tasks).await;
-        }
     }
 
     /// The middlewares for which the leader polls `CrowdSec`, and whether that fails.
@@ -161,11 +159,6 @@ impl Adapters {
     /// Whether this peer could poll for a middleware.
     pub async fn probe_stream(&self, middleware: &str) -> bool {
         self.streams.probe(middleware).await
-    }
-
-    /// The middlewares whose decisions cannot be fetched, with the reason.
-    pub fn stream_errors(&self) -> BTreeMap<String, String> {
-        self.streams.errors()
     }
 }
 
@@ -178,6 +171,10 @@ impl Builder for Adapters {
         self.declared.keys().cloned().collect()
     }
 
+    fn schema(&self, name: &str) -> Option<Schema> {
+        (self.declared.get(name)?.adapter.schema)(self)
+    }
+
     fn build(
         &self,
         name: &str,
@@ -185,7 +182,7 @@ impl Builder for Adapters {
         core: &BuildContext<'_>,
     ) -> Option<Result<Shared, BuildError>> {
         let declared = self.declared.get(name)?;
-        let built = (declared.make)(&Context {
+        let built = (declared.adapter.build)(&Context {
             core,
             name,
             written: options,
@@ -199,6 +196,13 @@ impl Builder for Adapters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_helm_chart_lists_exactly_the_built_in_modules() {
+        let listed = include_str!("../../../deploy/kubernetes/chart/files/built-in-plugins.txt");
+        let modules: Vec<_> = MODULES.iter().map(|(module, ..)| *module).collect();
+        assert_eq!(listed.lines().collect::<Vec<_>>(), modules);
+    }
 
     #[test]
     fn a_module_is_known_in_any_case_and_major_version_unless_it_has_a_source() {

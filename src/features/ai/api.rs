@@ -1,32 +1,34 @@
 //! `/api/ai`: what the AI gateway does on all peers, its keys, and its cache.
 
+use std::sync::Arc;
+
 use http::{HeaderValue, StatusCode, header};
-use pontoon_ai::budget::Standing;
-use pontoon_ai::cache_shard::{Filter, Question};
-use pontoon_ai::gateway::Gateway;
-use pontoon_ai::keys::KeyOptions;
-use pontoon_ai::models::price_date;
-use pontoon_ai::peers::{KEY_OWNER, KEYS, keys, summary};
-use pontoon_ai::targets::split_key;
-use pontoon_ai::usage::{Selection, csv};
-use pontoon_ai_formats::json::set;
 use pontoon_base::{clock, hex};
-use pontoon_cluster::{Expected, PatchDocument, Reply};
+use pontoon_cluster::{Command, Expected, PatchDocument, Reply};
 use pontoon_config::decode;
-use pontoon_http::Response;
+use pontoon_feature::api::{
+    Access, Call, Outcome, Problem, Query, Route, await_consistency, gathered_response,
+    json_response, timestamp,
+};
+use pontoon_json::set;
+use pontoon_peers::Gathered;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::list::Query;
-use super::parts::{Asked, Head, Inner};
-use super::problem::Problem;
-use super::{answer, certificates};
+use crate::budget::Standing;
+use crate::cache_shard::{Filter, Question};
+use crate::gateway::Gateway;
+use crate::keys::KeyOptions;
+use crate::models::price_date;
+use crate::peers::{KEY_OWNER, KEYS, keys, summary};
+use crate::targets::split_key;
+use crate::usage::{Selection, csv};
 
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;
 const KEYS_MAX: usize = 10_000;
 
-fn shown(key: KeyOptions) -> Value {
+fn to_json(key: KeyOptions) -> Value {
     json!(KeyOptions { sha256: String::new(), ..key })
 }
 
@@ -37,179 +39,162 @@ fn filter(query: &Query) -> Filter {
     Filter { id, middleware, key, model }
 }
 
-impl Inner {
-    fn gateway(&self) -> &Gateway {
-        &self.parts.gateway
-    }
+pub(crate) fn routes(gateway: &Arc<Gateway>) -> Vec<Route> {
+    vec![
+        Route::new("GET", "/api/ai", Access::Read, gateway, status),
+        Route::new("GET", "/api/ai/usage", Access::Read, gateway, usage),
+        Route::new("GET", "/api/ai/keys", Access::Read, gateway, list_keys),
+        Route::new("POST", "/api/ai/keys", Access::Write, gateway, create_key),
+        Route::new("DELETE", "/api/ai/keys/{name}", Access::Write, gateway, revoke_key),
+        Route::new("GET", "/api/ai/cache", Access::Read, gateway, list_cached),
+        Route::new("DELETE", "/api/ai/cache", Access::Write, gateway, drop_cached)
+            .with_parameters(&["id", "middleware", "key", "model"]),
+    ]
+}
 
-    pub(super) async fn ai(&self) -> Response {
-        let gateway = self.gateway();
-        let usage = summary(gateway, &self.parts.store).await;
-        let resting = gateway.targets.resting();
-        let targets = gateway.targets.all().into_iter().map(|target| {
-            let own = || resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1)).filter(|((id, _), _)| **id == *target.id);
-            let seconds = own().map(|(_, seconds)| seconds).max().unwrap_or(0);
-            let models: Value = own().filter_map(|((_, model), seconds)| Some((model?, seconds))).collect();
-            (target.id.to_string(), json!({"model": target.model, "provider": target.provider, "url": target.url, "restsSeconds": seconds, "restingModels": models}))
+async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
+    let Gathered { value: usage, missing } = summary(&gateway, call.replica()).await;
+    let resting = gateway.targets.resting();
+    let targets = gateway.targets.all().into_iter().map(|target| {
+        let all = resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1));
+        let own = all.filter(|((id, _), _)| **id == *target.id);
+        let seconds = own.clone().map(|(_, seconds)| seconds).max().unwrap_or(0);
+        let models: Value =
+            own.filter_map(|((_, model), seconds)| Some((model?, seconds))).collect();
+        let fields = json!({
+            "model": target.model,
+            "provider": target.provider,
+            "url": target.url,
+            "restsSeconds": seconds,
+            "restingModels": models,
         });
-        let mut budgets: Vec<_> = gateway
-            .budgets
-            .all()
-            .iter()
-            .map(|account| Standing::of(account))
-            .filter(|one| one.used > 0.0)
-            .collect();
-        budgets.sort_by(|one, other| {
-            (other.used / other.limit)
-                .total_cmp(&(one.used / one.limit))
-                .then_with(|| one.source.cmp(&other.source))
-        });
-        budgets.truncate(STANDINGS_MAX);
-        answer(
-            StatusCode::OK,
-            &json!({"usage": usage, "targets": targets.collect::<Value>(), "budgets": budgets}),
-        )
-    }
+        (target.id.to_string(), fields)
+    });
+    let mut budgets: Vec<_> = gateway
+        .budgets
+        .all()
+        .iter()
+        .map(|account| Standing::of(account))
+        .filter(|one| one.used > 0.0)
+        .collect();
+    budgets.sort_by(|one, other| {
+        (other.used / other.limit)
+            .total_cmp(&(one.used / one.limit))
+            .then_with(|| one.source.cmp(&other.source))
+    });
+    budgets.truncate(STANDINGS_MAX);
+    let body = json!({"usage": usage, "targets": targets.collect::<Value>(), "budgets": budgets});
+    Ok(gathered_response(body, &missing))
+}
 
-    pub(super) async fn ai_usage(&self, head: &Head) -> Result<Response, Problem> {
-        let [from, to, by] = ["from", "to", "by"].map(|name| head.query.get(name));
-        let selection = Selection::parse(from, to, by)
-            .map_err(|error| Problem::bad_request(error.to_string()))?;
-        self.read(head).await?;
-        let (rows, [from, to]) = (selection.rows(&self.parts.store).await, selection.dates());
-        match head.query.get("format") {
-            None | Some("json") => Ok(answer(
-                StatusCode::OK,
-                &json!({"from": from, "to": to, "priceDate": price_date(), "rows": rows}),
-            )),
-            Some("csv") => Ok(pontoon_ai::body::answer(
-                HeaderValue::from_static("text/csv; charset=utf-8"),
-                csv(&rows),
-            )),
-            Some(_) => Err(Problem::bad_request("`format` must be `json` or `csv`".to_owned())),
+async fn usage(_: Arc<Gateway>, call: Call) -> Outcome {
+    let [from, to, by] = ["from", "to", "by"].map(|name| call.query.get(name));
+    let selection =
+        Selection::parse(from, to, by).map_err(|error| Problem::bad_request(error.to_string()))?;
+    await_consistency(call.replica(), &call.query).await?;
+    let (rows, [from, to]) = (selection.rows(call.replica()).await, selection.dates());
+    match call.query.get("format") {
+        None | Some("json") => Ok(json_response(
+            StatusCode::OK,
+            &json!({"from": from, "to": to, "priceDate": price_date(), "rows": rows}),
+        )),
+        Some("csv") => {
+            Ok(crate::body::answer(HeaderValue::from_static("text/csv; charset=utf-8"), csv(&rows)))
+        }
+        Some(_) => Err(Problem::bad_request("`format` must be `json` or `csv`".to_owned())),
+    }
+}
+
+async fn list_keys(_: Arc<Gateway>, call: Call) -> Outcome {
+    await_consistency(call.replica(), &call.query).await?;
+    Ok(json_response(
+        StatusCode::OK,
+        &keys(call.replica()).into_iter().map(to_json).collect::<Value>(),
+    ))
+}
+
+/// The key itself is in this answer, and nowhere else.
+async fn create_key(gateway: Arc<Gateway>, call: Call) -> Outcome {
+    let invalid = |problem: String| {
+        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{problem}; nothing was changed"))
+    };
+    let requested: KeyOptions = decode::json(&call.body).map_err(invalid)?;
+    if !requested.sha256.is_empty() {
+        return Err(invalid("the key is generated by the server: omit `sha256`".to_owned()));
+    }
+    let secret = format!("sk-pontoon-{}", hex::lower(&rand::random::<[u8; 24]>()));
+    let created = timestamp(clock::now());
+    let key = KeyOptions {
+        sha256: hex::lower(&Sha256::digest(&secret)),
+        created,
+        by: call.author.clone(),
+        ..requested
+    };
+    key.build(KEY_OWNER).map_err(invalid)?;
+    if gateway.keys.load().len() >= KEYS_MAX {
+        return Err(invalid(format!("there are {KEYS_MAX} keys: revoke some")));
+    }
+    let patch = PatchDocument {
+        set: vec![(key.name.clone(), json!(key).to_string().into(), Expected::Absent)],
+        ..PatchDocument::default()
+    };
+    let taken = Problem::new(
+        StatusCode::CONFLICT,
+        format!("key `{}` already exists: revoke it, or choose another name", key.name),
+    );
+    let mut body = to_json(key);
+    set(&mut body, "key", secret);
+    let mut response =
+        json_response(StatusCode::CREATED, &change_keys(&call, patch, body).await?.ok_or(taken)?);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+async fn revoke_key(_: Arc<Gateway>, call: Call) -> Outcome {
+    let name = call.value(0);
+    let patch = PatchDocument {
+        delete: vec![(name.to_owned(), Expected::Present)],
+        ..PatchDocument::default()
+    };
+    let body = change_keys(&call, patch, json!({"name": name})).await?;
+    Ok(json_response(
+        StatusCode::OK,
+        &body.ok_or_else(|| Problem::not_found(format!("there is no key `{name}`")))?,
+    ))
+}
+
+/// `body` with the progress of the change; `None` if the key is not as expected.
+async fn change_keys(
+    call: &Call,
+    patch: PatchDocument,
+    body: Value,
+) -> Result<Option<Value>, Problem> {
+    let patch = PatchDocument { provider: KEYS.to_owned(), ..patch };
+    match call.replica().propose(Command::patch(patch, &call.author)).await?.reply {
+        Reply::Stored { revision, .. } => Ok(Some(call.applied(revision, body).await)),
+        Reply::Unchanged | Reply::Conflict { .. } => Ok(None),
+        Reply::Refused { reason, .. } => Err(Problem::rejected(&reason)),
+    }
+}
+
+async fn list_cached(gateway: Arc<Gateway>, call: Call) -> Outcome {
+    let all = gateway.cache.gather(&call.context.name, Question::List(filter(&call.query))).await;
+    let (mut total, mut entries) = (0, Vec::new());
+    for (peer, reply) in all.value {
+        total += reply.count;
+        for mut entry in reply.entries.iter().map(|entry| json!(entry)) {
+            set(&mut entry, "peer", peer.as_str());
+            entries.push(entry);
         }
     }
+    Ok(gathered_response(json!({"total": total, "entries": entries}), &all.missing))
+}
 
-    pub(super) async fn ai_keys(&self, head: &Head) -> Result<Response, Problem> {
-        self.read(head).await?;
-        Ok(answer(
-            StatusCode::OK,
-            &keys(&self.parts.store).into_iter().map(shown).collect::<Value>(),
-        ))
-    }
-
-    /// The key itself is in this answer, and nowhere else.
-    pub(super) async fn create_key(&self, asked: &Asked) -> Result<Response, Problem> {
-        let invalid = |problem: String| {
-            Problem::new(
-                StatusCode::UNPROCESSABLE_ENTITY,
-                format!("{problem}; nothing was changed"),
-            )
-        };
-        let wished: KeyOptions = decode::json(&asked.body).map_err(invalid)?;
-        if !wished.sha256.is_empty() {
-            return Err(invalid("the key is generated by the server: omit `sha256`".to_owned()));
-        }
-        let secret = format!("sk-pontoon-{}", hex::lower(&rand::random::<[u8; 24]>()));
-        let created = certificates::instant(i64::try_from(clock::coarse_seconds()).unwrap_or(0));
-        let key = KeyOptions {
-            sha256: hex::lower(&Sha256::digest(&secret)),
-            created,
-            by: asked.head.author.clone(),
-            ..wished
-        };
-        key.build(KEY_OWNER).map_err(invalid)?;
-        if self.gateway().keys.load().len() >= KEYS_MAX {
-            return Err(invalid(format!("there are {KEYS_MAX} keys: revoke some")));
-        }
-        let patch = PatchDocument {
-            set: vec![(key.name.clone(), json!(key).to_string().into(), Expected::Absent)],
-            ..PatchDocument::default()
-        };
-        let taken = Problem::new(
-            StatusCode::CONFLICT,
-            format!("key `{}` already exists: revoke it, or choose another name", key.name),
-        );
-        let mut told = shown(key);
-        set(&mut told, "key", secret);
-        let mut response = answer(
-            StatusCode::CREATED,
-            &self.change_keys(&asked.head, patch, told).await?.ok_or(taken)?,
-        );
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        Ok(response)
-    }
-
-    pub(super) async fn revoke_key(&self, head: &Head, name: &str) -> Result<Response, Problem> {
-        let patch = PatchDocument {
-            delete: vec![(name.to_owned(), Expected::Present)],
-            ..PatchDocument::default()
-        };
-        let told = self.change_keys(head, patch, json!({"name": name})).await?;
-        Ok(answer(
-            StatusCode::OK,
-            &told.ok_or_else(|| Problem::not_found(format!("there is no key `{name}`")))?,
-        ))
-    }
-
-    /// `told` with how far the change has come; `None` where the key is not as expected.
-    async fn change_keys(
-        &self,
-        head: &Head,
-        patch: PatchDocument,
-        mut told: Value,
-    ) -> Result<Option<Value>, Problem> {
-        let store = &self.parts.store;
-        let revision = match store
-            .patch(PatchDocument { provider: KEYS.to_owned(), ..patch }, &head.author)
-            .await?
-        {
-            Reply::Stored { revision, .. } => revision,
-            Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),
-            Reply::Refused { reason, .. } => {
-                return Err(Problem::rejected(&reason));
-            }
-        };
-        let is_applied = match store.cluster().filter(|_| head.query.get("wait") == Some("all")) {
-            Some(cluster) => {
-                cluster.wait_all(revision, self.parts.timeout).await.iter().all(|(_, done)| *done)
-            }
-            None => self.parts.readiness.view.reached(revision, self.parts.timeout).await,
-        };
-        set(&mut told, "revision", revision.0);
-        set(&mut told, "applied", is_applied);
-        Ok(Some(told))
-    }
-
-    pub(super) async fn cached(&self, head: &Head) -> Response {
-        let (mut total, mut entries) = (0, Vec::new());
-        for (peer, reply) in self
-            .gateway()
-            .cache
-            .ask_all(&self.parts.name, Question::List(filter(&head.query)))
-            .await
-        {
-            total += reply.count;
-            for mut entry in reply.entries.iter().map(|entry| json!(entry)) {
-                set(&mut entry, "peer", peer.as_str());
-                entries.push(entry);
-            }
-        }
-        answer(StatusCode::OK, &json!({"total": total, "entries": entries}))
-    }
-
-    pub(super) async fn drop_cached(&self, head: &Head) -> Response {
-        let replies = self
-            .gateway()
-            .cache
-            .ask_all(&self.parts.name, Question::Drop(filter(&head.query)))
-            .await;
-        let peers: Vec<_> = replies.iter().map(|(peer, _)| peer).collect();
-        answer(
-            StatusCode::OK,
-            &json!({"dropped": replies.iter().map(|(_, reply)| reply.count).sum::<usize>(), "peers": peers}),
-        )
-    }
+async fn drop_cached(gateway: Arc<Gateway>, call: Call) -> Outcome {
+    let all = gateway.cache.gather(&call.context.name, Question::Drop(filter(&call.query))).await;
+    let peers: Vec<_> = all.value.iter().map(|(peer, _)| peer).collect();
+    let dropped: usize = all.value.iter().map(|(_, reply)| reply.count).sum();
+    Ok(gathered_response(json!({"dropped": dropped, "peers": peers}), &all.missing))
 }
 
 #[cfg(test)]

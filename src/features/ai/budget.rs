@@ -14,6 +14,7 @@ use pontoon_limits::quota::{Account, Budget, Budgets, RESERVED_WAIT, Refusal, Re
 use pontoon_options::options;
 use pontoon_replica::limits::OnNoQuorum;
 use pontoon_service::ai::Price;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Meter;
@@ -27,7 +28,7 @@ pub(crate) const OUTPUT_ESTIMATE: u64 = 1024;
 const RETRY_WAIT_MAX: Duration = Duration::from_mins(1);
 
 #[options]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct LimitOptions {
     /// Amount per `period`.
@@ -41,7 +42,7 @@ pub struct LimitOptions {
 }
 
 #[options]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsOptions {
     /// Limit on prompt tokens.
@@ -139,7 +140,7 @@ impl LimitsOptions {
 
 impl Limit {
     /// This limit with one account, named `source`, for all callers.
-    pub(crate) fn shared_as(&self, source: &str) -> Arc<Self> {
+    pub fn shared_as(&self, source: &str) -> Arc<Self> {
         let described = format!("{} of {source}", self.described);
         Arc::new(Self { source: Some(source.to_owned()), described, ..self.clone() })
     }

@@ -6,12 +6,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
 use pontoon_peers::ring::Ring;
+use pontoon_peers::{Gathered, Topic};
 
 use super::cache_shard::{Question, Reply, Shard};
 
-/// Of questions to other peers. It never changes: releases differ.
-pub(crate) const TOPIC: &str = "ai-cache";
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const TOPIC: Topic<Question, Reply> =
+    Topic::json("ai-cache", Duration::from_millis(500));
+/// No client of the gateway waits for these calls.
+const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Cache {
@@ -34,36 +36,25 @@ impl Cache {
         question: Question,
     ) -> impl Future<Output = Reply> + Send + use<> {
         let asked = match self.owner(scope) {
-            Some((cluster, peer)) => Ok(cluster.ask_peer(
-                peer,
-                TOPIC,
-                serde_json::to_vec(&question).unwrap_or_default(),
-                ANSWER_TIMEOUT,
-            )),
+            Some((cluster, peer)) => Ok(TOPIC.call(cluster, peer, &question)),
             None => Err(self.shard.lock().answer(question)),
         };
         async move {
             match asked {
-                Ok(remote) => remote
-                    .await
-                    .and_then(|reply| serde_json::from_slice(&reply).ok())
-                    .unwrap_or_default(),
+                Ok(remote) => remote.await.unwrap_or_default(),
                 Err(own) => own,
             }
         }
     }
 
-    /// The replies of all peers in reach, by their names.
-    pub async fn ask_all(&self, own_name: &str, question: Question) -> Vec<(String, Reply)> {
-        let bytes = serde_json::to_vec(&question).unwrap_or_default();
-        let mut replies = vec![(own_name.to_owned(), self.shard.lock().answer(question))];
-        if let Some(cluster) = self.cluster.get() {
-            let told = cluster.ask_others(TOPIC, bytes, 4 * ANSWER_TIMEOUT).await;
-            replies
-                .extend(told.into_iter().filter_map(|(peer, reply)| {
-                    Some((peer, serde_json::from_slice(&reply).ok()?))
-                }));
-        }
-        replies
+    /// The replies of all peers, by their names.
+    pub(crate) async fn gather(
+        &self,
+        own_name: &str,
+        request: Question,
+    ) -> Gathered<Vec<(String, Reply)>> {
+        let topic = Topic { timeout: GATHER_TIMEOUT, ..TOPIC };
+        let others = topic.gather(self.cluster.get(), &request).await;
+        others.with_local(own_name, self.shard.lock().answer(request))
     }
 }

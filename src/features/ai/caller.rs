@@ -6,12 +6,12 @@ use pontoon_http::Exchange;
 use serde_json::Value;
 
 #[derive(Clone, Default, PartialEq)]
-pub(crate) struct Caller {
+pub struct Caller {
     pub key: Option<Arc<str>>,
     /// The hash of the key: a name may be given again, to somebody else.
-    pub(crate) key_sha256: Option<[u8; 32]>,
-    pub(crate) team: Option<Arc<str>>,
-    pub(crate) claims: Option<Arc<Value>>,
+    pub key_sha256: Option<[u8; 32]>,
+    pub team: Option<Arc<str>>,
+    pub claims: Option<Arc<Value>>,
 }
 
 impl Caller {
@@ -19,7 +19,7 @@ impl Caller {
         exchange.record().notes.get().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn note(exchange: &Exchange, change: impl FnOnce(&mut Self)) {
+    pub fn note(exchange: &Exchange, change: impl FnOnce(&mut Self)) {
         change(exchange.record().notes.get_or_insert_default());
     }
 

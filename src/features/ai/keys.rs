@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use pontoon_config::secret::Mark;
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::budget::{Limit, LimitsOptions};
@@ -15,12 +17,13 @@ pub const GROUP: &str = "default";
 
 /// A key as it is configured, or stored in the log.
 #[options]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct KeyOptions {
     /// Name of the key in logs, metrics and the dashboard.
     pub name: String,
     /// SHA-256 of the key, in hex.
+    #[schemars(transform = Mark::Private)]
     pub sha256: String,
     /// Group of a key created through the API.
     pub group: String,
@@ -45,10 +48,10 @@ pub struct Key {
     pub name: Arc<str>,
     pub group: String,
     pub limits: Vec<Arc<Limit>>,
-    pub(crate) team: Option<Arc<str>>,
-    pub(crate) models: Vec<String>,
+    pub team: Option<Arc<str>>,
+    pub models: Vec<String>,
     /// In seconds since 1970.
-    pub(crate) expires: Option<u64>,
+    pub expires: Option<u64>,
 }
 
 fn is_name(name: &str) -> bool {

@@ -1,12 +1,14 @@
 //! What the service `ai` and the middlewares of the AI gateway share. Formats are the business of `pontoon-ai-formats`.
 
+mod api;
 pub mod body;
 pub mod budget;
 pub(crate) mod cache;
 pub mod cache_shard;
-pub(crate) mod caller;
-pub mod credentials;
+pub mod caller;
+mod credentials;
 pub(crate) mod encoding;
+mod feature;
 pub(crate) mod form;
 pub mod gateway;
 pub mod keys;
@@ -14,7 +16,7 @@ pub(crate) mod meter;
 pub mod middleware;
 pub mod models;
 pub(crate) mod passed;
-pub mod peers;
+mod peers;
 pub(crate) mod price;
 pub(crate) mod provider;
 pub mod service;

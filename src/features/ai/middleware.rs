@@ -4,17 +4,16 @@
 //! any service. This is cheap because JSON members stay unparsed (`pontoon_json`), and a delta
 //! is recognized by the bytes of the previous one (`formats/shape.rs`).
 
-mod api_key;
 mod cache;
 mod completion;
 mod content_guard;
 mod deny;
-mod jwt;
+pub mod key_policy;
 mod limit;
 mod llm_guard;
 mod mcp;
-mod resource;
-mod step;
+pub mod resource;
+pub mod step;
 
 use std::sync::Arc;
 
@@ -22,6 +21,7 @@ use pontoon_ai_formats::Format;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{Builder, hub_names};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
+use schemars::{Schema, schema_for};
 use serde_json::Value;
 
 use self::step::Context;
@@ -32,7 +32,22 @@ pub struct Middlewares(pub Arc<Gateway>);
 
 impl Builder for Middlewares {
     fn names(&self) -> Vec<String> {
-        hub_names::ALL.map(str::to_owned).into()
+        hub_names::GATEWAY.map(str::to_owned).into()
+    }
+
+    fn schema(&self, name: &str) -> Option<Schema> {
+        Some(match name.trim_start_matches("chat-completion-") {
+            "ai-quota" | "ai-rate-limit" => schema_for!(limit::Options),
+            "chat-completion" | "messages-api" | "responses-api" => {
+                schema_for!(completion::Options)
+            }
+            "content-guard" => schema_for!(content_guard::Options),
+            "llm-guard" | "llm-guard-custom" => schema_for!(llm_guard::Options),
+            "mcp" => schema_for!(mcp::Options),
+            "parallel-llm-guard" => schema_for!(llm_guard::ParallelOptions),
+            "semantic-cache" => schema_for!(cache::Options),
+            _ => return None,
+        })
     }
 
     fn build(
@@ -41,19 +56,18 @@ impl Builder for Middlewares {
         options: &Value,
         context: &BuildContext<'_>,
     ) -> Option<Result<Shared, BuildError>> {
-        Some(build(hub_names::find(name)?, options, &Context { core: context, gateway: &self.0 }))
+        let name = hub_names::find(name).filter(|name| hub_names::GATEWAY.contains(name))?;
+        Some(build(name, options, &Context { core: context, gateway: &self.0 }))
     }
 }
 
-/// `name` is one of [`hub_names::ALL`].
+/// `name` is one of [`hub_names::GATEWAY`].
 fn build(name: &str, options: &Value, context: &Context<'_>) -> Result<Shared, BuildError> {
     let built = || match name.trim_start_matches("chat-completion-") {
         "ai-quota" => limit::build(typed(options)?, false, context),
         "ai-rate-limit" => limit::build(typed(options)?, true, context),
-        "api-key" | "apiKey" => api_key::build(typed(options)?, context),
         "chat-completion" => completion::build(typed(options)?, Format::Chat, context),
         "content-guard" => content_guard::build(typed(options)?, context),
-        "jwt" => jwt::build(typed(options)?, context),
         "llm-guard" | "llm-guard-custom" => llm_guard::build(typed(options)?, context),
         "mcp" => mcp::build(typed(options)?, context),
         "messages-api" => completion::build(typed(options)?, Format::Messages, context),

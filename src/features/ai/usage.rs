@@ -12,8 +12,7 @@ use std::time::Duration;
 use pontoon_base::cores::PerCore;
 use pontoon_base::{clock, hex, log_throttle};
 use pontoon_cluster::records::{Kind, Write};
-use pontoon_cluster::{Reply, WriteRecords};
-use pontoon_control::documents::Store;
+use pontoon_cluster::{Replica, Reply, WriteRecords};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -123,7 +122,7 @@ impl Writer {
         }
     }
 
-    async fn store(&mut self, store: &Store) -> Result<(), String> {
+    async fn store(&mut self, replica: &Replica) -> Result<(), String> {
         let mut open: Vec<_> = self.0.iter_mut().filter(|(_, kept)| !kept.is_stored).collect();
         for part in open.chunks_mut(WRITES_AT_ONCE) {
             let writes = part.iter().map(|(row, kept)| Write {
@@ -135,7 +134,7 @@ impl Writer {
                 )
             });
             let command = WriteRecords { writes: writes.collect(), fence: None }.into();
-            match store.replica().propose(command).await.map_err(|error| error.to_string())?.reply {
+            match replica.propose(command).await.map_err(|error| error.to_string())?.reply {
                 Reply::Refused { reason, .. } => return Err(reason),
                 _ => part.iter_mut().for_each(|(_, kept)| kept.is_stored = true),
             }
@@ -143,11 +142,11 @@ impl Writer {
         Ok(())
     }
 
-    async fn write(&mut self, ledger: &Ledger, store: &Store) {
+    async fn write(&mut self, ledger: &Ledger, replica: &Replica) {
         self.collect(ledger);
         // During a rolling upgrade the totals wait here.
-        if store.replica().has_records()
-            && let Err(error) = self.store(store).await
+        if replica.has_records()
+            && let Err(error) = self.store(replica).await
             && log_throttle::due("ai", "usage").is_some()
         {
             warn!(error, "AI usage was not stored; it is kept in memory for another attempt");
@@ -158,21 +157,21 @@ impl Writer {
 /// Writes what has changed, until `stop`, and once more after that.
 pub(crate) async fn keep_stored(
     gateway: Arc<Gateway>,
-    store: Store,
+    replica: Replica,
     stop: impl Future<Output = ()>,
 ) {
     let mut writer = Writer::default();
     let regularly = async {
         loop {
             sleep(INTERVAL).await;
-            writer.write(&gateway.ledger, &store).await;
+            writer.write(&gateway.ledger, &replica).await;
         }
     };
     tokio::select! {
         () = regularly => {}
         () = stop => {}
     }
-    if timeout(LAST_WRITE_TIMEOUT, writer.write(&gateway.ledger, &store)).await.is_err() {
+    if timeout(LAST_WRITE_TIMEOUT, writer.write(&gateway.ledger, &replica)).await.is_err() {
         warn!("the latest AI usage was not stored before the shutdown");
     }
 }
@@ -183,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn processes_add_up_and_a_repeated_write_counts_once() {
-        let (store, ledger) = (Store::alone(), Ledger::default());
+        let (replica, ledger) = (Replica::alone(), Ledger::default());
         let row = |key: &str| Row {
             day: today(),
             key: key.into(),
@@ -195,16 +194,16 @@ mod tests {
         for writer in &mut writers {
             for key in ["a", "a", "b"] {
                 ledger.count(row(key), one);
-                writer.write(&ledger, &store).await;
+                writer.write(&ledger, &replica).await;
             }
             writer.0.values_mut().for_each(|kept| kept.is_stored = false);
-            writer.write(&ledger, &store).await;
+            writer.write(&ledger, &replica).await;
         }
-        let rows = Selection::parse(None, None, Some("key")).unwrap().rows(&store).await;
+        let rows = Selection::parse(None, None, Some("key")).unwrap().rows(&replica).await;
         let seen: Vec<_> =
             rows.iter().map(|row| json!([row["key"], row["requests"], row["cost"]])).collect();
         assert_eq!(seen, [json!(["a", 4, 2.0]), json!(["b", 2, 1.0])]);
         let earlier = Selection::parse(Some("2020-01-01"), Some("2020-12-31"), None).unwrap();
-        assert!(earlier.rows(&store).await.is_empty());
+        assert!(earlier.rows(&replica).await.is_empty());
     }
 }

@@ -1,42 +1,38 @@
 //! `api-key`: lets in who has a key, and holds each key to its own limits.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use ::http::HeaderName;
 use ::http::header::AUTHORIZATION;
-use ::http::{HeaderName, Method};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
-use pontoon_ai_formats::Failure;
+use pontoon_ai::budget::{Limit, LimitsOptions};
+use pontoon_ai::caller::Caller;
+use pontoon_ai::keys::{GROUP, Key, KeyOptions, Keys};
+use pontoon_ai::middleware::key_policy::KeyPolicy;
+use pontoon_ai::middleware::resource::unauthorized;
+use pontoon_ai::middleware::step::{Context, Halt, Step};
 use pontoon_base::task::run_blocking;
-use pontoon_base::{clock, hex, wildcard};
+use pontoon_base::{clock, hex};
 use pontoon_config::value::Secret;
 use pontoon_http::{Request, Response};
+use pontoon_identity::credentials;
 use pontoon_middleware::basic_auth::hash::Hash;
 use pontoon_middleware::basic_auth::{COMPARISONS_MAX, PASSWORD_BYTES_MAX};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::user_field::UserField;
 use pontoon_middleware::{Next, Shared};
 use pontoon_replica::limits::OnNoQuorum;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::limit::Cashier;
-use super::resource::unauthorized;
-use super::step::{Context, Halt, Place, Step};
-use crate::body;
-use crate::budget::{Limit, LimitsOptions};
-use crate::caller::Caller;
-use crate::keys::{GROUP, Key, KeyOptions, Keys};
-use crate::passed::{self, Restricted};
-use pontoon_identity::credentials;
-
 /// Requires an API key, and removes it from the request.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Where the key is read from. Default: `Authorization: Bearer`, `X-Api-Key`, `Api-Key` or `X-Goog-Api-Key`.
@@ -57,7 +53,7 @@ pub(super) struct Options {
     on_no_quorum: OnNoQuorum,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Team {
     /// Token bucket limits of the team. Default: none.
@@ -82,7 +78,7 @@ fn team_limits(
     Ok(all)
 }
 
-#[derive(Default, PartialEq, Deserialize)]
+#[derive(Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct KeySource {
     /// Name of a request header.
@@ -142,7 +138,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         compared: Mutex::default(),
         comparisons: Arc::new(Semaphore::new(COMPARISONS_MAX)),
         field: UserField::parse(&options.header_field)?,
-        cashier: Cashier::of_keys(Place::of(context), options.on_no_quorum),
+        policy: KeyPolicy::new(context, options.on_no_quorum),
     };
     Ok(guard.shared())
 }
@@ -162,21 +158,12 @@ struct Guard {
     compared: Mutex<HashMap<Arc<str>, String>>,
     comparisons: Arc<Semaphore>,
     field: Option<UserField>,
-    cashier: Cashier,
+    policy: KeyPolicy,
 }
 
 impl Guard {
     async fn find(&self, given: String, sha256: String) -> Option<Arc<Key>> {
-        let made = || {
-            self.cashier
-                .place
-                .gateway
-                .keys
-                .load()
-                .get(&sha256)
-                .filter(|key| key.group == self.group)
-                .cloned()
-        };
+        let made = || self.policy.replicated_key(&sha256).filter(|key| key.group == self.group);
         let compared = || {
             self.secrets
                 .iter()
@@ -234,26 +221,6 @@ impl Guard {
     }
 }
 
-/// A key that is limited to some models may otherwise only read.
-async fn check_model(key: &Key, request: &mut Request) -> Result<(), Halt> {
-    if key.models.is_empty()
-        || request.method() == Method::GET && !request.headers().contains_key("upgrade")
-    {
-        return Ok(());
-    }
-    if !passed::calls_model(request.method(), &body::path(request)) {
-        let message = format!("the key `{}` may only call its models and read", key.name);
-        return Err(Failure::new(403, "model_not_allowed", message).into());
-    }
-    request.extensions_mut().insert(Restricted);
-    let model = body::model(request).await?;
-    if !model.is_empty() && key.models.iter().any(|pattern| wildcard::matches(pattern, &model)) {
-        return Ok(());
-    }
-    let message = format!("the key `{}` may only request `{}`", key.name, key.models.join("`, `"));
-    Err(Failure::new(403, "model_not_allowed", message).into())
-}
-
 impl Step for Guard {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
         let (key, sha256) = match self.identify(&mut request).await {
@@ -273,15 +240,7 @@ impl Step for Guard {
             (caller.key, caller.key_sha256) = (Some(key.name.clone()), Some(sha256));
             caller.team.clone_from(&key.team);
         });
-        check_model(&key, &mut request).await?;
         let of_team = key.team.as_ref().and_then(|team| self.teams.get(&**team));
-        let limits = match of_team {
-            Some(of_team) => Cow::Owned([&key.limits[..], &of_team[..]].concat()),
-            None => Cow::Borrowed(&key.limits[..]),
-        };
-        if limits.is_empty() {
-            return Ok(next.run(request).await?);
-        }
-        Box::pin(self.cashier.charge(&limits, &key.name, request, next)).await
+        self.policy.enforce(&key, of_team.map(Vec::as_slice), request, next).await
     }
 }

@@ -7,32 +7,33 @@ use ::http::HeaderName;
 use ::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_ai::caller::Caller;
+use pontoon_ai::middleware::resource::{AudienceChecked, unauthorized};
+use pontoon_ai::middleware::step::{Context, Halt, Step};
 use pontoon_ai_formats::Failure;
 use pontoon_ai_formats::json::text;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_http::{FoundToken, Request, Response};
-use pontoon_middleware::claimed::{Names, claim};
-use pontoon_middleware::plugin::config::SECRET_URN;
-use pontoon_middleware::{Next, Shared};
-use serde::Deserialize;
-use serde_json::Value;
-
-use super::resource::{AudienceChecked, unauthorized};
-use super::step::{Context, Halt, Step};
-use crate::caller::Caller;
 use pontoon_identity::claims::{self, Expected};
 use pontoon_identity::client::{self, Client};
 use pontoon_identity::credentials;
 use pontoon_identity::issuer::Issuer;
 use pontoon_identity::key::{Key, Token};
 use pontoon_identity::predicate::{Facts, Predicate};
+use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::plugin::config::SECRET_URN;
+use pontoon_middleware::{Next, Shared};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// The shortest secret that HS256 may have (RFC 7518, 3.2).
 const SECRET_BYTES_MIN: usize = 32;
 
 /// Requires a valid JSON Web Token; others get 401. `exp` and `nbf` are checked if present.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Secret for HS256 to HS512. Default: none.
@@ -40,10 +41,13 @@ pub(super) struct Options {
     /// `signingSecret` is in Base64. Default: false.
     signing_secret_base64_encoded: bool,
     /// Public key for RS, PS and ES 256 to 512, or `EdDSA`: PEM or, in a configuration file, a path. Default: none.
+    #[schemars(transform = Mark::File)]
     public_key: String,
     /// A JSON Web Key Set: the content or, in a configuration file, a path. Default: none.
+    #[schemars(transform = Mark::Credential)]
     jwks_file: String,
     /// URL of a JSON Web Key Set. Keys are cached for 5 minutes, and while the issuer is down. Default: none.
+    #[schemars(transform = Mark::CredentialUrl)]
     jwks_url: String,
     /// Key sets by issuer. Default: none.
     trusted_issuers: Vec<Trusted>,
@@ -56,23 +60,27 @@ pub(super) struct Options {
     /// Allowed clock skew. Default: 0s. Pontoon extension.
     leeway: Duration,
     /// Condition on the claims; 403 if it is false. Default: none.
+    #[schemars(with = "Option<String>")]
     claims: Option<Predicate>,
     /// Query parameter that can carry the token. Default: none.
+    #[schemars(transform = Mark::Public)]
     token_key: String,
     /// Keeps the token in the upstream request. Default: false.
     forward_authorization: bool,
     /// Maps request headers to the claims that they are set to. Default: none.
+    #[schemars(transform = Mark::Public)]
     forward_headers: BTreeMap<String, String>,
     /// Claim for the user in the access log. Default: `sub`.
     username_claim: Option<String>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Trusted {
     /// Value of `iss`.
     issuer: String,
     /// URL of the issuer's key set.
+    #[schemars(transform = Mark::CredentialUrl)]
     jwks_url: String,
 }
 

@@ -1,19 +1,22 @@
 //! `/api/bans`: lists, adds and lifts bans.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use pontoon_bans::index;
-use pontoon_bans::manual::{self, Entry, Error};
 use pontoon_config::value;
+use pontoon_feature::api::{
+    Access, Call, Outcome, Problem, Route, blocking, gathered_response, json_response, page_of,
+    timestamp,
+};
 use pontoon_http::Response;
+use pontoon_peers::Gathered;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::parts::{Asked, Head, Inner};
-use super::problem::Problem;
-use super::{answer, certificates, list};
+use crate::manual::{self, Entry, Error};
+use crate::{Bans, index};
 
 const ADDRESSES_MAX: usize = 10_000;
 const DEFAULT_DURATION: Duration = Duration::from_hours(24);
@@ -21,18 +24,18 @@ const NOT_ENFORCED: &str = "no router has a `ban` middleware, so bans have no ef
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Wanted {
+struct NewBans {
     address: Option<String>,
     addresses: Vec<String>,
     duration: Option<String>,
     reason: String,
 }
 
-fn shown(entry: &Entry) -> Value {
+fn to_json(entry: &Entry) -> Value {
     json!({
         "address": index::text(entry.network),
         "reason": entry.reason,
-        "until": certificates::timestamp(entry.until),
+        "until": timestamp(entry.until),
         "middleware": Some(&entry.middleware).filter(|name| !name.is_empty()),
         "stored": entry.is_stored,
     })
@@ -52,63 +55,68 @@ fn duration(text: &str) -> Result<Duration, Problem> {
     parsed.and_then(value::Duration::positive).ok_or_else(invalid)
 }
 
-impl Inner {
-    /// `search` is an address that the bans cover, or part of their text. Blocks.
-    pub(super) fn bans(&self, head: &Head) -> Response {
-        let search = head.query.get("search").unwrap_or_default().trim();
-        let covered = pontoon_http::networks::network(search).ok();
-        let mut all = self.parts.plugins.loaded.bans.list();
-        all.retain(|entry| match covered {
-            Some(network) => entry.network.contains(&network) || network.contains(&entry.network),
-            None => {
-                search.is_empty()
-                    || [&index::text(entry.network), &entry.reason, &entry.middleware]
-                        .iter()
-                        .any(|text| text.contains(search))
-            }
-        });
-        list::page_of(all, &head.query, |entry| shown(&entry))
-    }
+pub(crate) fn routes(bans: &Arc<Bans>) -> Vec<Route> {
+    vec![
+        Route::new("GET", "/api/bans", Access::Read, bans, |bans, call| {
+            blocking(move || Ok(list(&bans, &call)))
+        }),
+        Route::new("POST", "/api/bans", Access::Write, bans, add),
+        Route::new("DELETE", "/api/bans/{address}", Access::Write, bans, remove),
+        Route::new("DELETE", "/api/bans/{address}/{bits}", Access::Write, bans, remove),
+    ]
+}
 
-    pub(super) async fn add_bans(&self, asked: &Asked) -> Result<Response, Problem> {
-        let wanted: Wanted = serde_json::from_slice(&asked.body)
-            .map_err(|error| Problem::bad_request(format!("the body must be JSON with `addresses`, and may have `duration` and `reason`: {error}")))?;
-        let networks =
-            wanted.address.iter().chain(&wanted.addresses).map(|text| manual::network(text));
-        let networks = networks.collect::<Result<BTreeSet<_>, _>>()?;
-        if !(1..=ADDRESSES_MAX).contains(&networks.len()) {
-            return Err(Problem::bad_request(format!(
-                "give 1 to {ADDRESSES_MAX} addresses; nothing was changed"
-            )));
+/// `search` is an address that the bans cover, or part of their text. Blocks.
+fn list(bans: &Bans, call: &Call) -> Response {
+    let search = call.query.get("search").unwrap_or_default().trim();
+    let covered = pontoon_http::networks::network(search).ok();
+    let mut all = bans.list();
+    all.retain(|entry| match covered {
+        Some(network) => entry.network.contains(&network) || network.contains(&entry.network),
+        None => {
+            search.is_empty()
+                || [&index::text(entry.network), &entry.reason, &entry.middleware]
+                    .iter()
+                    .any(|text| text.contains(search))
         }
-        let duration = wanted.duration.as_deref().map_or(Ok(DEFAULT_DURATION), duration)?;
-        let reason = if wanted.reason.is_empty() {
-            format!("added by {}", asked.head.author)
-        } else {
-            wanted.reason
-        };
-        let bans = &self.parts.plugins.loaded.bans;
-        self.await_records().await;
-        let revision = bans.add(self.replica(), &networks, duration, &reason).await?;
-        let until = certificates::timestamp(pontoon_base::clock::now() + duration);
-        let warnings = Vec::from_iter((!bans.are_enforced()).then_some(NOT_ENFORCED));
-        let addresses: Vec<_> = networks.into_iter().map(index::text).collect();
-        let body = json!({"addresses": addresses, "until": until, "warnings": warnings});
-        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head, revision, body).await))
-    }
+    });
+    page_of(all, &call.query, |entry| to_json(&entry))
+}
 
-    pub(super) async fn remove_bans(&self, asked: &Asked) -> Result<Response, Problem> {
-        let parts: Vec<_> =
-            (0..asked.values.0.len()).map(|place| asked.values.text(place)).collect();
-        let network = manual::network(&parts.join("/"))?;
-        self.replica().linearizable().await?;
-        let (revision, removed) =
-            self.parts.plugins.loaded.bans.remove(self.replica(), network).await?;
-        Ok(answer(
-            StatusCode::OK,
-            &self.with_progress(&asked.head, revision, json!({"removed": removed})).await,
+async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
+    let new: NewBans = serde_json::from_slice(&call.body).map_err(|error| {
+        Problem::bad_request(format!(
+            "the body must be JSON with `addresses`, and may have `duration` and `reason`: {error}"
         ))
+    })?;
+    let networks = new.address.iter().chain(&new.addresses).map(|text| manual::network(text));
+    let networks = networks.collect::<Result<BTreeSet<_>, _>>()?;
+    if !(1..=ADDRESSES_MAX).contains(&networks.len()) {
+        return Err(Problem::bad_request(format!(
+            "give 1 to {ADDRESSES_MAX} addresses; nothing was changed"
+        )));
     }
+    let duration = new.duration.as_deref().map_or(Ok(DEFAULT_DURATION), duration)?;
+    let reason =
+        if new.reason.is_empty() { format!("added by {}", call.author) } else { new.reason };
+    call.progress.records_available().await;
+    let revision = bans.add(call.replica(), &networks, duration, &reason).await?;
+    let until = timestamp(pontoon_base::clock::now() + duration);
+    let warnings = Vec::from_iter((!bans.are_enforced()).then_some(NOT_ENFORCED));
+    let addresses: Vec<_> = networks.into_iter().map(index::text).collect();
+    let body = json!({"addresses": addresses, "until": until, "warnings": warnings});
+    Ok(json_response(StatusCode::OK, &call.applied(revision, body).await))
+}
+
+async fn remove(bans: Arc<Bans>, call: Call) -> Outcome {
+    let network = manual::network(&call.values.join("/"))?;
+    call.replica().linearizable().await?;
+    let Gathered { value, missing } = bans.remove(call.replica(), network).await;
+    let (revision, removed) = value.map_err(|error| match error {
+        Error::NotBanned(_) => Problem::from(error).with_missing_peers(&missing),
+        error => error.into(),
+    })?;
+    Ok(gathered_response(call.applied(revision, json!({"removed": removed})).await, &missing))
 }
 
 impl From<Error> for Problem {

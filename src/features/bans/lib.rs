@@ -4,6 +4,8 @@
 //! without a quorum (`tally.rs`). The leader then stores the ban as a record, at a bounded rate (`peers.rs`). Requests look records up
 //! in an index (`index.rs`), and operators change them through `manual.rs`.
 
+mod api;
+mod feature;
 mod filter;
 pub mod index;
 mod jail;
@@ -19,7 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pontoon_cluster::records::Kind;
-use pontoon_http::networks::Networks;
+use pontoon_http::networks::{self, Networks};
+use pontoon_startup::Startup;
 use tokio::sync::Notify;
 
 use self::index::Index;
@@ -84,4 +87,14 @@ impl Bans {
         }
         result
     }
+}
+
+/// Of all entry points. An invalid entry stops the start elsewhere.
+pub fn trusted_proxies(startup: &Startup) -> Networks {
+    let listed = startup.entry_points.values().flat_map(|entry_point| {
+        let of_protocol =
+            entry_point.proxy_protocol.iter().flat_map(|options| &options.trusted_ips);
+        entry_point.forwarded_headers.trusted_ips.iter().chain(of_protocol)
+    });
+    listed.filter_map(|entry| networks::network(entry).ok()).collect()
 }

@@ -8,6 +8,7 @@ use pontoon_base::clock;
 use pontoon_cluster::records::{Kind, Table, Write};
 use pontoon_cluster::{Replica, Revision, WriteError};
 use pontoon_http::networks::{self, NetworkError};
+use pontoon_peers::Gathered;
 use tokio::time::Instant;
 
 use crate::index;
@@ -128,9 +129,9 @@ impl Bans {
         &self,
         replica: &Replica,
         lifted: IpNet,
-    ) -> Result<(Revision, usize), Error> {
+    ) -> Gathered<Result<(Revision, usize), Error>> {
         // First, so that no provisional ban is stored after its removal.
-        let provisional = self.forget(replica.cluster(), lifted).await;
+        let Gathered { value: provisional, missing } = self.forget(replica.cluster(), lifted).await;
         let (mut writes, mut wider) = (Vec::new(), None);
         for entry in stored(replica.records().of(Kind::Bans)) {
             if lifted.contains(&entry.network) {
@@ -140,13 +141,14 @@ impl Bans {
                 wider = Some(entry.network);
             }
         }
-        match (writes.len().max(provisional), wider) {
+        let value = match (writes.len().max(provisional), wider) {
             (0, None) => Err(Error::NotBanned(index::text(lifted))),
             (0, Some(wider)) => {
                 Err(Error::Within { given: index::text(lifted), wider: index::text(wider) })
             }
-            (count, _) => Ok((self.commit(replica, &writes).await?, count)),
-        }
+            (count, _) => self.commit(replica, &writes).await.map(|revision| (revision, count)),
+        };
+        Gathered { value, missing }
     }
 
     async fn commit(&self, replica: &Replica, writes: &[Write]) -> Result<Revision, Error> {

@@ -9,6 +9,7 @@ use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_cluster::{Cluster, Replica};
+use pontoon_peers::{Gathered, Topic};
 use serde::{Deserialize, Serialize};
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,9 +18,9 @@ use tracing::{info, warn};
 use crate::tally::Provisional;
 use crate::{Bans, Rule, index};
 
-/// Of questions to other peers. It never changes: releases differ.
-const TOPIC: &str = "bans";
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The response is the number of lifted bans.
+const TOPIC: Topic<Message, usize> = Topic::json("bans", Duration::from_secs(2));
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const SEND_INTERVAL: Duration = Duration::from_millis(50);
 /// With [`STORED_AT_ONCE`], the most that any number of attackers can make a peer write to the log.
 const STORE_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,17 +42,11 @@ enum Message {
 
 impl Bans {
     /// Loads the stored bans, and goes on in `tasks`.
-    pub async fn start(self: &Arc<Self>, replica: &Replica, tasks: &Group) {
+    pub(crate) async fn start_sharing(self: &Arc<Self>, replica: &Replica, tasks: &Group) {
         self.index.start(replica, tasks).await;
         if let Some(cluster) = replica.cluster() {
             let bans = self.clone();
-            cluster.answer_others(
-                TOPIC,
-                Arc::new(move |question| {
-                    serde_json::to_vec(&bans.receive(serde_json::from_slice(question.bytes).ok()?))
-                        .ok()
-                }),
-            );
+            TOPIC.serve(cluster, move |_, message| Some(bans.receive(message)));
             tasks.spawn_until_stopped(self.clone().follow_members(cluster.clone()));
         }
         tasks.spawn_until_stopped(self.clone().run(replica.clone()));
@@ -97,11 +92,10 @@ impl Bans {
         for ((rule, network), count) in unsent {
             by_rule.entry(rule).or_default().push((network, count));
         }
-        let (message, status) =
-            (encode(&Message::Failures(by_rule.into_iter().collect())), cluster.status());
-        for peer in status.peers.into_iter().filter(|peer| peer.name != status.name) {
-            drop(cluster.ask_peer(peer.name, TOPIC, message.clone(), ANSWER_TIMEOUT));
-        }
+        let status = cluster.status();
+        let others =
+            status.peers.into_iter().map(|peer| peer.name).filter(|name| *name != status.name);
+        TOPIC.notify(cluster, others, &Message::Failures(by_rule.into_iter().collect()));
     }
 
     /// Returns how many bans were lifted.
@@ -124,15 +118,14 @@ impl Bans {
     }
 
     /// Has all reachable peers forget the failures and provisional bans within `network`. Returns the most bans that one had.
-    pub(crate) async fn forget(&self, cluster: Option<&Cluster>, network: IpNet) -> usize {
+    pub(crate) async fn forget(
+        &self,
+        cluster: Option<&Cluster>,
+        network: IpNet,
+    ) -> Gathered<usize> {
         let own = self.receive(Message::Lifted(network));
-        let Some(cluster) = cluster else { return own };
-        let answers =
-            cluster.ask_others(TOPIC, encode(&Message::Lifted(network)), ANSWER_TIMEOUT).await;
-        answers
-            .iter()
-            .filter_map(|(_, count)| serde_json::from_slice(count).ok())
-            .fold(own, usize::max)
+        let others = TOPIC.gather(cluster, &Message::Lifted(network)).await;
+        others.map(|counts| counts.into_iter().map(|(_, count)| count).fold(own, usize::max))
     }
 
     async fn store(&self, replica: &Replica) {
@@ -189,7 +182,7 @@ impl Bans {
                 // Without a middleware, a name server is not asked every few seconds for nothing.
                 let is_needed = before.is_empty() || self.are_enforced();
                 let resolved = if is_needed {
-                    timeout(ANSWER_TIMEOUT, lookup_host(peer.address.clone()))
+                    timeout(LOOKUP_TIMEOUT, lookup_host(peer.address.clone()))
                         .await
                         .ok()
                         .and_then(Result::ok)
@@ -210,8 +203,4 @@ impl Bans {
             }
         }
     }
-}
-
-fn encode(message: &Message) -> Vec<u8> {
-    serde_json::to_vec(message).unwrap_or_default()
 }

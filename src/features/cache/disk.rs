@@ -101,7 +101,7 @@ pub(crate) struct Disk {
 }
 
 /// What is wrong with the startup option `httpCache`.
-pub fn problem(startup: &Startup) -> Option<String> {
+pub(crate) fn problem(startup: &Startup) -> Option<String> {
     let options = startup.http_cache.as_ref()?;
     let real =
         |path: &str| fs::canonicalize(path).or_else(|_missing| std::path::absolute(path)).ok();

@@ -4,11 +4,13 @@
 //! `middleware.rs`; concurrent misses share one fetch (`fetch.rs`) and read its body while it arrives (`fill.rs`). `policy.rs`
 //! decides what is stored and for how long. Bodies never enter the Raft log: only purges do (`purge.rs`).
 
+mod api;
 mod budget;
 mod codec;
 mod directives;
 mod disk;
 mod entry;
+mod feature;
 mod fetch;
 mod fetchers;
 mod fill;
@@ -29,19 +31,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Once, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use pontoon_peers::lag::Monitored;
 use pontoon_middleware::guard::Access;
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
+use pontoon_peers::lag::Monitored;
 use pontoon_startup::Startup;
+use schemars::{Schema, schema_for};
 use serde_json::Value;
 
 use self::disk::Disk;
 use self::options::{Options, Settings};
 use self::store::Store;
-
-pub use self::disk::problem as startup_problem;
 
 /// Traefik Hub uses both.
 const NAMES: [&str; 2] = ["httpCache", "cache"];
@@ -69,15 +70,7 @@ impl Caches {
         })
     }
 
-    /// Nothing runs in the background until a middleware is built.
-    pub fn attach(self: &Arc<Self>, node: &Arc<Monitored>) {
-        self.node.get_or_init(|| node.clone());
-        if let Some(cluster) = node.replica.cluster() {
-            self.answer_peers(cluster);
-        }
-    }
-
-    fn start(self: &Arc<Self>) {
+    fn start_tasks(self: &Arc<Self>) {
         let Some(node) = self.node.get() else { return };
         self.started.call_once(|| {
             node.lag(tokio::time::Instant::now());
@@ -130,6 +123,10 @@ impl Builder for Middlewares {
         Access::Open
     }
 
+    fn schema(&self, _name: &str) -> Option<Schema> {
+        Some(schema_for!(Options))
+    }
+
     fn build(
         &self,
         name: &str,
@@ -140,7 +137,7 @@ impl Builder for Middlewares {
         let options = typed::<Options>(options).map_err(BuildError::Other);
         let settings = options.and_then(|options| Settings::new(&options, context));
         let built = settings.map(|settings| {
-            self.0.start();
+            self.0.start_tasks();
             Arc::new(middleware::Cache(self.0.store(context.name, settings))) as Shared
         });
         Some(built.map_err(|error| BuildError::Other(format!("plugin `{name}`: {error}"))))

@@ -12,7 +12,9 @@ use http::HeaderName;
 use parking_lot::Mutex;
 use pontoon_base::log_throttle;
 use pontoon_cluster::Cluster;
+use pontoon_feature::Context;
 use pontoon_peers::ring::Ring;
+use pontoon_peers::{Codec, Gathered, Topic};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -24,16 +26,27 @@ use crate::fetch::Fetch;
 use crate::fetchers::{Claim, Fetchers};
 use crate::flights::{Progress, WAIT_MAX};
 use crate::key::{Digest, Privacy};
+use crate::report::Statistics;
 
-/// Of questions to other peers. It never changes: releases differ.
-const TOPIC: &str = "http-cache";
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// All topics share this name. Each request is an enum, whose variant selects the handler.
+const NAME: &str = "http-cache";
+const INVALIDATE: Topic<InvalidateRequest, ()> =
+    Topic { response: Codec::EMPTY, ..Topic::json(NAME, Duration::from_secs(3)) };
+const STATISTICS: Topic<StatisticsRequest, Statistics> = Topic::json(NAME, Duration::from_secs(2));
+const EXPLAIN: Topic<ExplainRequest, Option<String>> = Topic::json(NAME, Duration::from_secs(2));
+const OWNER: Topic<OwnerRequest, Claim> = Topic::json(NAME, FETCH_TIMEOUT);
+const GET: Topic<GetRequest, GetResponse> = Topic {
+    name: NAME,
+    timeout: FETCH_TIMEOUT,
+    request: Codec::JSON,
+    response: Codec { encode: GetResponse::encode, decode: GetResponse::decode },
+};
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Of one message, and so of each interval.
 const UNSENT_BYTES_MAX: usize = 400 << 10;
 const POLL: Duration = Duration::from_millis(20);
-/// An answer has at most 1 MiB, and is made on a thread of the cluster.
+/// A response to a peer has at most 1 MiB.
 const SHARED_BYTES_MAX: u64 = 900 << 10;
 
 /// Names of middlewares, each with a URL.
@@ -50,29 +63,33 @@ pub(crate) struct State {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Question {
+enum InvalidateRequest {
     Invalidate(Invalidations),
-    Statistics,
-    Explain {
-        middleware: String,
-        url: String,
-    },
-    /// Who fetches this variant? The asking peer does, if nobody does or `instead_of` was to.
-    Claim {
-        id: Digest,
-        instead_of: Option<Claim>,
-    },
-    /// The asking peer is receiving this variant, whoever fetched it before.
-    Announce(Digest),
-    Get {
-        middleware: Arc<str>,
-        url: Arc<str>,
-        id: Digest,
-        privacy: Privacy,
-    },
 }
 
-/// An answer to [`Question::Get`]. That of `Entry` is followed by a line break and the entry.
+#[derive(Serialize, Deserialize)]
+enum StatisticsRequest {
+    Statistics,
+}
+
+#[derive(Serialize, Deserialize)]
+enum ExplainRequest {
+    Explain { middleware: String, url: String },
+}
+
+#[derive(Serialize, Deserialize)]
+enum OwnerRequest {
+    /// Who fetches this variant? The caller does, if nobody does or `instead_of` was to.
+    Claim { id: Digest, instead_of: Option<Claim> },
+    /// The caller is receiving this variant, whoever fetched it before.
+    Announce(Digest),
+}
+
+#[derive(Serialize, Deserialize)]
+enum GetRequest {
+    Get { middleware: Arc<str>, url: Arc<str>, id: Digest, privacy: Privacy },
+}
+
 #[derive(Serialize, Deserialize)]
 enum Offer {
     Entry,
@@ -83,40 +100,62 @@ enum Offer {
     Missing,
 }
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_default()
+/// On the wire, [`Offer::Entry`] is followed by a line break and the entry.
+struct GetResponse {
+    offer: Offer,
+    entry: Vec<u8>,
+}
+
+impl GetResponse {
+    fn without_entry(offer: Offer) -> Self {
+        Self { offer, entry: Vec::new() }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let offer = serde_json::to_vec(&self.offer).unwrap_or_default();
+        if self.entry.is_empty() { offer } else { [&*offer, b"\n", &self.entry].concat() }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+        let offer = serde_json::from_slice(parts.next()?).ok()?;
+        Some(Self { offer, entry: parts.next().unwrap_or_default().to_vec() })
+    }
 }
 
 impl Caches {
-    pub(crate) fn answer_peers(self: &Arc<Self>, cluster: &Cluster) {
-        let caches = Arc::downgrade(self);
-        let answer = move |question: &pontoon_cluster::Question<'_>| {
-            Some(
-                caches
-                    .upgrade()?
-                    .answer(question.peer, serde_json::from_slice(question.bytes).ok()?),
-            )
-        };
-        cluster.answer_others(TOPIC, Arc::new(answer));
+    pub(crate) fn serve_peers(self: &Arc<Self>, cluster: &Cluster) {
+        INVALIDATE.serve_with(cluster, self, |caches, _, InvalidateRequest::Invalidate(all)| {
+            for (middleware, url) in all {
+                caches.named(&middleware).iter().for_each(|store| store.invalidate(&url));
+            }
+        });
+        OWNER.serve_with(cluster, self, Self::assign_fetcher);
+        GET.serve_with(
+            cluster,
+            self,
+            |caches, _, GetRequest::Get { middleware, url, id, privacy }| {
+                caches.offer(&middleware, &url, &id, privacy).map_or_else(
+                    GetResponse::without_entry,
+                    |entry| GetResponse { offer: Offer::Entry, entry },
+                )
+            },
+        );
+        STATISTICS.serve_with(cluster, self, |caches, _, _| caches.statistics());
+        EXPLAIN.serve_with(
+            cluster,
+            self,
+            |caches, _, ExplainRequest::Explain { middleware, url }| {
+                caches.describe(&middleware, &url)
+            },
+        );
     }
 
-    fn answer(&self, peer: &str, question: Question) -> Vec<u8> {
-        match question {
-            Question::Invalidate(all) => {
-                for (middleware, url) in all {
-                    self.named(&middleware).iter().for_each(|store| store.invalidate(&url));
-                }
-                Vec::new()
-            }
-            Question::Statistics => encode(&self.statistics()),
-            Question::Explain { middleware, url } => encode(&self.describe(&middleware, &url)),
-            Question::Claim { id, instead_of } => {
-                encode(&self.peers.fetchers.lock().claim(id, peer, instead_of.as_ref()))
-            }
-            Question::Announce(id) => encode(&self.peers.fetchers.lock().assign(id, peer)),
-            Question::Get { middleware, url, id, privacy } => {
-                self.offer(&middleware, &url, &id, privacy).unwrap_or_else(|offer| encode(&offer))
-            }
+    fn assign_fetcher(&self, peer: &str, request: OwnerRequest) -> Claim {
+        let mut fetchers = self.peers.fetchers.lock();
+        match request {
+            OwnerRequest::Claim { id, instead_of } => fetchers.claim(id, peer, instead_of.as_ref()),
+            OwnerRequest::Announce(id) => fetchers.assign(id, peer),
         }
     }
 
@@ -137,15 +176,7 @@ impl Caches {
             drop(flights);
             let is_small = entry.size() <= SHARED_BYTES_MAX;
             return is_small
-                .then(|| {
-                    [
-                        &*encode(&Offer::Entry),
-                        b"\n",
-                        &codec::encode(entry, ""),
-                        entry.content.bytes(),
-                    ]
-                    .concat()
-                })
+                .then(|| [&*codec::encode(entry, ""), entry.content.bytes()].concat())
                 .ok_or(Offer::Unshared);
         }
         let is_fetching = flights.of(url).iter().any(|flight| {
@@ -167,41 +198,52 @@ impl Caches {
         })
     }
 
-    /// The question is on its way whether or not the answer is waited for.
-    fn ask_owner(
+    /// The request is sent even if the future is dropped.
+    fn call_owner(
         &self,
         cluster: &Cluster,
         url: &str,
-        question: Question,
-    ) -> impl Future<Output = Option<Vec<u8>>> + use<> {
-        let asked = match self.peers.ring.owner(cluster, url) {
-            Some(owner) => Ok(cluster.ask_peer(owner, TOPIC, encode(&question), ANSWER_TIMEOUT)),
-            None => Err(self.answer(&cluster.status().name, question)),
+        request: OwnerRequest,
+    ) -> impl Future<Output = Option<Claim>> + use<> {
+        let call = match self.peers.ring.owner(cluster, url) {
+            Some(owner) => Ok(OWNER.call(cluster, owner, &request)),
+            None => Err(self.assign_fetcher(&cluster.status().name, request)),
         };
         async move {
-            match asked {
+            match call {
                 Ok(remote) => remote.await,
                 Err(own) => Some(own),
             }
         }
     }
 
-    /// Name and answer of this peer and of all that can be reached.
-    pub(crate) async fn ask_all<T: serde::de::DeserializeOwned>(
+    /// Sorted by peer.
+    pub(crate) async fn gather_statistics(
         &self,
-        own_name: &str,
-        question: Question,
-    ) -> Vec<(String, T)> {
-        let mut answers = match self.node.get().and_then(|node| node.replica.cluster()) {
-            Some(cluster) => cluster.ask_others(TOPIC, encode(&question), 4 * ANSWER_TIMEOUT).await,
-            None => Vec::new(),
-        };
-        answers.push((own_name.to_owned(), self.answer(own_name, question)));
-        answers.sort();
-        answers
-            .into_iter()
-            .filter_map(|(peer, answer)| Some((peer, serde_json::from_slice(&answer).ok()?)))
-            .collect()
+        context: &Context,
+    ) -> Gathered<Vec<(String, Statistics)>> {
+        let others =
+            STATISTICS.gather(context.replica.cluster(), &StatisticsRequest::Statistics).await;
+        let mut all = others.with_local(&context.name, self.statistics());
+        all.value.sort_by(|(one, _), (other, _)| one.cmp(other));
+        all
+    }
+
+    /// [`Self::describe`] of each peer that has the middleware, sorted by peer.
+    pub(crate) async fn gather_states(
+        &self,
+        context: &Context,
+        middleware: &str,
+        url: String,
+    ) -> Gathered<Vec<(String, String)>> {
+        let own = self.describe(middleware, &url);
+        let request = ExplainRequest::Explain { middleware: middleware.to_owned(), url };
+        let mut all = EXPLAIN
+            .gather(context.replica.cluster(), &request)
+            .await
+            .with_local(&context.name, own);
+        all.value.sort();
+        all.map(|all| all.into_iter().filter_map(|(peer, state)| Some((peer, state?))).collect())
     }
 
     /// Has the other peers invalidate `url` within moments.
@@ -224,12 +266,14 @@ impl Caches {
         loop {
             self.peers.has_unsent.notified().await;
             let (unsent, _) = std::mem::take(&mut *self.peers.unsent.lock());
-            let (message, status) = (encode(&Question::Invalidate(unsent)), cluster.status());
-            for peer in
-                status.peers.into_iter().filter(|peer| peer.reachable && peer.name != status.name)
-            {
-                drop(cluster.ask_peer(peer.name, TOPIC, message.clone(), INVALIDATION_TIMEOUT));
-            }
+            let status = cluster.status();
+            let others =
+                status.peers.into_iter().filter(|peer| peer.reachable && peer.name != status.name);
+            INVALIDATE.notify(
+                &cluster,
+                others.map(|peer| peer.name),
+                &InvalidateRequest::Invalidate(unsent),
+            );
             sleep(SEND_INTERVAL).await;
         }
     }
@@ -250,23 +294,21 @@ impl Fetch {
             let claim = if let Some(claim) = ask_again.take() {
                 claim
             } else {
-                let question = Question::Claim { id, instead_of: instead_of.take() };
-                let answer = store.caches.ask_owner(cluster, &self.key.url, question).await?;
-                serde_json::from_slice::<Claim>(&answer).ok().filter(|claim| claim.peer != own)?
+                let request = OwnerRequest::Claim { id, instead_of: instead_of.take() };
+                let claim = store.caches.call_owner(cluster, &self.key.url, request).await;
+                claim.filter(|claim| claim.peer != own)?
             };
-            let get = Question::Get {
+            let get = GetRequest::Get {
                 middleware: store.name.clone(),
                 url: self.key.url.clone(),
                 id,
                 privacy: self.key.privacy,
             };
-            let answer = cluster
-                .ask_peer(claim.peer.clone(), TOPIC, encode(&get), ANSWER_TIMEOUT)
-                .await
-                .unwrap_or_default();
-            let mut parts = answer.splitn(2, |byte| *byte == b'\n');
-            match serde_json::from_slice(parts.next()?).unwrap_or(Offer::Missing) {
-                Offer::Entry => return self.accept(parts.next()?),
+            let response = GET.call(cluster, claim.peer.clone(), &get).await;
+            let GetResponse { offer, entry } =
+                response.unwrap_or(GetResponse::without_entry(Offer::Missing));
+            match offer {
+                Offer::Entry => return self.accept(&entry),
                 Offer::Unshared => return None,
                 Offer::Pending => sleep(POLL.max(flight.began.elapsed() / 8)).await,
                 Offer::Missing => instead_of = Some(claim),
@@ -297,7 +339,7 @@ impl Fetch {
             return;
         };
         flight.aim_at(id);
-        drop(store.caches.ask_owner(cluster, &self.key.url, Question::Announce(id)));
+        drop(store.caches.call_owner(cluster, &self.key.url, OwnerRequest::Announce(id)));
     }
 
     fn accept(&self, mut bytes: &[u8]) -> Option<Arc<Entry>> {

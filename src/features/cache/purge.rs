@@ -195,7 +195,7 @@ impl Caches {
         let revision = write(replica, purge.keys()?).await?;
         // Without a cluster the record is lost at a restart, so the files have to be gone by now.
         if let Some(disk) = self.disk.as_ref().filter(|_| replica.cluster().is_none()) {
-            self.start();
+            self.start_tasks();
             disk.settle(replica).await;
         }
         Ok(revision)

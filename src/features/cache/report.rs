@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::{HeaderMap, Method, Uri};
+use pontoon_feature::Context;
 use pontoon_observe::family::{Family, Label, Point, Value};
+use pontoon_peers::Gathered;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::key::{self, Privacy};
 use crate::middleware::bypasses;
-use crate::peers::Question;
 use crate::status::RESULTS;
 use crate::store::Store;
 use crate::{Caches, reason};
@@ -94,11 +95,6 @@ impl Caches {
         Statistics { middlewares, disk }
     }
 
-    /// Of all peers that can be reached, by name.
-    pub async fn all_statistics(&self, own_name: &str) -> Vec<(String, Statistics)> {
-        self.ask_all(own_name, Question::Statistics).await
-    }
-
     pub fn families(&self) -> Vec<Family> {
         let Statistics { middlewares, disk } = self.statistics();
         let gauges = |pick: fn(&Size) -> u64| {
@@ -153,35 +149,24 @@ impl Caches {
             .collect()
     }
 
-    /// The last failure of the disk tier, if it is recent.
-    pub fn disk_error(&self) -> Option<String> {
-        self.disk.as_ref()?.error()
-    }
-
     /// What the cache `middleware` of each peer knows of a request. Empty if that is no cache.
-    pub async fn explain(
+    pub(crate) async fn states(
         &self,
-        own_name: &str,
+        context: &Context,
         middleware: &str,
         request: &http::request::Parts,
-    ) -> Vec<(String, String)> {
-        let Some(store) = self.named(middleware).pop() else { return Vec::new() };
+    ) -> Gathered<Vec<(String, String)>> {
+        let Some(store) = self.named(middleware).pop() else { return Gathered::default() };
         let (method, uri, headers): (&Method, &Uri, &HeaderMap) =
             (&request.method, &request.uri, &request.headers);
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         if let Some(reason) = bypasses(method, target, headers, &store.settings) {
-            return vec![(own_name.to_owned(), format!("bypassed: {}", reason.text))];
+            return Gathered::default()
+                .with_local(&context.name, format!("bypassed: {}", reason.text));
         }
         let host =
             headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        self.ask_all(
-            own_name,
-            Question::Explain {
-                middleware: middleware.to_owned(),
-                url: key::url(host, "", target),
-            },
-        )
-        .await
+        self.gather_states(context, middleware, key::url(host, "", target)).await
     }
 
     pub(crate) fn describe(&self, middleware: &str, url: &str) -> Option<String> {

@@ -1,102 +1,123 @@
-//! `/api/plugins`, `/api/waf` and `/api/geoip`: what plugins and firewalls do on all peers, and the installation of their files.
+//! `/api/waf`: the incidents of all peers, and the installation of a rule set.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
-use pontoon_ai_formats::json::set;
-use pontoon_control::documents::PublishError;
-use pontoon_http::{Response, geo};
-use pontoon_plugins::{Error, Upload};
+use pontoon_artifacts::Slot;
+use pontoon_cluster::Cluster;
+use pontoon_feature::api::{
+    Access, Call, Outcome, Problem, Route, gathered_response, json_response,
+};
+use pontoon_peers::{Gathered, Topic};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::answer;
-use super::parts::{Asked, Head, Inner};
-use super::problem::Problem;
+use crate::incidents::{Incident, Proposal, Proposals};
+use crate::{Firewalls, rule_set};
 
-impl Inner {
-    pub(super) async fn plugins(&self) -> Response {
-        answer(StatusCode::OK, &json!(self.parts.plugins.usage().await))
-    }
+/// WebAssembly plugins use this name too, with another request.
+const TOPIC: Topic<Request, Report> = Topic::json("plugins", Duration::from_secs(1));
+const INCIDENTS_MAX: usize = 50;
+const PROPOSALS_MAX: usize = 100;
 
-    pub(super) async fn firewalls(&self) -> Response {
-        let (incidents, proposals) = self.parts.plugins.latest().await;
-        let firewalls = &self.parts.plugins.loaded.firewalls;
-        let rule_set = match &**firewalls.rule_set.load() {
-            Ok(set) => set.describe(),
-            Err(reason) => json!({ "missing": reason }),
-        };
-        let all = json!({"ruleSet": rule_set, "middlewares": firewalls.describe(), "incidents": incidents, "proposals": proposals});
-        answer(StatusCode::OK, &all)
-    }
-
-    pub(super) async fn incident(&self, id: &str) -> Result<Response, Problem> {
-        let detail = "no reachable peer knows this id: each keeps its last 4096 blocked requests until it exits. The \
-                      ids of plugin failures are in the log";
-        let found = self.parts.plugins.incident(&id.trim().to_ascii_lowercase()).await;
-        Ok(answer(StatusCode::OK, &json!(found.ok_or_else(|| Problem::not_found(detail))?)))
-    }
-
-    pub(super) async fn install_rules(&self, asked: &Asked) -> Result<Response, Problem> {
-        let plugins = &self.parts.plugins;
-        let set = plugins.install(upload(asked)?).await?;
-        Ok(answer(
-            StatusCode::OK,
-            &json!({"ruleSet": set.describe(), "applied": plugins.has_rule_set(&set.origin)}),
-        ))
-    }
-
-    /// The databases of this peer, and with `address` what they say about that.
-    pub(super) fn databases(&self, head: &Head) -> Result<Response, Problem> {
-        let databases = &self.parts.plugins.loaded.databases;
-        let mut all = json!({"databases": databases.describe(), "errors": databases.errors()});
-        if let Some(text) = head.query.get("address") {
-            let address = text
-                .trim()
-                .parse()
-                .map_err(|_error| Problem::bad_request(format!("`{text}` is not an IP address")))?;
-            let country = geo::COUNTRIES.get(address);
-            set(
-                &mut all,
-                "found",
-                json!({"country": country.as_ref().map(geo::Country::as_str), "asn": geo::NETWORKS.get(address)}),
-            );
-        }
-        Ok(answer(StatusCode::OK, &all))
-    }
-
-    pub(super) async fn install_database(&self, asked: &Asked) -> Result<Response, Problem> {
-        let plugins = &self.parts.plugins;
-        let applied = plugins.install_database(upload(asked)?).await?;
-        Ok(answer(
-            StatusCode::OK,
-            &json!({"databases": plugins.loaded.databases.describe(), "applied": applied}),
-        ))
-    }
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Latest,
+    Incident(String),
 }
 
-fn upload(asked: &Asked) -> Result<Upload<'_>, Problem> {
-    let url = asked.head.query.get("url");
-    let Some(sha256) =
-        asked.head.query.get("sha256").filter(|_| url.is_some() == asked.body.is_empty())
-    else {
-        return Err(Problem::bad_request(
-            "give `sha256`, and either `url` or the file as the body",
-        ));
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Report {
+    incidents: Vec<Incident>,
+    proposals: Vec<Proposal>,
+}
+
+pub(crate) fn routes(firewalls: &Arc<Firewalls>) -> Vec<Route> {
+    vec![
+        Route::new("GET", "/api/waf", Access::Read, firewalls, status),
+        Route::new("GET", "/api/waf/incidents/{id}", Access::Read, firewalls, incident),
+        Route::new("PUT", "/api/waf/rules", Access::Admin, firewalls, install).with_upload(),
+    ]
+}
+
+pub(crate) fn serve_peers(firewalls: &Arc<Firewalls>, cluster: &Cluster) {
+    TOPIC.serve_with(cluster, firewalls, |firewalls, _, request| local(firewalls, &request));
+}
+
+async fn status(firewalls: Arc<Firewalls>, call: Call) -> Outcome {
+    let Gathered { value: mut all, missing } = gather(&firewalls, &call, &Request::Latest).await;
+    all.incidents.sort_by_key(|incident| Reverse(incident.time_ms));
+    all.incidents.truncate(INCIDENTS_MAX);
+    let mut proposals = Proposals::default();
+    for proposal in all.proposals {
+        proposals.add(proposal);
+    }
+    let rule_set = match &**firewalls.rule_set.load() {
+        Ok(set) => set.describe(),
+        Err(reason) => json!({ "missing": reason }),
     };
-    Ok(Upload {
-        sha256: sha256.to_owned().try_into()?,
-        url,
-        sent: asked.body.clone(),
-        author: &asked.head.author,
-    })
+    let body = json!({
+        "ruleSet": rule_set,
+        "middlewares": firewalls.describe(),
+        "incidents": all.incidents,
+        "proposals": proposals.likeliest(PROPOSALS_MAX),
+    });
+    Ok(gathered_response(body, &missing))
 }
 
-impl From<Error> for Problem {
-    fn from(error: Error) -> Self {
-        let status = match error {
-            Error::Publish(PublishError::Propose(error)) => return error.into(),
-            Error::OwnRules | Error::OwnDatabases => StatusCode::CONFLICT,
-            Error::Download { .. } => StatusCode::BAD_GATEWAY,
-            _ => StatusCode::UNPROCESSABLE_ENTITY,
-        };
-        Self::new(status, format!("{error}; nothing was changed"))
+async fn incident(firewalls: Arc<Firewalls>, call: Call) -> Outcome {
+    let detail = "no reachable peer knows this id: each keeps its last 4096 blocked requests until \
+                  it exits. The ids of plugin failures are in the log";
+    let request = Request::Incident(call.value(0).trim().to_ascii_lowercase());
+    let Gathered { value: all, missing } = gather(&firewalls, &call, &request).await;
+    let found = all
+        .incidents
+        .last()
+        .ok_or_else(|| Problem::not_found(detail).with_missing_peers(&missing))?;
+    Ok(json_response(StatusCode::OK, found))
+}
+
+/// Makes an archive the rule set of all peers, if its rules load.
+async fn install(firewalls: Arc<Firewalls>, call: Call) -> Outcome {
+    let upload = call.upload()?;
+    if firewalls.has_local_rules {
+        let detail = "this peer reads its rules from `waf.rules`: change that directory, or remove \
+                      the option; nothing was changed";
+        return Err(Problem::new(StatusCode::CONFLICT, detail));
     }
+    let installing = call
+        .context
+        .artifacts
+        .install(upload, |archive| Ok((rule_set::unpack(archive)?, vec![Slot::RULE_SET])));
+    let new = installing.await?;
+    let is_active = || matches!(&**firewalls.rule_set.load(), Ok(set) if set.origin == new.origin);
+    let applied = call.context.await_reload(is_active).await;
+    Ok(json_response(StatusCode::OK, &json!({"ruleSet": new.describe(), "applied": applied})))
+}
+
+fn local(firewalls: &Firewalls, request: &Request) -> Report {
+    let known = &firewalls.incidents;
+    match request {
+        Request::Latest => Report {
+            incidents: known.latest(INCIDENTS_MAX),
+            proposals: known.proposals(PROPOSALS_MAX),
+        },
+        Request::Incident(id) => {
+            Report { incidents: known.find(id).into_iter().collect(), ..Report::default() }
+        }
+    }
+}
+
+async fn gather(firewalls: &Firewalls, call: &Call, request: &Request) -> Gathered<Report> {
+    TOPIC.gather(call.replica().cluster(), request).await.map(|others| {
+        let mut all = local(firewalls, request);
+        for (_, report) in others {
+            all.incidents.extend(report.incidents);
+            all.proposals.extend(report.proposals);
+        }
+        all
+    })
 }

@@ -2,18 +2,18 @@
 //!
 //! Traefik Hub: Coraza. Differs: the Core Rule Set is no part of the program; `waf.rules` or `pontoon waf install` brings it.
 
-mod budget;
+mod api;
 mod client;
+mod feature;
 mod guard;
 pub mod incidents;
 mod inspection;
-mod length_limit;
 mod observation;
 mod options;
 mod overload;
 mod own_files;
 mod queue;
-pub(crate) mod rule_set;
+mod rule_set;
 mod sample;
 
 use std::sync::{Arc, Weak};
@@ -26,7 +26,9 @@ use pontoon_middleware::guard::Access;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
+use pontoon_startup::Startup;
 use pontoon_waf::{Library, Mode, Rules};
+use schemars::{Schema, schema_for};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -65,17 +67,23 @@ impl RuleSet {
 /// What all firewalls of a peer share.
 pub struct Firewalls {
     /// Or why there is none.
-    pub rule_set: ArcSwap<Result<RuleSet, String>>,
-    pub incidents: Arc<Incidents>,
+    rule_set: ArcSwap<Result<RuleSet, String>>,
+    /// `waf.rules` is set, so an installed rule set does not count here.
+    has_local_rules: bool,
+    incidents: Arc<Incidents>,
     /// Plans hold them.
     guards: Mutex<Vec<Weak<Guard>>>,
 }
 
-impl Default for Firewalls {
-    fn default() -> Self {
+impl Firewalls {
+    /// Compiles the rule set of `waf.rules`: it blocks.
+    pub fn new(startup: &Startup) -> Self {
+        let local = rule_set::read_local(startup)
+            .map(|read| read.map_err(|error| format!("waf.rules: {error}")));
         let none = "set `waf.rules` to its directory, or run `pontoon waf install`";
         Self {
-            rule_set: ArcSwap::from_pointee(Err(none.to_owned())),
+            has_local_rules: local.is_some(),
+            rule_set: ArcSwap::from_pointee(local.unwrap_or_else(|| Err(none.to_owned()))),
             incidents: Arc::default(),
             guards: Mutex::default(),
         }
@@ -89,6 +97,10 @@ impl Builder for Firewalls {
 
     fn names(&self) -> Vec<String> {
         vec![NAME.to_owned()]
+    }
+
+    fn schema(&self, _name: &str) -> Option<Schema> {
+        Some(schema_for!(Coraza))
     }
 
     fn build(
@@ -142,9 +154,10 @@ impl Firewalls {
         if expects_rule_set && !options.crs_enabled {
             context.warn(ONLY_OWN_RULES);
         }
-        if rules.request_bytes_max() > budget::BYTES {
-            let most = budget::BYTES >> 20;
-            context.warn(format!("bodies above {most} MiB cannot be held for inspection, and get 503: lower the limit"));
+        let held_bytes_max = pontoon_http::held::BUDGET.body_bytes_max();
+        if rules.request_bytes_max() as u64 > held_bytes_max {
+            let most = held_bytes_max >> 20;
+            context.warn(format!("bodies above {most} MiB cannot be held for inspection, and get 503: lower the limit, or raise `bodies.maxMemory`"));
         }
         for warning in rules.warnings() {
             context.warn(warning);

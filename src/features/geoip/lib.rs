@@ -2,6 +2,9 @@
 //!
 //! A file is read into memory, since a mapped one that is overwritten would end the process.
 
+mod api;
+mod feature;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -11,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use maxminddb::{LookupResult, PathElement, Reader, WithinOptions};
 use parking_lot::Mutex;
+use pontoon_artifacts::{self as artifacts, Digest, Error, Slot, archive};
 use pontoon_base::task::Group;
 use pontoon_http::geo::{self, Country};
 use pontoon_middleware::plugin::Registry;
@@ -18,10 +22,6 @@ use pontoon_startup::Startup;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::{error, info};
-
-use crate::artifacts::{self, Digest, Wanted};
-use crate::installed::{Slot, Upload};
-use crate::{Error, Loader, archive};
 
 const LOCAL_BYTES_MAX: usize = 256 << 20;
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,18 +39,21 @@ const ASN_FIELDS: [&[&str]; 3] =
 
 /// What a database tells about an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+enum Part {
     Countries,
     Networks,
 }
 
 impl Part {
-    /// In the API and in the log of the cluster: it never changes.
-    pub(crate) fn name(self) -> &'static str {
+    fn slot(self) -> Slot {
         match self {
-            Self::Countries => "country",
-            Self::Networks => "asn",
+            Self::Countries => Slot::COUNTRIES,
+            Self::Networks => Slot::NETWORKS,
         }
+    }
+
+    fn name(self) -> &'static str {
+        self.slot().key
     }
 }
 
@@ -73,7 +76,7 @@ fn asn(found: &Found<'_>) -> Option<u32> {
 }
 
 /// A file that is known to hold at least one part.
-pub struct Database {
+struct Database {
     reader: Arc<Reader<Bytes>>,
     parts: Vec<Part>,
     /// Its path, or its SHA-256.
@@ -83,7 +86,6 @@ pub struct Database {
 impl Database {
     /// It blocks.
     fn parse(file: &Bytes, origin: String) -> Result<Self, Error> {
-        let invalid = |error: maxminddb::MaxMindDbError| Error::Database(error.to_string());
         let file = match archive::unpack(file, &|path| {
             Path::new(path).extension().is_some_and(|it| it == "mmdb")
         }) {
@@ -91,7 +93,7 @@ impl Database {
             files => files
                 .ok()
                 .and_then(|mut all| all.pop())
-                .ok_or_else(|| Error::Database("unpack it first".to_owned()))?
+                .ok_or_else(|| invalid("unpack it first"))?
                 .1
                 .into(),
         };
@@ -109,9 +111,7 @@ impl Database {
         let parts: Vec<_> =
             held.into_iter().filter_map(|(part, is_held)| is_held.then_some(part)).collect();
         if parts.is_empty() {
-            return Err(Error::Database(
-                "its records have neither a country code nor an AS number".to_owned(),
-            ));
+            return Err(invalid("its records have neither a country code nor an AS number"));
         }
         drop(samples);
         Ok(Self { reader: Arc::new(reader), parts, origin })
@@ -126,14 +126,14 @@ impl Database {
     }
 }
 
-fn paths(startup: &Startup) -> impl Iterator<Item = PathBuf> {
-    startup.geo_ip.iter().flat_map(|options| &options.databases).map(PathBuf::from)
+fn invalid(cause: impl std::fmt::Display) -> Error {
+    Error::invalid(format!(
+        "not a MaxMind DB file (`.mmdb`), or a `.tar.gz` or `.zip` with one: {cause}"
+    ))
 }
 
-pub(crate) fn problems(startup: &Startup) -> impl Iterator<Item = String> {
-    paths(startup).filter_map(|path| {
-        Some(format!("geoIP.databases: {}: {}", path.display(), Database::read(&path).err()?))
-    })
+fn paths(startup: &Startup) -> impl Iterator<Item = PathBuf> {
+    startup.geo_ip.iter().flat_map(|options| &options.databases).map(PathBuf::from)
 }
 
 /// A file of `geoIP.databases`.
@@ -156,7 +156,7 @@ pub struct Databases {
 }
 
 impl Databases {
-    pub(crate) fn new(startup: &Startup) -> Arc<Self> {
+    pub fn new(startup: &Startup) -> Arc<Self> {
         let local: Vec<_> =
             paths(startup).map(|path| Local { path, tried: None, database: None }).collect();
         let databases = Self {
@@ -169,16 +169,12 @@ impl Databases {
         Arc::new(databases)
     }
 
-    pub(crate) fn are_local(&self) -> bool {
-        self.are_local
-    }
-
-    pub fn describe(&self) -> Value {
+    fn describe(&self) -> Value {
         json!(*self.in_use.lock())
     }
 
     /// Why files are not in use, by their names.
-    pub fn errors(&self) -> BTreeMap<String, String> {
+    fn errors(&self) -> BTreeMap<String, String> {
         self.errors.lock().clone()
     }
 
@@ -238,10 +234,7 @@ impl Databases {
         has_changed
     }
 
-    pub(crate) fn watch(self: &Arc<Self>, registry: &Arc<Registry>, tasks: &Group) {
-        if !self.are_local {
-            return;
-        }
+    fn watch(self: &Arc<Self>, registry: &Arc<Registry>, tasks: &Group) {
         let (databases, registry) = (self.clone(), registry.clone());
         tasks.spawn_until_stopped(async move {
             loop {
@@ -255,45 +248,5 @@ impl Databases {
                 }
             }
         });
-    }
-}
-
-impl Loader {
-    /// Makes a file the database of all peers for the parts that it holds. True once this peer uses it.
-    pub async fn install_database(&self, upload: Upload<'_>) -> Result<bool, Error> {
-        let databases = &self.loaded.databases;
-        if databases.are_local {
-            return Err(Error::OwnDatabases);
-        }
-        let check = |file: &Bytes| {
-            let Database { parts, origin, .. } = Database::of_artifact(file)?;
-            let slots = parts.iter().copied().map(Slot::Database).collect();
-            Ok(((parts, origin), slots))
-        };
-        let (parts, origin) = self.publish(upload, check).await?;
-        let is_in_use = || {
-            parts.iter().all(|part| {
-                databases
-                    .in_use
-                    .lock()
-                    .get(part.name())
-                    .and_then(|it| it.get("origin"))
-                    .is_some_and(|it| *it == origin)
-            })
-        };
-        self.wait_until(is_in_use).await;
-        Ok(is_in_use())
-    }
-
-    /// False if it must be retried.
-    pub(crate) async fn load_database(&self, part: Part, wanted: &Wanted) -> bool {
-        let (result, databases) =
-            (self.artifacts.load(wanted, Database::of_artifact).await, &self.loaded.databases);
-        databases.set_error(part.name(), result.as_ref().err().map(ToString::to_string));
-        if let Ok(database) = &result {
-            databases.activate(part, database);
-            self.loaded.registry.note_change();
-        }
-        !result.is_err_and(|error| error.may_pass())
     }
 }

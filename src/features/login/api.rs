@@ -1,77 +1,89 @@
 //! `/api/logins`: lists and ends the sessions of `plugin.oidc`.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use pontoon_cluster::records::{Kind, Table};
+use pontoon_feature::api::{
+    Access, Call, Outcome, Problem, Query, Route, blocking, json_response, page_of, timestamp,
+};
 use pontoon_http::Response;
-use pontoon_login::sessions::{self, Error, Listed};
 use serde_json::{Value, json};
 
-use super::parts::{Asked, Head, Inner};
-use super::problem::Problem;
-use super::{answer, certificates, list};
+use crate::Logins;
+use crate::sessions::{self, Error, Listed};
 
-fn shown(login: &Listed) -> Value {
+const FILTERS: &[&str] = &["user", "middleware"];
+
+fn to_json(login: &Listed) -> Value {
     json!({
         "id": login.id(),
         "user": login.user,
         "subject": login.subject,
         "middleware": login.middleware,
-        "since": certificates::timestamp(login.since),
-        "until": certificates::timestamp(login.until),
+        "since": timestamp(login.since),
+        "until": timestamp(login.until),
     })
 }
 
-impl Inner {
-    /// Newest first. Blocks.
-    pub(super) fn logins(&self, head: &Head) -> Response {
-        let (search, records) = (
-            head.query.get("search").unwrap_or_default().trim().to_lowercase(),
-            self.replica().records(),
-        );
-        let is_found = |login: &Listed| {
-            [login.id(), &login.user, &login.subject, &login.middleware]
-                .iter()
-                .any(|text| text.to_lowercase().contains(&search))
-        };
-        let mut all: Vec<_> = sessions::list(records.of(Kind::Logins)).filter(is_found).collect();
-        all.sort_by_key(|login| std::cmp::Reverse(login.since));
-        list::page_of(all, &head.query, |login| shown(&login))
-    }
+pub(crate) fn routes(logins: &Arc<Logins>) -> Vec<Route> {
+    vec![
+        Route::new("GET", "/api/logins", Access::Read, logins, |_, call| {
+            blocking(move || Ok(list(&call)))
+        }),
+        Route::new("DELETE", "/api/logins", Access::Write, logins, end).with_parameters(FILTERS),
+        Route::new("DELETE", "/api/logins/{id}", Access::Write, logins, end)
+            .with_parameters(FILTERS),
+    ]
+}
 
-    /// Those that fit the id in the path, and the parameters `user` and `middleware`.
-    pub(super) async fn end_logins(&self, asked: &Asked) -> Result<Response, Problem> {
-        let (id, query) = (asked.values.0.first(), &asked.head.query);
-        let (user, middleware) = (filter(query, "user")?, filter(query, "middleware")?);
-        if id.is_none() && user.is_none() && middleware.is_none() {
-            return Err(Problem::bad_request("give `user` or `middleware`; nothing was changed"));
-        }
-        let is_meant = |login: &Listed| {
-            id.is_none_or(|id| id == login.id())
-                && user.is_none_or(|user| user == login.user || user == login.subject)
-                && middleware.is_none_or(|name| {
-                    *name == *login.middleware || login.middleware.split('@').next() == Some(name)
-                })
-        };
-        let select =
-            |table: &Table| sessions::list(table).filter(is_meant).map(|login| login.key).collect();
-        let (revision, ended) =
-            sessions::end(self.replica(), select).await.map_err(|error| match error {
-                Error::Read(error) => error.into(),
-                Error::Write(error) => error.into(),
-                Error::Pending(_) => {
-                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-                        .with("outcome", json!("unknown"))
-                }
-            })?;
-        if ended == 0 && id.is_some() {
-            return Err(Problem::not_found("no login has this id"));
-        }
-        Ok(answer(StatusCode::OK, &json!({"ended": ended, "revision": revision})))
+/// Newest first. Blocks.
+fn list(call: &Call) -> Response {
+    let (search, records) = (
+        call.query.get("search").unwrap_or_default().trim().to_lowercase(),
+        call.replica().records(),
+    );
+    let is_found = |login: &Listed| {
+        [login.id(), &login.user, &login.subject, &login.middleware]
+            .iter()
+            .any(|text| text.to_lowercase().contains(&search))
+    };
+    let mut all: Vec<_> = sessions::list(records.of(Kind::Logins)).filter(is_found).collect();
+    all.sort_by_key(|login| std::cmp::Reverse(login.since));
+    page_of(all, &call.query, |login| to_json(&login))
+}
+
+/// Those that fit the id in the path, and the parameters `user` and `middleware`.
+async fn end(_: Arc<Logins>, call: Call) -> Outcome {
+    let (id, query) = (call.values.first(), &call.query);
+    let (user, middleware) = (filter(query, "user")?, filter(query, "middleware")?);
+    if id.is_none() && user.is_none() && middleware.is_none() {
+        return Err(Problem::bad_request("give `user` or `middleware`; nothing was changed"));
     }
+    let is_meant = |login: &Listed| {
+        id.is_none_or(|id| id == login.id())
+            && user.is_none_or(|user| user == login.user || user == login.subject)
+            && middleware.is_none_or(|name| {
+                *name == *login.middleware || login.middleware.split('@').next() == Some(name)
+            })
+    };
+    let select =
+        |table: &Table| sessions::list(table).filter(is_meant).map(|login| login.key).collect();
+    let (revision, ended) =
+        sessions::end(call.replica(), select).await.map_err(|error| match error {
+            Error::Read(error) => error.into(),
+            Error::Write(error) => error.into(),
+            Error::Pending(_) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+                .with("outcome", json!("unknown")),
+        })?;
+    if ended == 0 && id.is_some() {
+        return Err(Problem::not_found("no login has this id"));
+    }
+    Ok(json_response(StatusCode::OK, &json!({"ended": ended, "revision": revision})))
 }
 
 /// An empty value, as from an unset shell variable, must not select everybody.
-fn filter<'a>(query: &'a list::Query, name: &str) -> Result<Option<&'a str>, Problem> {
+fn filter<'a>(query: &'a Query, name: &str) -> Result<Option<&'a str>, Problem> {
     if query.all(name).contains(&"") {
         return Err(Problem::bad_request(format!("`{name}` is empty; nothing was changed")));
     }
@@ -84,7 +96,7 @@ mod tests {
 
     #[test]
     fn an_empty_filter_is_rejected() {
-        let query = list::Query::parse("user=&middleware=sso");
+        let query = Query::parse("user=&middleware=sso");
         let read = |name: &str| filter(&query, name).map_err(|problem| problem.status());
         assert_eq!(read("user"), Err(StatusCode::BAD_REQUEST));
         assert_eq!(read("middleware"), Ok(Some("sso")));

@@ -3,6 +3,8 @@
 //! An OIDC session is a replicated record (`sessions.rs`), so every peer can admit its user without asking another. The cookie holds
 //! a secret, from which the record's key and the key to its tokens are derived (`secret.rs`): the replicated state alone admits nobody.
 
+mod api;
+mod feature;
 mod introspection;
 mod ldap;
 mod oidc;
@@ -13,10 +15,11 @@ pub mod sessions;
 use std::sync::{Arc, OnceLock};
 
 use pontoon_config::value::Secret;
-use pontoon_peers::lag::Monitored;
 use pontoon_middleware::plugin::config::{SECRET_URN, typed};
 use pontoon_middleware::plugin::{Builder, hub_names};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
+use pontoon_peers::lag::Monitored;
+use schemars::{Schema, schema_for};
 use serde_json::Value;
 
 /// The sessions as one peer has them.
@@ -26,34 +29,20 @@ pub struct Logins {
     node: OnceLock<Arc<Monitored>>,
 }
 
-impl Logins {
-    pub fn attach(&self, node: &Arc<Monitored>) {
-        self.node.get_or_init(|| node.clone());
-    }
-}
-
-/// Among the extensions of a request that `plugin.oidc` has admitted.
-#[derive(Clone)]
-pub struct Login(pub Arc<User>);
-
-pub struct User {
-    /// The qualified name of the middleware.
-    pub middleware: Arc<str>,
-    pub name: String,
-    /// What the option `claims` looks at.
-    pub claims: Value,
-    /// The key of the session's record.
-    pub session: Arc<str>,
-    /// `logoutUrl`
-    pub logout: Option<String>,
-}
-
 /// Builds the middlewares of one peer.
 pub struct Middlewares(pub Arc<Logins>);
 
 impl Builder for Middlewares {
     fn names(&self) -> Vec<String> {
         hub_names::LOGINS.map(str::to_owned).into()
+    }
+
+    fn schema(&self, name: &str) -> Option<Schema> {
+        Some(match name {
+            "ldap" => schema_for!(ldap::Options),
+            "oAuthIntrospection" => schema_for!(introspection::Options),
+            _ => schema_for!(oidc::Options),
+        })
     }
 
     fn build(

@@ -20,6 +20,7 @@ use http::header::{ACCEPT, CACHE_CONTROL};
 use http::{HeaderValue, Method, StatusCode};
 use pontoon_base::cores::PerCore;
 use pontoon_http::{ProxyError, Request, Response, TunnelGuards};
+use pontoon_identity::Login;
 use pontoon_middleware::claimed::claim;
 use pontoon_middleware::{BuildContext, Middleware, Next, Shared};
 use pontoon_peers::lag::Monitored;
@@ -29,11 +30,11 @@ use self::address::Addresses;
 use self::cookies::{Cookies, Ticket};
 use self::decoded::Decoded;
 use self::identity::Identity;
-use self::options::Options;
+pub(crate) use self::options::Options;
 use self::provider::Provider;
 use self::session::Session;
 use crate::secret::{Digest, digest};
-use crate::{Login, Logins, page, sessions};
+use crate::{Logins, page, sessions};
 
 /// How often a tunnel's session is looked at.
 const TUNNEL_CHECK: Duration = Duration::from_secs(2);

@@ -26,13 +26,13 @@ pub(crate) trait Instances: Middleware {
 /// What a middleware's instances have done, and what they hold.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Usage {
-    pub middleware: String,
-    pub calls: u64,
+pub(crate) struct Usage {
+    pub(crate) middleware: String,
+    pub(crate) calls: u64,
     pub(crate) traps: u64,
     /// Requests that got no instance.
-    pub refused: u64,
-    pub seconds: f64,
+    pub(crate) refused: u64,
+    pub(crate) seconds: f64,
     pub(crate) instances: usize,
     pub(crate) memory_bytes: usize,
 }

@@ -1,195 +1,128 @@
-//! Loads what `plugin` middlewares need into the registry: plugins of the startup configuration, the firewall's rule set, and
-//! the databases of countries and networks.
+//! WebAssembly plugins that the startup configuration declares. The runtime is `pontoon-wasm`.
 
-mod archive;
-pub mod artifacts;
-pub mod backup;
+mod api;
 mod error;
-pub mod firewall;
-pub mod geo;
-pub(crate) mod guests;
-mod installed;
+mod guests;
 pub mod package;
-mod peer_queries;
 #[cfg(feature = "wasm")]
-pub(crate) mod wasm;
+mod wasm;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::future::join_all;
-use pontoon_adapters::Adapters;
-use pontoon_bans::Bans;
-use pontoon_base::backoff::Backoff;
-use pontoon_base::task::Group;
-use pontoon_cache::Caches;
-use pontoon_control::documents::Store;
-use pontoon_peers::lag::Monitored;
-use pontoon_http::networks::{self, Networks};
-use pontoon_login::Logins;
+use pontoon_artifacts::{self as artifacts, Artifacts, BACKOFF, blocking};
+use pontoon_feature::api::Route;
+use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::{Builder, Registry};
-use pontoon_startup::Startup;
-use tokio::time::sleep;
+use pontoon_startup::{Plugin, Startup};
+use tokio::time::{sleep, timeout};
 use tracing::{error, info};
 
-use self::artifacts::{Artifacts, Digest};
+use self::guests::{Guest, Guests, Stage};
 use self::package::{Declared, Location};
-use crate::firewall::Firewalls;
-use crate::firewall::rule_set;
-use crate::guests::{Guest, Guests, Stage};
 
 pub use error::Error;
-pub use installed::Upload;
 
 /// Instances that were not used for so long are dropped.
 const TRIM_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Loaded plugins and firewalls, and the registry through which `plugin` middlewares find them.
-#[derive(Clone)]
+/// The plugins that other features implement natively.
+#[derive(Clone, Copy)]
+pub struct BuiltIn {
+    /// Whether a declaration, given with its name, needs no WebAssembly.
+    pub replaces: fn(&str, &Plugin) -> bool,
+    /// What to use instead of a Go module that is not built in.
+    pub advice: fn(&str) -> String,
+}
+
 pub struct Plugins {
-    pub registry: Arc<Registry>,
-    pub firewalls: Arc<Firewalls>,
-    pub bans: Arc<Bans>,
-    pub caches: Arc<Caches>,
-    logins: Arc<Logins>,
-    pub adapters: Arc<Adapters>,
-    pub databases: Arc<geo::Databases>,
+    declared: Vec<Declared>,
     guests: Arc<Guests>,
 }
 
 impl Plugins {
-    /// Knows the names of all plugins, and has the rule set of `waf.rules`. A declared plugin replaces one of `built_in`
-    /// that has the same name.
-    pub fn new(startup: &Startup, built_in: Vec<Arc<dyn Builder>>) -> Self {
-        let (guests, firewalls) = (Arc::<Guests>::default(), Arc::<Firewalls>::default());
-        for plugin in package::declared(startup) {
+    /// Knows the names of all plugins, and loads none.
+    pub fn new(startup: &Startup, built_in: BuiltIn) -> Self {
+        let (declared, guests) = (package::declared(startup, built_in), Arc::<Guests>::default());
+        for plugin in &declared {
             guests.set(&plugin.name, Stage::Declared, plugin.options.settings.on_failure);
         }
-        if let Some(folder) = rule_set::folder(startup) {
-            let read = rule_set::read(folder).map_err(|error| format!("waf.rules: {error}"));
-            firewalls.rule_set.store(Arc::new(read));
-        }
-        let (bans, databases) =
-            (Bans::new(&trusted_proxies(startup)), geo::Databases::new(startup));
-        let (caches, logins) = (Caches::new(startup), Arc::<Logins>::default());
-        let mut native: Vec<Arc<dyn Builder>> = vec![
-            firewalls.clone(),
-            Arc::new(pontoon_bans::Middlewares(bans.clone())),
-            Arc::new(pontoon_cache::Middlewares(caches.clone())),
-            Arc::new(pontoon_login::Middlewares(logins.clone())),
-        ];
-        native.extend(built_in);
-        let adapters = Arc::new(Adapters::new(startup, bans.clone(), native.clone()));
-        let declared: [Arc<dyn Builder>; 2] = [guests.clone(), adapters.clone()];
-        let registry = Arc::new(Registry::new(declared.into_iter().chain(native).collect()));
-        Self { registry, firewalls, bans, caches, logins, adapters, databases, guests }
+        Self { declared, guests }
     }
 }
 
-/// Of all entry points. An invalid entry stops the start elsewhere.
-fn trusted_proxies(startup: &Startup) -> Networks {
-    let listed = startup.entry_points.values().flat_map(|entry_point| {
-        let of_protocol =
-            entry_point.proxy_protocol.iter().flat_map(|options| &options.trusted_ips);
-        entry_point.forwarded_headers.trusted_ips.iter().chain(of_protocol)
-    });
-    listed.filter_map(|entry| networks::network(entry).ok()).collect()
-}
+#[async_trait]
+impl Feature for Plugins {
+    fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
+        Some(self.guests.clone())
+    }
 
-/// What is wrong with plugins and `waf.rules`, as far as can be told without a network or another peer.
-pub fn problems(startup: &Startup) -> Vec<String> {
-    let check = |plugin: &Declared| match plugin.location()? {
-        Location::Folder(folder) => plugin.compile_folder(&folder).map(drop),
-        Location::Artifact(wanted) => match wanted
-            .path
-            .filter(|path| path.exists() || wanted.url.is_none() && startup.cluster.is_none())
-        {
-            Some(path) => plugin
-                .compile(&package::wasm_of_file(&wanted.digest.verify(artifacts::read(&path)?)?)?)
-                .map(drop),
-            None => Ok(()),
-        },
-    };
-    let plugins = package::declared(startup);
-    let plugins = plugins.iter().filter_map(|plugin| {
-        Some(format!("plugin `{}`: {}", plugin.name, plugin.explain(&check(plugin).err()?)))
-    });
-    let rules = rule_set::folder(startup).and_then(|folder| rule_set::read(folder).err());
-    plugins
-        .chain(rules.map(|error| format!("waf.rules: {error}")))
-        .chain(geo::problems(startup))
-        .chain(pontoon_cache::startup_problem(startup))
-        .collect()
-}
+    fn check(&self, startup: &Startup) -> Vec<String> {
+        let check = |plugin: &Declared| match plugin.location()? {
+            Location::Folder(folder) => plugin.compile_folder(&folder).map(drop),
+            Location::Artifact(source) => {
+                let is_only_source = source.url.is_none() && startup.cluster.is_none();
+                let Some(path) = source.path.filter(|path| path.exists() || is_only_source) else {
+                    return Ok(());
+                };
+                plugin.compile_file(&source.digest.verify(artifacts::read(&path)?)?).map(drop)
+            }
+        };
+        let describe = |plugin: &Declared| {
+            Some(format!("plugin `{}`: {}", plugin.name, plugin.explain(&check(plugin).err()?)))
+        };
+        self.declared.iter().filter_map(describe).collect()
+    }
 
-/// Keeps the registry of a running peer filled.
-pub struct Loader {
-    pub loaded: Plugins,
-    store: Store,
-    artifacts: Artifacts,
-    plugins: Vec<Declared>,
-    /// `waf.rules` is set: what is installed does not count here.
-    has_own_rules: bool,
-    /// Held while an archive is on its way into the log, and while those that the log does not name are removed.
-    installing: tokio::sync::Mutex<()>,
-}
-
-impl Loader {
-    /// Tries to load everything once, so that the first plan has it. What may come later is tried again in `tasks`.
-    pub async fn start(
-        loaded: Plugins,
+    async fn start(
+        self: Arc<Self>,
         startup: &Startup,
-        store: &Store,
-        tasks: &Group,
-    ) -> Result<Arc<Self>, Error> {
-        let folder = startup
-            .cluster
-            .as_ref()
-            .map(|cluster| artifacts::directory(Path::new(&cluster.data_dir)));
-        let loader = Arc::new(Self {
-            loaded,
-            store: store.clone(),
-            artifacts: Artifacts::new(store.cluster().cloned(), folder),
-            plugins: package::declared(startup),
-            has_own_rules: rule_set::folder(startup).is_some(),
-            installing: tokio::sync::Mutex::default(),
-        });
-        loader.answer_surveys();
-        let first = join_all(loader.plugins.iter().map(|plugin| loader.load(plugin)));
-        let (results, ()) = tokio::join!(first, loader.start_installed(tasks));
-        let Plugins { bans, caches, logins, adapters, databases, registry, .. } = &loader.loaded;
-        let node = Monitored::new(store.replica(), tasks);
-        caches.attach(&node);
-        logins.attach(&node);
-        if let Some(problem) = pontoon_cache::startup_problem(startup) {
-            error!("{problem}: the cache uses only memory");
+        context: &Context,
+    ) -> Result<(), StartError> {
+        if let Some(cluster) = context.replica.cluster() {
+            api::serve_peers(&self.guests, cluster);
         }
-        bans.start(store.replica(), tasks).await;
-        adapters.start(store.replica(), tasks).await;
-        databases.watch(registry, tasks);
+        let loader = Loader {
+            guests: self.guests.clone(),
+            artifacts: context.artifacts.clone(),
+            registry: context.registry.clone(),
+        };
+        let results = join_all(self.declared.iter().map(|plugin| loader.load(plugin))).await;
         let aborts = startup.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);
-        for (plugin, result) in loader.plugins.iter().zip(results) {
+        for (plugin, result) in self.declared.iter().zip(results) {
             match result {
                 Err(source) if aborts => {
-                    return Err(Error::Abort {
-                        name: plugin.name.clone(),
-                        source: Box::new(source),
-                    });
+                    let name = plugin.name.clone();
+                    return Err(Error::Abort { name, source: Box::new(source) }.into());
                 }
-                Err(error) if error.may_pass() => {
-                    tasks.spawn_until_stopped(loader.clone().retry(plugin.clone()));
+                Err(error) if error.is_transient() => {
+                    context.tasks.spawn_until_stopped(loader.clone().retry(plugin.clone()));
                 }
                 Ok(()) | Err(_) => {}
             }
         }
-        if !loader.plugins.is_empty() {
-            tasks.spawn_until_stopped(trim(loader.loaded.guests.clone()));
+        if !self.declared.is_empty() {
+            context.tasks.spawn_until_stopped(trim(loader.guests));
         }
-        Ok(loader)
+        Ok(())
     }
 
-    /// Tries once, and tells log and registry what came of it.
+    fn routes(self: Arc<Self>) -> Vec<Route> {
+        api::routes(&self.guests)
+    }
+}
+
+#[derive(Clone)]
+struct Loader {
+    guests: Arc<Guests>,
+    artifacts: Arc<Artifacts>,
+    registry: Arc<Registry>,
+}
+
+impl Loader {
+    /// Tries once, and reports the result to the log and the registry.
     async fn load(&self, plugin: &Declared) -> Result<(), Error> {
         info!(plugin = plugin.name, "loading plugin");
         let result = self.compile(plugin.clone()).await;
@@ -204,37 +137,30 @@ impl Loader {
                 Stage::Missing(error)
             }
         };
-        self.loaded.guests.set(&plugin.name, stage, plugin.options.settings.on_failure);
-        self.loaded.registry.note_change();
+        self.guests.set(&plugin.name, stage, plugin.options.settings.on_failure);
+        self.registry.note_change();
         result.map(drop)
     }
 
     async fn compile(&self, plugin: Declared) -> Result<Arc<dyn Guest>, Error> {
         match plugin.location()? {
-            Location::Folder(folder) => blocking(move || plugin.compile_folder(&folder)).await,
-            Location::Artifact(wanted) => {
-                self.artifacts
-                    .load(&wanted, move |file| plugin.compile(&package::wasm_of_file(file)?))
-                    .await
+            Location::Folder(folder) => {
+                blocking(move || Ok(plugin.compile_folder(&folder))).await?
+            }
+            Location::Artifact(source) => {
+                self.artifacts.load(&source, move |file| plugin.compile_file(file)).await
             }
         }
     }
 
-    async fn retry(self: Arc<Self>, plugin: Declared) {
-        for pause in backoff() {
-            drop(tokio::time::timeout(pause, self.restored()).await);
-            if !self.load(&plugin).await.is_err_and(|error| error.may_pass()) {
+    async fn retry(self, plugin: Declared) {
+        let mut backoff = BACKOFF;
+        loop {
+            drop(timeout(backoff.next_delay(), self.artifacts.restored()).await);
+            if !self.load(&plugin).await.is_err_and(|error| error.is_transient()) {
                 return;
             }
         }
-    }
-
-    /// The artifacts that plugins are.
-    fn digests(&self) -> Vec<Digest> {
-        self.plugins
-            .iter()
-            .filter_map(|plugin| plugin.options.hash.clone().try_into().ok())
-            .collect()
     }
 }
 
@@ -245,16 +171,4 @@ async fn trim(guests: Arc<Guests>) {
             instances.trim();
         }
     }
-}
-
-/// Exponential backoff, from a second to five minutes: each try may download megabytes.
-fn backoff() -> impl Iterator<Item = Duration> {
-    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
-    std::iter::repeat_with(move || backoff.next_delay())
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await?
 }

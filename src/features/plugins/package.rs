@@ -6,16 +6,15 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pontoon_artifacts::{self as artifacts, Digest, Source, archive};
 use pontoon_config::decode::{self, Root};
 use pontoon_config::node::{Document, Format};
 use pontoon_config::value::text_of;
 use pontoon_startup::{Plugin, Startup};
 use serde::Deserialize;
 
-use super::artifacts::{self, Digest, Wanted};
-use super::firewall;
 use super::guests::Guest;
-use super::{Error, archive};
+use super::{BuiltIn, Error};
 
 const CATALOGUE: &str = "https://plugins.traefik.io/public/download";
 const MANIFEST: &str = ".traefik.yml";
@@ -29,29 +28,29 @@ pub(super) struct Declared {
     pub(super) options: Plugin,
     is_local: bool,
     is_twice: bool,
+    built_in: BuiltIn,
 }
 
 pub(super) enum Location {
     /// Each peer has its own.
     Folder(PathBuf),
-    Artifact(Wanted),
+    Artifact(Source),
 }
 
 /// All plugins of a startup configuration but those that are built in.
-pub(super) fn declared(startup: &Startup) -> Vec<Declared> {
+pub(super) fn declared(startup: &Startup, built_in: BuiltIn) -> Vec<Declared> {
     let Some(all) = &startup.experimental else { return Vec::new() };
     let remote = all.plugins.iter().map(|entry| (entry, false));
     let both = remote.chain(all.local_plugins.iter().map(|entry| (entry, true)));
-    both.filter(|((name, plugin), _)| {
-        *name != firewall::NAME && !pontoon_adapters::is_built_in(plugin)
-    })
-    .map(|((name, options), is_local)| Declared {
-        name: name.clone(),
-        options: options.clone(),
-        is_local,
-        is_twice: all.plugins.contains_key(name) && all.local_plugins.contains_key(name),
-    })
-    .collect()
+    both.filter(|((name, plugin), _)| !(built_in.replaces)(name, plugin))
+        .map(|((name, options), is_local)| Declared {
+            name: name.clone(),
+            options: options.clone(),
+            built_in,
+            is_local,
+            is_twice: all.plugins.contains_key(name) && all.local_plugins.contains_key(name),
+        })
+        .collect()
 }
 
 impl Declared {
@@ -76,16 +75,18 @@ impl Declared {
             return Err(Error::NoHash(shown.or(path).unwrap_or_default()));
         }
         let digest = Digest::try_from(hash.clone())?;
-        Ok(Location::Artifact(Wanted { digest, path: path.map(PathBuf::from), url }))
+        Ok(Location::Artifact(Source { digest, path: path.map(PathBuf::from), url }))
     }
 
     /// The text of an error. Nearly all plugins of the catalog are Go source, so a missing `hash` is rarely the real obstacle.
     pub(super) fn explain(&self, error: &Error) -> String {
         let Plugin { module_name, source, .. } = &self.options;
-        let advice = pontoon_adapters::advice(module_name);
+        let advice = (self.built_in.advice)(module_name);
         match error {
             Error::GoSource => format!("{error}: {advice}"),
-            Error::NoHash(_) | Error::Download { .. } if source.is_empty() => {
+            Error::NoHash(_) | Error::Artifact(artifacts::Error::Download { .. })
+                if source.is_empty() =>
+            {
                 format!(
                     "`{module_name}` is not built in, and plugins in Go source do not run: {advice}. If it is WebAssembly: {error}"
                 )
@@ -117,6 +118,11 @@ impl Declared {
         mistakes.into_iter().find_map(|(is_made, text)| is_made.then_some(text))
     }
 
+    /// Compiles an archive or a module. It blocks.
+    pub(super) fn compile_file(&self, file: &[u8]) -> Result<Arc<dyn Guest>, Error> {
+        self.compile(&wasm_of_file(file)?)
+    }
+
     /// Compiles the plugin in a folder. It blocks.
     pub(super) fn compile_folder(&self, folder: &Path) -> Result<Arc<dyn Guest>, Error> {
         let wasm = wasm_of_folder(folder)?;
@@ -141,7 +147,7 @@ impl Declared {
 /// The WebAssembly of the plugin whose manifest is in `folder`.
 pub fn wasm_of_folder(folder: &Path) -> Result<Bytes, Error> {
     let manifest = artifacts::read(&folder.join(MANIFEST))?;
-    artifacts::read(&folder.join(wasm_path(&manifest)?))
+    Ok(artifacts::read(&folder.join(wasm_path(&manifest)?))?)
 }
 
 /// The WebAssembly in an archive; anything else is taken for WebAssembly itself.

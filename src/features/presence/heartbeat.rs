@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Question, Role};
+use pontoon_cluster::{Cluster, Role};
+use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,7 +16,7 @@ use crate::floating::election::{Sent, Vote};
 use crate::peers::{Report, SILENCE_MAX};
 use crate::{Shared, State};
 
-const TOPIC: &str = "presence";
+const TOPIC: Topic<Report, Response> = Topic::json("presence", SILENCE_MAX);
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A holder renews its promises with each heartbeat.
 const INTERVAL_FLOATING: Duration = Duration::from_millis(100);
@@ -38,7 +39,7 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     pub(crate) async fn run(self, tasks: Group) {
         let shared = self.shared.clone();
-        self.cluster.answer_others(TOPIC, Arc::new(move |question| respond(&shared, question)));
+        TOPIC.serve(&self.cluster, move |peer, report| respond(&shared, peer, report));
         let interval = if self.shared.floating.is_empty() { INTERVAL } else { INTERVAL_FLOATING };
         loop {
             self.send(&tasks);
@@ -63,13 +64,11 @@ impl Heartbeats {
         let report = state.request(now);
         let sent = Sent { sequence: report.sequence, at: now };
         drop(state);
-        let Ok(request) = serde_json::to_vec(&report) else { return };
         for name in others {
-            let asked = self.cluster.ask_peer(name.clone(), TOPIC, request.clone(), SILENCE_MAX);
+            let call = TOPIC.call(&self.cluster, name.clone(), &report);
             let shared = self.shared.clone();
             tasks.spawn(async move {
-                let response = asked.await.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-                let Some(response) = response else { return };
+                let Some(response) = call.await else { return };
                 if shared.state.lock().receive(&name, sent, response, Instant::now()) {
                     shared.step.notify_one();
                 }
@@ -78,13 +77,12 @@ impl Heartbeats {
     }
 }
 
-fn respond(shared: &Shared, question: &Question<'_>) -> Option<Vec<u8>> {
-    let report = serde_json::from_slice(question.bytes).ok()?;
-    let (response, is_news) = shared.state.lock().respond(question.peer, report, Instant::now())?;
+fn respond(shared: &Shared, peer: &str, report: Report) -> Option<Response> {
+    let (response, is_news) = shared.state.lock().respond(peer, report, Instant::now())?;
     if is_news {
         shared.step.notify_one();
     }
-    serde_json::to_vec(&response).ok()
+    Some(response)
 }
 
 impl State {

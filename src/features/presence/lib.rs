@@ -4,6 +4,7 @@
 //! log. They have a runtime of their own, because a busy control plane must not make a peer look dead.
 
 mod dns;
+mod feature;
 mod floating;
 mod heartbeat;
 pub mod helper;

@@ -79,7 +79,7 @@ impl Presence {
     }
 
     /// The current problems, including those within their grace period.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn current_problems(&self) -> Vec<Problem> {
         let mut found: Vec<_> = self.floating_addresses().iter().filter_map(of_holder).collect();
         let state = self.0.state.lock();
         let name = &state.peers.name;
@@ -121,7 +121,8 @@ impl Presence {
         let mut known: BTreeMap<(&str, String), (Instant, bool)> = BTreeMap::new();
         loop {
             let mut before = std::mem::take(&mut known);
-            for Problem { kind, subject, title, detail, hint, grace, .. } in self.problems() {
+            for Problem { kind, subject, title, detail, hint, grace, .. } in self.current_problems()
+            {
                 let key = (kind, subject);
                 let (since, was_logged) = before.remove(&key).unwrap_or((Instant::now(), false));
                 let is_due = since.elapsed() >= grace;

@@ -5,4 +5,7 @@ pub mod client;
 pub mod credentials;
 pub mod issuer;
 pub mod key;
+mod login;
 pub mod predicate;
+
+pub use login::{Login, User};

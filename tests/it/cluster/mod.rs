@@ -14,6 +14,7 @@ mod joining;
 mod limits;
 mod links;
 mod members;
+mod missing_peers;
 pub(crate) mod news;
 pub(crate) mod peers;
 #[cfg(feature = "wasm")]

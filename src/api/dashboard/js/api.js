@@ -42,6 +42,11 @@ export class Refusal extends Error {
 /** Nothing came back: the peer or the way to it is gone. */
 export class Unreachable extends Error {}
 
+/** The peers that the latest response of each endpoint lacked, since this page was opened. */
+const missing = new Map();
+addEventListener('hashchange', () => missing.clear());
+export const missingPeers = () => [...new Set([...missing.values()].flat())].sort();
+
 const ask = async (path, query, {headers, ...options} = {}) => {
   const url = new URL(path, API);
   for (const [name, values] of Object.entries(query ?? {})) {
@@ -50,6 +55,9 @@ const ask = async (path, query, {headers, ...options} = {}) => {
   const signal = AbortSignal.timeout(options.method ? PATIENCE_TO_WRITE : PATIENCE);
   const answer = await fetch(url, {signal, redirect: 'manual', headers: {accept: 'application/json', ...token && {'pontoon-token': token}, ...headers}, ...options})
     .catch(cause => { throw new Unreachable('This peer does not respond.', {cause}); });
+  const names = answer.headers.get('pontoon-missing-peers')?.split(', ').map(decodeURIComponent) ?? [];
+  // A stream outlives its headers; the page of requests reloads its list when the peers change.
+  if (!path.endsWith('/watch')) missing.set(`${options.method} ${path} ${query?.of}`, names);
   if (answer.ok) return answer;
   if (answer.type === 'opaqueredirect') throw new Refusal({status: 0, detail: 'A proxy in front of the API requires a new login: reload this page.'});
   const body = await answer.json().catch(() => null);

@@ -4,7 +4,7 @@ import {verdict} from './health.js';
 import {refresh} from './ui.js';
 import {logo, icon} from './icons.js';
 import {isolate, number, percent, rate} from './text.js';
-import {holdsToken} from './api.js';
+import {holdsToken, missingPeers} from './api.js';
 import {signIn, signOut} from './token.js';
 import {nextTheme, theme} from './theme.js';
 
@@ -37,11 +37,13 @@ const fact = (value, unit, kind = '') => h('span', {class: `fact ${kind}`}, h('b
 export const bar = (summary, silence) => {
   const {level, text, more} = verdict(summary);
   const {traffic} = summary;
+  const missing = silence ? '' : missingPeers().join(', ');
   document.body.dataset.level = silence ? 'silent loud' : level === 'bad' ? 'bad loud' : level;
   return [
     h('p', {class: 'verdict'}, silence ? icon('gone', 'no response') : icon(level === 'ok' ? 'well' : level),
       h('strong', {}, silence ? `${summary.name || 'This peer'} does not respond` : text), ' ',
       h('span', {class: 'more'}, silence ? [`Last seen ${silence} ago. Open this page on `, elsewhere(summary), '.'] : more)),
+    h('p', {class: 'incomplete'}, missing ? ['Incomplete: data of ', isolate(missing), ' is missing'] : []),
     traffic && h('p', {class: 'facts'}, fact(rate(traffic.rate), 'req/s'), fact(percent(traffic.errors, traffic.rate), 'errors'),
       fact(number(traffic.p99), 'ms p99', 'wide')),
     urlBox(),

@@ -15,6 +15,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
+use pontoon_base::waits::capped;
 use pontoon_cluster::{Cluster, MemberChange, Role};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -128,7 +129,7 @@ impl Handover {
                 "handing over leadership to a peer that can use what this one cannot"
             );
             // Set first, because a successful transfer cancels this task.
-            self.probes.withdraw(COOLDOWN);
+            self.probes.withdraw(capped(COOLDOWN));
             match self.cluster.change(MemberChange::Transfer(Some(peer.clone())), false).await {
                 Ok(()) => return,
                 Err(error) => warn!(%error, to = peer, "cannot hand over leadership"),

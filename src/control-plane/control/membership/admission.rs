@@ -10,7 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::clock;
 use pontoon_cluster::{
-    Cluster, Command, Document, Expected, Invitation, PatchDocument, Reply, Terms, TlsError, Visit,
+    Cluster, Command, Document, Expected, Invitation, JoinRequest, PatchDocument, Reply, Terms,
+    TlsError,
 };
 use pontoon_config::value::read_text;
 use pontoon_startup::Startup;
@@ -115,13 +116,26 @@ pub fn invite(
     Ok(Invitation::new(secrets, terms, addresses)?.to_token())
 }
 
+/// Why this peer cannot issue a join token.
+#[derive(Debug, thiserror::Error)]
+pub enum InviteError {
+    #[error("this peer has no address for others: set `cluster.advertise`, and restart it")]
+    NoAddress,
+    #[error(
+        "this peer is configured by flags or variables, so it has no file to hand on: use `cluster.join` instead"
+    )]
+    NoStartupFile,
+    #[error(transparent)]
+    Token(#[from] TlsError),
+}
+
 impl Admission {
     /// From now on this peer accepts join tokens.
     pub fn open(self) -> Arc<Self> {
         let admission = Arc::new(self);
         // The cluster keeps the closure, and must not keep itself alive through it.
         let weak = Arc::downgrade(&admission);
-        admission.cluster.set_doorman(Arc::new(move |visit| {
+        admission.cluster.set_join_handler(Arc::new(move |visit| {
             let admission = weak.upgrade();
             Box::pin(
                 async move { admission.ok_or("the peer is shutting down")?.admit(visit).await },
@@ -131,34 +145,34 @@ impl Admission {
     }
 
     /// A token that names this peer and some others.
-    pub fn invite(&self, ttl: Duration, uses: u32) -> Result<String, String> {
+    pub fn invite(&self, ttl: Duration, uses: u32) -> Result<String, InviteError> {
         let status = self.cluster.status();
         let mut peers: Vec<_> = status.peers.into_iter().filter(|peer| peer.reachable).collect();
         peers.sort_by_key(|peer| peer.name != status.name);
         let addresses = peers.into_iter().map(|peer| peer.address).filter(|it| !it.ends_with(":0"));
         let addresses: Vec<_> = addresses.take(ADDRESSES_MAX).collect();
         if addresses.is_empty() {
-            return Err(
-                "this peer has no address for others: set `cluster.advertise`, and restart it"
-                    .to_owned(),
-            );
+            return Err(InviteError::NoAddress);
         }
         self.startup_file()?;
-        invite(&self.secrets, addresses, ttl, uses).map_err(|error| error.to_string())
+        Ok(invite(&self.secrets, addresses, ttl, uses)?)
     }
 
-    fn startup_file(&self) -> Result<PathBuf, String> {
-        let reason = "this peer is configured by flags or variables, so it has no file to hand on: use `cluster.join` instead";
-        self.startup_file.clone().ok_or_else(|| reason.to_owned())
+    fn startup_file(&self) -> Result<PathBuf, InviteError> {
+        self.startup_file.clone().ok_or(InviteError::NoStartupFile)
     }
 
-    async fn admit(&self, Visit { terms, from, request }: Visit) -> Result<Vec<u8>, String> {
+    async fn admit(
+        &self,
+        JoinRequest { terms, from, request }: JoinRequest,
+    ) -> Result<Vec<u8>, String> {
         if let Ok(Cancellation { cancel }) = serde_json::from_slice(&request) {
             return self.cancel(&terms, cancel).await.map(|()| Vec::new());
         }
         let application: Application =
             serde_json::from_slice(&request).map_err(|error| error.to_string())?;
-        let (startup, tokens) = (self.startup_file()?, self.token_file.clone());
+        let (startup, tokens) =
+            (self.startup_file().map_err(|error| error.to_string())?, self.token_file.clone());
         let options = self.startup.clone();
         let read = move || {
             let dependencies = Dependencies::read(&options, &startup);

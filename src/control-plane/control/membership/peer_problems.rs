@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_cluster::{Cluster, PeerStatus, Role, Standing, Status};
+use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -13,10 +14,10 @@ use tracing::{error, info};
 
 use crate::providers::files::{self, Files};
 
-const TOPIC: &str = "setup";
+const TOPIC: Topic<(), Setup> = Topic::query("setup", POLL_INTERVAL);
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Between two questions for the setup of the other peers.
-const ASK_INTERVAL: Duration = Duration::from_secs(2);
+/// Between two requests for the setup of the other peers.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What peers are expected to have in common, apart from the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +109,7 @@ impl PeerProblems {
     ) -> Self {
         let own = Arc::new(Mutex::new(Setup { entry_points, tokens: None }));
         let shared = own.clone();
-        cluster.answer_others(TOPIC, Arc::new(move |_| serde_json::to_vec(&*shared.lock()).ok()));
+        TOPIC.serve(&cluster, move |_, ()| Some(shared.lock().clone()));
         Self { cluster, own, files, others: Mutex::default() }
     }
 
@@ -133,13 +134,9 @@ impl PeerProblems {
 
     async fn follow_others(&self) {
         loop {
-            let answers =
-                self.cluster.ask_others(TOPIC, Vec::new(), ASK_INTERVAL).await.into_iter();
-            let read = |(peer, bytes): (String, Vec<u8>)| {
-                Some((peer, serde_json::from_slice(&bytes).ok()?))
-            };
-            *self.others.lock() = answers.filter_map(read).collect();
-            sleep(ASK_INTERVAL).await;
+            let setups = TOPIC.gather(Some(&self.cluster), &()).await.value;
+            *self.others.lock() = setups.into_iter().collect();
+            sleep(POLL_INTERVAL).await;
         }
     }
 

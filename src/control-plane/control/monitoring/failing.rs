@@ -6,11 +6,10 @@ use std::time::Duration;
 use pontoon_cluster::Cluster;
 use pontoon_http::outcomes::{self, Subject};
 use pontoon_http::url::without_secrets;
+use pontoon_peers::{Gathered, Topic};
 use serde::{Deserialize, Serialize};
 
-const TOPIC: &str = "failing-requests";
-/// A peer that takes longer is left out.
-const TIMEOUT: Duration = Duration::from_millis(500);
+const TOPIC: Topic<(), Vec<Report>> = Topic::query("failing-requests", Duration::from_millis(500));
 /// Most that one peer reports.
 const REPORTED_MAX: usize = 100;
 
@@ -37,12 +36,12 @@ pub struct Report {
 /// Reports by peer.
 pub type Reports = Vec<(String, Vec<Report>)>;
 
-/// From now on the other peers can ask what fails here.
-pub fn share(cluster: &Cluster) {
-    cluster.answer_others(TOPIC, Arc::new(|_| serde_json::to_vec(&here()).ok()));
+/// Reports local failures to other peers.
+pub fn serve(cluster: &Cluster) {
+    TOPIC.serve(cluster, |_, ()| Some(local()));
 }
 
-fn here() -> Vec<Report> {
+fn local() -> Vec<Report> {
     let report = |failing: outcomes::Failing| Report {
         culprit: match failing.subject {
             Subject::Authenticator(name) => Culprit::Authenticator(name),
@@ -61,13 +60,6 @@ fn here() -> Vec<Report> {
 }
 
 /// `name` is that of this peer.
-pub async fn everywhere(name: &str, cluster: Option<&Cluster>) -> Reports {
-    let mut all = vec![(name.to_owned(), here())];
-    if let Some(cluster) = cluster {
-        let answers = cluster.ask_others(TOPIC, Vec::new(), TIMEOUT).await.into_iter();
-        all.extend(
-            answers.map(|(peer, it)| (peer, serde_json::from_slice(&it).unwrap_or_default())),
-        );
-    }
-    all
+pub async fn gather(name: &str, cluster: Option<&Cluster>) -> Gathered<Reports> {
+    TOPIC.gather(cluster, &()).await.with_local(name, local())
 }

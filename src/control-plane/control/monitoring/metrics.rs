@@ -12,10 +12,10 @@ use pontoon_replica::sessions::Sessions;
 use pontoon_service::LoadBalancer;
 use pontoon_tls::Pair;
 
-use crate::tls::acme::Resolvers;
 use crate::documents::Store;
-use crate::plan::follow::View;
 use crate::membership::peer_problems::{self, PeerProblems};
+use crate::plan::follow::View;
+use crate::tls::acme::Resolvers;
 
 /// Stored certificates that have series of their own: those that expire first.
 const CERTIFICATES_MAX: usize = 15_000;
@@ -109,6 +109,11 @@ impl Source for Numbers {
                 "pontoon_plan_disabled_objects",
                 "Objects that are disabled because of an error.",
                 report.disabled() as f64,
+            ),
+            gauge(
+                "pontoon_held_bodies_bytes",
+                "Memory of the bodies that count against bodies.maxMemory.",
+                pontoon_http::held::BUDGET.held_bytes() as f64,
             ),
             counter(
                 "pontoon_log_errors_total",

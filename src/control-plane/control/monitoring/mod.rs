@@ -1,6 +1,6 @@
 //! What operators see of all peers: metrics, traffic, requests and failures.
 
-mod data_size;
+pub(crate) mod data_size;
 pub mod failing;
 pub mod metrics;
 pub mod record_limits;

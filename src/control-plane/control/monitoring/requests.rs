@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use pontoon_cluster::Cluster;
 use pontoon_observe::requests::{self, Batch, Entry, Filter, FilterError};
+use pontoon_peers::{Gathered, MissingPeers, Topic};
 use serde::{Deserialize, Serialize};
 
-const TOPIC: &str = "requests";
-/// A peer that takes longer is left out.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TOPIC: Topic<Query, Batch> = Topic::json("requests", Duration::from_secs(2));
 /// Requests of another peer in one poll of a watch, and in one list. They share the link with heartbeats.
 const POLLED_MAX: usize = 100;
 const LISTED_MAX: usize = 500;
@@ -19,7 +18,7 @@ const POLLED_HERE_MAX: usize = 1024;
 
 /// What a peer asks the others.
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct Query {
     conditions: Vec<(String, String)>,
     limit: usize,
     /// The id of a watch to poll. Without one, the kept requests are listed.
@@ -59,54 +58,50 @@ impl Requests {
     /// From now on the other peers can see the requests of this one.
     pub fn new(name: String, cluster: Option<Cluster>) -> Self {
         if let Some(cluster) = &cluster {
-            cluster.answer_others(TOPIC, Arc::new(|question| answer(question.bytes)));
+            TOPIC.serve(cluster, |_, query| respond(query));
         }
         Self { name, cluster }
     }
 
     /// The kept requests, newest first.
-    pub async fn recent(&self, selection: &Selection, limit: usize) -> Vec<Served> {
+    pub async fn recent(&self, selection: &Selection, limit: usize) -> Gathered<Vec<Served>> {
         let own = Batch { requests: requests::recent(&selection.filter, limit), total: 0 };
-        let mut batches = self.ask(selection, limit.min(LISTED_MAX), None).await;
-        batches.push((self.name.clone(), own));
-        let mut all = merged(batches);
-        all.reverse();
-        all.truncate(limit);
-        all
+        let batches =
+            self.gather(selection, limit.min(LISTED_MAX), None).await.with_local(&self.name, own);
+        batches.map(|batches| merged(batches).into_iter().rev().take(limit).collect())
     }
 
     /// Begins a watch on all peers. `None`: this one has too many.
-    pub async fn watch(&self, selection: Selection) -> Option<Watch> {
+    pub async fn watch(&self, selection: Selection) -> Option<Gathered<Watch>> {
         let id = rand::random();
         requests::poll(id, &selection.filter, 0)?;
-        self.ask(&selection, 0, Some(id)).await;
-        Some(Watch { requests: self.clone(), selection, id, accounted: BTreeMap::new() })
+        let opened = self.gather(&selection, 0, Some(id)).await;
+        Some(opened.map(|_| Watch {
+            requests: self.clone(),
+            selection,
+            id,
+            accounted: BTreeMap::new(),
+        }))
     }
 
-    async fn ask(
+    async fn gather(
         &self,
         selection: &Selection,
         limit: usize,
         watch: Option<u64>,
-    ) -> Vec<(String, Batch)> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
-        let question = Question { conditions: selection.conditions.clone(), limit, watch };
-        let question = serde_json::to_vec(&question).unwrap_or_default();
-        let answers = cluster.ask_others(TOPIC, question, TIMEOUT).await.into_iter();
-        answers
-            .filter_map(|(peer, bytes)| Some((peer, serde_json::from_slice(&bytes).ok()?)))
-            .collect()
+    ) -> Gathered<Vec<(String, Batch)>> {
+        let query = Query { conditions: selection.conditions.clone(), limit, watch };
+        TOPIC.gather(self.cluster.as_ref(), &query).await
     }
 }
 
-fn answer(question: &[u8]) -> Option<Vec<u8>> {
-    let Question { conditions, limit, watch } = serde_json::from_slice(question).ok()?;
+fn respond(Query { conditions, limit, watch }: Query) -> Option<Batch> {
     let filter = Filter::parse(&conditions).ok()?;
     let batch = match watch {
         Some(id) => requests::poll(id, &filter, limit.min(POLLED_MAX))?,
         None => Batch { requests: requests::recent(&filter, limit.min(LISTED_MAX)), total: 0 },
     };
-    serde_json::to_vec(&batch).ok()
+    Some(batch)
 }
 
 /// Oldest first.
@@ -136,17 +131,19 @@ pub struct Polled {
     pub dropped: u64,
     /// The peers that have responded.
     pub peers: Vec<String>,
+    pub missing: MissingPeers,
 }
 
 impl Watch {
     /// Keeps the watch from expiring while its reader takes nothing, so that the peers go on counting what they drop.
     pub async fn renew(&self) {
         requests::poll(self.id, &self.selection.filter, 0);
-        self.requests.ask(&self.selection, 0, Some(self.id)).await;
+        self.requests.gather(&self.selection, 0, Some(self.id)).await;
     }
 
     pub async fn poll(&mut self) -> Polled {
-        let mut batches = self.requests.ask(&self.selection, POLLED_MAX, Some(self.id)).await;
+        let Gathered { value: mut batches, missing } =
+            self.requests.gather(&self.selection, POLLED_MAX, Some(self.id)).await;
         let own = requests::poll(self.id, &self.selection.filter, POLLED_HERE_MAX);
         batches.extend(own.map(|batch| (self.requests.name.clone(), batch)));
         let mut dropped = 0;
@@ -158,6 +155,6 @@ impl Watch {
         }
         let mut peers: Vec<String> = batches.iter().map(|(peer, _)| peer.clone()).collect();
         peers.sort_unstable();
-        Polled { requests: merged(batches), dropped, peers }
+        Polled { requests: merged(batches), dropped, peers, missing }
     }
 }

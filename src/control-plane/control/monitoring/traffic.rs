@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
-use pontoon_observe::traffic::{Asked, Kind, POINTS_MAX, Series, Told, Traffic};
+use pontoon_observe::traffic::{Kind, POINTS_MAX, Query, Series, Statistics, Traffic};
+use pontoon_peers::{Codec, Gathered, Topic};
 use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Of questions to other peers. It never changes: releases differ.
-const TOPIC: &str = "traffic";
-/// Longest wait for another peer. Without its answer its traffic is left out.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TOPIC: Topic<Query, Statistics> = Topic {
+    name: "traffic",
+    timeout: Duration::from_millis(500),
+    request: Codec { encode: Query::to_bytes, decode: Query::from_bytes },
+    response: Codec { encode: Statistics::to_bytes, decode: Statistics::from_bytes },
+};
 /// How long the order of the busiest stays as it is.
 const ORDER_KEPT: Duration = Duration::from_secs(2);
 
@@ -39,13 +42,17 @@ struct Copies {
 }
 
 impl Copies {
-    fn note(&mut self, peer: &str, told: &Told, points: usize) {
-        if self.latest.get(peer).is_some_and(|copy| told.uptime.saturating_add(2) < copy.uptime) {
+    fn note(&mut self, peer: &str, report: &Statistics, points: usize) {
+        if self.latest.get(peer).is_some_and(|copy| report.uptime.saturating_add(2) < copy.uptime) {
             self.ended.extend(self.latest.remove(peer));
         }
-        if let Some(series) = told.series().next().filter(|_| points == POINTS_MAX) {
-            let copy =
-                LastHour { peer: peer.to_owned(), at: Instant::now(), uptime: told.uptime, series };
+        if let Some(series) = report.series().next().filter(|_| points == POINTS_MAX) {
+            let copy = LastHour {
+                peer: peer.to_owned(),
+                at: Instant::now(),
+                uptime: report.uptime,
+                series,
+            };
             self.latest.insert(peer.to_owned(), copy);
         }
         self.latest.retain(|_, copy| copy.at.elapsed() < HOUR);
@@ -75,7 +82,7 @@ pub type Rates = HashMap<String, f64>;
 pub struct Everywhere {
     own: Arc<Traffic>,
     cluster: Option<Cluster>,
-    busiest: Mutex<HashMap<Kind, (Instant, Arc<Rates>)>>,
+    busiest: Mutex<HashMap<Kind, (Instant, Arc<Gathered<Rates>>)>>,
     copies: Mutex<Copies>,
 }
 
@@ -83,8 +90,8 @@ impl Everywhere {
     /// From now on the other peers hear of the traffic here.
     pub fn new(own: Arc<Traffic>, cluster: Option<Cluster>) -> Self {
         if let Some(cluster) = &cluster {
-            let told = own.clone();
-            cluster.answer_others(TOPIC, Arc::new(move |question| told.answer(question.bytes)));
+            let own = own.clone();
+            TOPIC.serve(cluster, move |_, query| Some(own.query(&query)));
         }
         Self { own, cluster, busiest: Mutex::default(), copies: Mutex::default() }
     }
@@ -96,73 +103,54 @@ impl Everywhere {
         }
     }
 
-    /// The peers whose part is missing from the figures of single names: they are unreachable, or have restarted within the hour.
-    pub fn missing(&self) -> Vec<String> {
-        let peers = self.cluster.iter().flat_map(|cluster| cluster.status().peers);
-        let mut missing: Vec<_> =
-            peers.filter(|peer| !peer.reachable).map(|peer| peer.name).collect();
-        missing.extend(self.copies.lock().ended.iter().map(|copy| copy.peer.clone()));
-        missing.sort_unstable();
-        missing.dedup();
-        missing
-    }
-
-    /// What the other peers answer, by their names.
-    async fn ask(&self, asked: &Asked) -> Vec<(String, Told)> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
-        let answers = cluster.ask_others(TOPIC, asked.to_bytes(), PATIENCE).await;
-        let read = |(peer, answer): (String, Vec<u8>)| {
-            let told = Told::from_bytes(&answer);
-            if told.is_none() {
-                tracing::debug!(%peer, "cannot decode a peer's traffic statistics");
-            }
-            Some((peer, told?))
-        };
-        answers.into_iter().filter_map(read).collect()
-    }
-
     /// All requests, by peer; this one has an empty name.
-    pub async fn by_peer(&self, points: usize) -> Vec<(String, Series)> {
-        let asked = Asked::whole(points);
-        let (own, others) = (self.own.tell(&asked), self.ask(&asked).await);
+    pub async fn by_peer(&self, points: usize) -> Gathered<Vec<(String, Series)>> {
+        let query = Query::whole(points);
+        let own = self.own.query(&query);
+        let Gathered { value: others, missing } = TOPIC.gather(self.cluster.as_ref(), &query).await;
         let mut copies = self.copies.lock();
-        for (peer, told) in &others {
-            copies.note(peer, told, points);
+        for (peer, report) in &others {
+            copies.note(peer, report, points);
         }
         let all = [(String::new(), own)].into_iter().chain(others);
-        let mut all = all.filter_map(|(peer, told)| Some((peer, told.series().next()?))).collect();
+        let mut all =
+            all.filter_map(|(peer, report)| Some((peer, report.series().next()?))).collect();
         copies.complete(&mut all);
-        all
+        Gathered { value: all, missing }
     }
 
-    /// The hour of each name, in their order.
-    pub async fn series(&self, asked: &Asked) -> Vec<Series> {
-        let mut sums: Vec<Series> = self.own.tell(asked).series().collect();
-        for (_, told) in self.ask(asked).await {
-            for (sum, more) in sums.iter_mut().zip(told.series()) {
+    /// The last hour of each name, in their order. A peer that has restarted within the hour counts as missing.
+    pub async fn series(&self, query: &Query) -> Gathered<Vec<Series>> {
+        let mut sums: Vec<Series> = self.own.query(query).series().collect();
+        let Gathered { value: others, mut missing } =
+            TOPIC.gather(self.cluster.as_ref(), query).await;
+        for (_, report) in others {
+            for (sum, more) in sums.iter_mut().zip(report.series()) {
                 sum.add(&more);
             }
         }
-        sums
+        missing.extend(self.copies.lock().ended.iter().map(|copy| copy.peer.clone()));
+        Gathered { value: sums, missing }
     }
 
     /// Requests a second of the busiest names of a kind. Who is asked again soon gives the same answer, so that the pages
     /// of a list belong together.
-    pub async fn busiest(&self, kind: Kind) -> Arc<Rates> {
+    pub async fn busiest(&self, kind: Kind) -> Arc<Gathered<Rates>> {
         if let Some((made, rates)) = self.busiest.lock().get(&kind)
             && made.elapsed() < ORDER_KEPT
         {
             return rates.clone();
         }
-        let asked = Asked::busiest(kind);
+        let query = Query::busiest(kind);
         let mut rates = Rates::new();
-        let told = [(String::new(), self.own.tell(&asked))];
-        for (_, told) in told.into_iter().chain(self.ask(&asked).await) {
-            for (name, rate) in told.rates() {
+        let own = self.own.query(&query);
+        let all = TOPIC.gather(self.cluster.as_ref(), &query).await.with_local("", own);
+        for (_, report) in all.value {
+            for (name, rate) in report.rates() {
                 *rates.entry(name.to_owned()).or_default() += rate;
             }
         }
-        let rates = Arc::new(rates);
+        let rates = Arc::new(Gathered { value: rates, missing: all.missing });
         self.busiest.lock().insert(kind, (Instant::now(), rates.clone()));
         rates
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Revision, Role, level};
+use pontoon_peers::Topic;
 use pontoon_provider::{Entries, Provider, Updates, source_errors};
 use tracing::{error, info};
 
@@ -22,8 +23,7 @@ use crate::documents::{PublishError, Store};
 /// The name of the provider and of its document.
 pub const PROVIDER: &str = "file";
 /// A peer responds with [`State::candidate`].
-const TOPIC: &str = "file-version";
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+const TOPIC: Topic<(), String> = Topic::query("file-version", Duration::from_secs(2));
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Why this peer's files were not made the active ones.
@@ -66,10 +66,7 @@ impl Files {
     pub fn new(store: &Store, path: PathBuf) -> Option<Arc<Self>> {
         let (cluster, state) = (store.cluster()?.clone(), Arc::<Mutex<State>>::default());
         let shared = state.clone();
-        cluster.answer_others(
-            TOPIC,
-            Arc::new(move |_| serde_json::to_vec(shared.lock().candidate.as_ref()?).ok()),
-        );
+        TOPIC.serve(&cluster, move |_, ()| shared.lock().candidate.clone());
         Some(Arc::new(Self { store: store.clone(), cluster, path, state }))
     }
 
@@ -117,11 +114,8 @@ impl Files {
 
     /// `needs_all`: also the peers that are down must agree.
     async fn agreement(&self, digest: &str, needs_all: bool) -> Agreement {
-        let responses = self.cluster.ask_others(TOPIC, Vec::new(), PEER_TIMEOUT).await;
-        let agrees = |bytes: &[u8]| {
-            serde_json::from_slice::<&str>(bytes).is_ok_and(|theirs| theirs == digest)
-        };
-        if !responses.iter().all(|(_, bytes)| agrees(bytes)) {
+        let responses = TOPIC.gather(Some(&self.cluster), &()).await.value;
+        if responses.iter().any(|(_, theirs)| theirs != digest) {
             return Agreement::Contradicted;
         }
         let status = self.cluster.status();

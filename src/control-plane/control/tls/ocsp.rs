@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::header::CONTENT_TYPE;
-use ::http::{HeaderValue, Method, Request, Uri};
+use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
 use pontoon_tls::Pair;
 use pontoon_tls::ocsp::{Error, Good, Question};
-use pontoon_upstream::{Server, Transport};
+use pontoon_upstream::outbound::{Client, Route};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -72,16 +72,14 @@ enum Outcome {
 pub struct Stapler {
     /// Other responders, by that in the certificate.
     overrides: BTreeMap<String, String>,
-    transport: Arc<Transport>,
     known: HashMap<Key, Known>,
     /// Leaf certificates that nothing can be asked about: each is told once.
     told: HashMap<Key, Error>,
 }
 
 impl Stapler {
-    /// Responders are asked over `transport`.
-    pub fn new(overrides: BTreeMap<String, String>, transport: Arc<Transport>) -> Self {
-        Self { overrides, transport, known: HashMap::new(), told: HashMap::new() }
+    pub fn new(overrides: BTreeMap<String, String>) -> Self {
+        Self { overrides, known: HashMap::new(), told: HashMap::new() }
     }
 
     /// Runs until told to stop.
@@ -180,11 +178,9 @@ impl Stapler {
         &self,
         round: Vec<(Key, Arc<Question>, String)>,
     ) -> impl Future<Output = Vec<(Key, Outcome)>> + use<> {
-        let transport = self.transport.clone();
         futures_util::stream::iter(round)
-            .map(move |(key, question, responder)| {
-                let transport = transport.clone();
-                async move { (key, ask(&question, &responder, transport).await) }
+            .map(move |(key, question, responder)| async move {
+                (key, ask(&question, &responder).await)
             })
             .buffer_unordered(ASKED_AT_ONCE)
             .collect()
@@ -223,8 +219,8 @@ impl Stapler {
 }
 
 /// Asks one responder, and judges its answer.
-async fn ask(question: &Question, responder: &str, transport: Arc<Transport>) -> Outcome {
-    let response = match fetch(question, responder, transport).await {
+async fn ask(question: &Question, responder: &str) -> Outcome {
+    let response = match fetch(question, responder).await {
         Ok(response) => response,
         Err(error) => {
             warn!(%error, responder, "no OCSP response");
@@ -247,20 +243,13 @@ async fn ask(question: &Question, responder: &str, transport: Arc<Transport>) ->
     }
 }
 
-async fn fetch(
-    question: &Question,
-    responder: &str,
-    transport: Arc<Transport>,
-) -> Result<Bytes, String> {
-    let uri: Uri = responder.parse().map_err(|_error| "its address is not a URL".to_owned())?;
-    let server = Server::new(responder, false, true, transport).map_err(|e| e.to_string())?;
-    let mut request = Request::new(Bytes::from(question.request.clone()));
-    *request.method_mut() = Method::POST;
-    let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    *request.uri_mut() = target.parse().map_err(|_error| "its path is invalid".to_owned())?;
+async fn fetch(question: &Question, responder: &str) -> Result<Bytes, String> {
+    let client = Client::new(responder, Route::Environment).map_err(|error| error.to_string())?;
+    let mut request =
+        client.request(Method::POST, HeaderMap::new(), question.request.clone().into());
     let kind = HeaderValue::from_static("application/ocsp-request");
     request.headers_mut().insert(CONTENT_TYPE, kind);
-    let answer = server.fetch(request, true, ANSWER_MAX, ANSWER_BYTES_MAX).await;
+    let answer = client.following_redirects().fetch(request, ANSWER_MAX, ANSWER_BYTES_MAX).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if !answer.status().is_success() {
         return Err(format!("it returned status {}", answer.status().as_u16()));
@@ -270,13 +259,11 @@ async fn fetch(
 
 #[cfg(test)]
 mod tests {
-    use pontoon_upstream::Options;
-
     use super::*;
 
     fn stapler() -> Stapler {
         let overrides = [("http://old.test".to_owned(), "http://new.test".to_owned())].into();
-        Stapler::new(overrides, Transport::build(&Options::default()).unwrap())
+        Stapler::new(overrides)
     }
 
     /// A certificate of an authority of its own, with the responder `http://old.test`.

@@ -6,14 +6,15 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use pontoon_cluster::{ChangeError, ProposeError, ReadError, Revision};
 use pontoon_config::decode;
 use pontoon_http::Response;
+use pontoon_peers::MissingPeers;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::answer;
+use super::response::{MISSING_PEERS, json_response, missing_peers_header};
 
 /// Why a call was not carried out.
 #[derive(Debug, Clone)]
-pub(crate) struct Problem(Box<Content>);
+pub struct Problem(Box<Content>);
 
 #[derive(Debug, Clone)]
 struct Content {
@@ -26,7 +27,7 @@ struct Content {
 
 /// One mistake in what was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Mistake {
+pub struct Mistake {
     /// Keys from the root, with dots between; empty for the whole.
     pub path: String,
     pub message: String,
@@ -40,11 +41,12 @@ pub(crate) struct Mistake {
 }
 
 impl Mistake {
-    pub(crate) fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
         Self { path: path.into(), message: message.into(), hint: None, line: None, column: None }
     }
 
-    pub(crate) fn hinting(self, hint: Option<String>) -> Self {
+    #[must_use]
+    pub fn hinting(self, hint: Option<String>) -> Self {
         Self { hint, ..self }
     }
 }
@@ -64,25 +66,25 @@ impl From<decode::Error> for Mistake {
 }
 
 impl Problem {
-    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+    pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self(Box::new(Content { status, detail: detail.into(), more: Map::new(), header: None }))
     }
 
-    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
+    pub fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
-    pub(crate) fn not_found(detail: impl Into<String>) -> Self {
+    pub fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, detail)
     }
 
     /// 422 for a command that the state machine has refused.
-    pub(crate) fn rejected(reason: &str) -> Self {
+    pub fn rejected(reason: &str) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}"))
     }
 
     /// 422 with all that is wrong.
-    pub(crate) fn invalid(mistakes: &[Mistake]) -> Self {
+    pub fn invalid(mistakes: &[Mistake]) -> Self {
         let count = mistakes.len();
         let noun = if count == 1 { "error" } else { "errors" };
         let detail = format!("the document has {count} {noun}; nothing was stored");
@@ -90,7 +92,7 @@ impl Problem {
     }
 
     /// 412 with the revision that the object or document has; 0 where there is none.
-    pub(crate) fn precondition(current: Revision) -> Self {
+    pub fn precondition(current: Revision) -> Self {
         let detail = match current.0 {
             0 => "it does not exist; nothing was stored".to_owned(),
             now => format!("it is at revision {now}; nothing was stored"),
@@ -99,38 +101,49 @@ impl Problem {
     }
 
     /// 429
-    pub(crate) fn busy(what: &str) -> Self {
+    pub fn busy(what: &str) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, format!("too many concurrent {what}"))
             .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
     }
 
     /// 503
-    pub(crate) fn no_quorum(detail: impl Into<String>, retry_after: Duration) -> Self {
+    pub fn no_quorum(detail: impl Into<String>, retry_after: Duration) -> Self {
         let seconds = retry_after.as_millis().div_ceil(1000).max(1);
         let seconds = HeaderValue::from(u64::try_from(seconds).unwrap_or(1));
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).header(header::RETRY_AFTER, seconds)
     }
 
-    pub(crate) fn with(mut self, name: &str, value: Value) -> Self {
+    #[must_use]
+    pub fn with(mut self, name: &str, value: Value) -> Self {
         self.0.more.insert(name.to_owned(), value);
         self
     }
 
-    pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    #[must_use]
+    pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
+    /// For an error that one of the `missing` peers might have prevented.
+    #[must_use]
+    pub fn with_missing_peers(self, missing: &MissingPeers) -> Self {
+        match missing_peers_header(missing) {
+            Some(names) => self.header(MISSING_PEERS, names).with("missingPeers", json!(missing)),
+            None => self,
+        }
+    }
+
     /// The list of mistakes of a 422.
-    pub(crate) fn mistakes(&self) -> Option<&Value> {
+    pub fn mistakes(&self) -> Option<&Value> {
         self.0.more.get("errors")
     }
 
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         self.0.status
     }
 
-    pub(crate) fn into_response(self) -> Response {
+    pub fn into_response(self) -> Response {
         let Content { status, detail, more, header: field } = *self.0;
         let mut body = json!({
             "type": "about:blank",
@@ -141,7 +154,7 @@ impl Problem {
         if let Some(fields) = body.as_object_mut() {
             fields.extend(more);
         }
-        let mut response = answer(status, &body);
+        let mut response = json_response(status, &body);
         let headers = response.headers_mut();
         let kind = HeaderValue::from_static("application/problem+json");
         headers.insert(header::CONTENT_TYPE, kind);
@@ -153,7 +166,7 @@ impl Problem {
 }
 
 /// An error with what led to it, which a caller has no log to read from.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+pub fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
@@ -208,6 +221,23 @@ impl From<ReadError> for Problem {
         let detail = format!("{error}; `consistency=local` reads this peer's copy");
         Self::no_quorum(detail, retry_after)
     }
+}
+
+impl From<pontoon_artifacts::Error> for Problem {
+    fn from(error: pontoon_artifacts::Error) -> Self {
+        let status = match error {
+            pontoon_artifacts::Error::Propose(error) => return error.into(),
+            pontoon_artifacts::Error::Download { .. } => StatusCode::BAD_GATEWAY,
+            _ => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        Self::new(status, format!("{error}; nothing was changed"))
+    }
+}
+
+/// The control plane has ended, or a call has died there.
+pub fn broken() -> Problem {
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not completed")
+        .with("outcome", json!("unknown"))
 }
 
 #[cfg(test)]

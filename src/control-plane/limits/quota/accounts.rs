@@ -92,7 +92,7 @@ pub(crate) struct Claim {
 }
 
 /// A ledger on its way to another peer.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(crate) account: Arc<str>,
     pub(crate) ledger: Ledger,

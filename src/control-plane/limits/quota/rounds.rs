@@ -11,22 +11,22 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Status};
+use pontoon_peers::Topic;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::accounts::{Account, Budgets, Claim, Statement};
 use super::leases::Leases;
 
-/// Of questions to other peers. It never changes: releases differ.
-const TOPIC: &str = "ai-budgets";
+const TOPIC: Topic<Vec<Statement>, Vec<Statement>> = Topic::json("ai-budgets", ANSWER_TIMEOUT);
 /// Between two exchanges while nobody waits for one, and after one that failed.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How often the peers are counted while no budget is in use.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without a majority for so long, `onNoQuorum` counts.
-const PATIENCE: Duration = Duration::from_millis(2500);
+const ISOLATION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// An answer counts until then.
-const ANSWER_TIMEOUT: Duration = PATIENCE;
+const ANSWER_TIMEOUT: Duration = ISOLATION_TIMEOUT;
 /// How long the rest is waited for once a majority has answered: they may have something to give back.
 const STRAGGLERS: Duration = Duration::from_millis(20);
 /// How long a peer that stops tries to give its leases back.
@@ -41,20 +41,16 @@ const ROUNDS_MAX: usize = 4;
 
 pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, leases: Arc<Leases>, tasks: &Group) {
     let answering = budgets.clone();
-    cluster.answer_others(
-        TOPIC,
-        Arc::new(move |question| serde_json::to_vec(&merge(&answering, question.bytes)?).ok()),
-    );
+    TOPIC.serve(cluster, move |_, statements| Some(merge(&answering, statements)));
     let exchange = Exchange { budgets: budgets.clone(), cluster: cluster.clone(), leases };
     exchange.count_peers();
     let stop = tasks.stop_token();
     tasks.spawn(async move { exchange.run(stop.cancelled_owned()).await });
 }
 
-/// Takes in what another peer has said, and gives what is known here.
-fn merge(budgets: &Budgets, bytes: &[u8]) -> Option<Vec<Statement>> {
-    let statements: Vec<Statement> = serde_json::from_slice(bytes).ok()?;
-    Some(statements.into_iter().filter_map(|statement| budgets.merge(statement)).collect())
+/// Merges the statements of another peer, and returns those of this one.
+fn merge(budgets: &Budgets, statements: Vec<Statement>) -> Vec<Statement> {
+    statements.into_iter().filter_map(|statement| budgets.merge(statement)).collect()
 }
 
 /// Claims that are made together.
@@ -182,22 +178,19 @@ impl Exchange {
 
     /// Whether a majority has answered.
     async fn ask(&self, statements: &[&Statement], status: &Status) -> bool {
-        let question = serde_json::to_vec(statements).unwrap_or_default();
+        let request = statements.iter().copied().cloned().collect();
         let mut missing = status.peers.len().checked_sub(1).unwrap_or(2).div_ceil(2);
         let others: Vec<_> = status.peers.iter().filter(|peer| peer.name != status.name).collect();
         let has_enough = others.iter().filter(|peer| peer.reachable).count() >= missing;
         let mut answers: FuturesUnordered<_> = others
             .iter()
             .filter(|peer| peer.reachable || !has_enough)
-            .map(|it| {
-                self.cluster.ask_peer(it.name.clone(), TOPIC, question.clone(), ANSWER_TIMEOUT)
-            })
+            .map(|it| TOPIC.call(&self.cluster, it.name.clone(), &request))
             .collect();
         let mut deadline = Instant::now() + ANSWER_TIMEOUT;
-        while let Ok(Some(told)) = timeout_at(deadline, answers.next()).await {
-            if told.and_then(|told| merge(&self.budgets, &told)).is_none() {
-                continue;
-            }
+        while let Ok(Some(response)) = timeout_at(deadline, answers.next()).await {
+            let Some(statements) = response else { continue };
+            merge(&self.budgets, statements);
             missing = missing.saturating_sub(1);
             if missing == 0 {
                 deadline = deadline.min(Instant::now() + STRAGGLERS);
@@ -216,7 +209,8 @@ impl Exchange {
             let since = progress.failing_since.get_or_insert(round.began);
             *since = round.began.min(*since);
         }
-        let is_isolated = progress.failing_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+        let is_isolated =
+            progress.failing_since.is_some_and(|since| since.elapsed() >= ISOLATION_TIMEOUT);
         match (self.budgets.link.is_isolated.swap(is_isolated, Relaxed), is_isolated) {
             (false, true) => warn!("no quorum: AI budgets follow onNoQuorum"),
             (true, false) => info!("AI budgets are shared again"),

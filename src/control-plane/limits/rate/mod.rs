@@ -11,7 +11,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Question, Role, SecretError};
+use pontoon_cluster::{Cluster, Role, SecretError};
+use pontoon_peers::{Codec, Topic};
 use pontoon_replica::limits::message::{self, Grants};
 use pontoon_replica::limits::{INTERVAL_MAX, Limits, Protocol, Terms, Timing};
 use tokio::time::{Instant, sleep_until};
@@ -19,8 +20,13 @@ use tracing::debug;
 
 use self::shares::{Member, Shares};
 
-/// What the question is about.
-const TOPIC: &str = "limits";
+/// Each call sets its timeout from the length of a lease.
+const TOPIC: Topic<message::Question, Grants> = Topic {
+    name: "limits",
+    timeout: Duration::ZERO,
+    request: Codec { encode: message::Question::encode, decode: message::Question::decode },
+    response: Codec { encode: Grants::encode, decode: Grants::decode },
+};
 /// Questions that wait for their answer at once.
 const IN_FLIGHT_MAX: usize = 32;
 /// Least time between two questions, for each one that is in flight.
@@ -54,7 +60,7 @@ pub fn start(
     });
     let asking = Asking { cluster: cluster.clone(), desk: desk.clone() };
     asking.look();
-    cluster.answer(TOPIC, Arc::new(move |question| desk.answer(question)));
+    TOPIC.serve_as_leader(cluster, move |peer, term, request| desk.answer(peer, term, &request));
     tasks.spawn_until_stopped(asking.run());
     Ok(limits)
 }
@@ -116,12 +122,9 @@ impl Asking {
 
     /// An answer counts for as long as a lease in it would last.
     async fn ask(&self, question: message::Question, sent: Instant, terms: Terms) {
-        match self.cluster.ask_leader(TOPIC, question.encode(), terms.more).await {
-            Ok(answer) => {
-                if let Some(grants) = Grants::decode(&answer.bytes) {
-                    self.desk.limits.follow(answer.term, &grants, sent, Instant::now());
-                }
-            }
+        let topic = Topic { timeout: terms.more, ..TOPIC };
+        match topic.call_leader(&self.cluster, &question).await {
+            Ok((term, grants)) => self.desk.limits.follow(term, &grants, sent, Instant::now()),
             Err(error) => debug!(%error, "cannot get rate limit shares from the leader"),
         }
     }
@@ -140,21 +143,25 @@ struct Desk {
 }
 
 impl Desk {
-    fn answer(&self, asked: &Question<'_>) -> Option<Vec<u8>> {
-        let question = message::Question::decode(asked.bytes)?;
+    fn answer(
+        &self,
+        peer: &str,
+        current_term: u64,
+        question: &message::Question,
+    ) -> Option<Grants> {
         let mut shares = self.shares.lock();
         let (protocol, members) = self.cluster.lock().clone();
         let now = self.offset + self.began.elapsed();
         let stands = shares
             .as_ref()
-            .is_some_and(|(term, known)| *term == asked.term && known.is_for(protocol, &members));
+            .is_some_and(|(term, known)| *term == current_term && known.is_for(protocol, &members));
         if !stands {
             let (terms, fingerprint) =
                 (self.timing.terms(protocol), self.limits.fingerprint(protocol));
-            *shares = Some((asked.term, Shares::new(terms, fingerprint, members, now)));
+            *shares = Some((current_term, Shares::new(terms, fingerprint, members, now)));
         }
         let (term, shares) = shares.as_mut()?;
         let this_term = question.term == *term;
-        Some(shares.answer(asked.peer, &question, this_term, now)?.encode())
+        shares.answer(peer, question, this_term, now)
     }
 }

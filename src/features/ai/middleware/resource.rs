@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pontoon_ai_formats::Failure;
 use pontoon_ai_formats::json::{compact, items, text};
 use pontoon_http::{Request, Response};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use crate::body;
 
 const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// URL of the protected resource. A token must have it as its `aud`, unless the `jwt` middleware checks another audience.
@@ -28,9 +29,9 @@ pub(super) struct Options {
 
 /// Noted by `jwt` for the token that it has accepted: whether its own options have checked `aud`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct AudienceChecked(pub(super) bool);
+pub struct AudienceChecked(pub bool);
 
-pub(super) struct Resource {
+pub struct Resource {
     uri: Uri,
     /// Of the resource itself.
     path: String,
@@ -85,7 +86,7 @@ impl Resource {
 }
 
 /// For a client that has not shown who it is. The metadata of a `resource` behind the guard is public.
-pub(super) fn unauthorized(
+pub fn unauthorized(
     request: &Request,
     resource: Option<&Resource>,
     code: &str,

@@ -15,14 +15,14 @@ use crate::gateway::Gateway;
 use crate::statistics::{Kind, Labels, Sample};
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Halt {
+pub enum Halt {
     #[error(transparent)]
     Refused(#[from] Failure),
     #[error(transparent)]
     Failed(#[from] ProxyError),
 }
 
-pub(super) trait Step: Send + Sync + Sized + 'static {
+pub trait Step: Send + Sync + Sized + 'static {
     fn run(
         &self,
         request: Request,
@@ -56,9 +56,9 @@ impl<S: Step> Middleware for Adapter<S> {
 }
 
 /// What a middleware of the gateway is built with.
-pub(super) struct Context<'a> {
-    pub(super) core: &'a BuildContext<'a>,
-    pub(super) gateway: &'a Arc<Gateway>,
+pub struct Context<'a> {
+    pub core: &'a BuildContext<'a>,
+    pub gateway: &'a Arc<Gateway>,
 }
 
 /// One middleware within the gateway.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use pontoon_ai_formats::json::printed;
+use pontoon_cluster::Replica;
 use pontoon_cluster::records::Kind;
-use pontoon_control::documents::Store;
 use serde_json::{Map, Value, json};
 
 use super::{DAY_SECONDS, Row, Totals, today};
@@ -78,8 +78,8 @@ impl Selection {
     }
 
     /// Objects with members of [`COLUMNS`], sorted. They are added up off the core, since a year has many records.
-    pub async fn rows(self, store: &Store) -> Vec<Value> {
-        let records = store.replica().records();
+    pub async fn rows(self, replica: &Replica) -> Vec<Value> {
+        let records = replica.records();
         let rows = tokio::task::spawn_blocking(move || {
             let (first, mut sums) = (format!("{:06}/", self.first), BTreeMap::<_, Totals>::new());
             let stored = records.of(Kind::AiUsage).records().iter_from(first.as_str());
@@ -116,8 +116,10 @@ fn object(group: Vec<(&str, String)>, totals: Totals) -> Value {
 }
 
 /// The figures of the last 31 days, by date; `None` if there are none.
-pub(crate) async fn recent_days(store: &Store) -> Option<BTreeMap<String, BTreeMap<String, f64>>> {
-    let rows = Selection::parse(None, None, Some("day")).ok()?.rows(store).await;
+pub(crate) async fn recent_days(
+    replica: &Replica,
+) -> Option<BTreeMap<String, BTreeMap<String, f64>>> {
+    let rows = Selection::parse(None, None, Some("day")).ok()?.rows(replica).await;
     let figures = |row: &Value| {
         let named = COLUMNS
             .into_iter()

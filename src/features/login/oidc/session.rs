@@ -7,15 +7,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use pontoon_base::clock;
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Record};
-use pontoon_peers::lag::{Lag, Monitored};
+use pontoon_identity::User;
 use pontoon_identity::claims;
 use pontoon_identity::predicate::Facts;
+use pontoon_peers::lag::{Lag, Monitored};
 use tokio::time::Instant;
 
 use super::cookies::Ticket;
 use super::grant::Grant;
 use super::{Oidc, Outage};
-use crate::User;
 use crate::sessions::Stored;
 
 /// One revision of a record, decoded.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::cores::PerCore;
+use pontoon_http::url::redact;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +28,7 @@ use super::metrics::Mix;
 
 pub use self::history::Series;
 
-pub use self::wire::{Asked, NAMES_MAX, POINTS_MAX, Told};
+pub use self::wire::{NAMES_MAX, POINTS_MAX, Query, Statistics};
 
 /// Ways in a table of one core; beyond, only the whole is counted.
 const WAYS_MAX: usize = 16_384 + KEPT_MAX;
@@ -57,7 +58,7 @@ const KINDS: usize = 5;
 
 /// The name of a server within one service. URLs hold no spaces.
 fn server_of(service: &str, url: &str) -> String {
-    format!("{url} {service}")
+    format!("{} {service}", redact(url))
 }
 
 /// The way of a request, by the addresses of its names: the table keeps what is at them, so they stay unique.
@@ -282,7 +283,10 @@ fn names(summary: &Summary<'_>) -> Names {
     let all = all.chain(servers.map(|name| (Kind::Server, name)));
     let own = summary.service.zip(summary.server_url);
     let own = own.map(|(service, url)| (Kind::ServerOfService, server_of(service, url).into()));
-    all.map(|(kind, name)| (kind, name.clone())).chain(own).collect()
+    // Servers are looked up without their secrets, so that a query cannot confirm a password.
+    let redacted = summary.server_url.filter(|url| url.contains(['@', '?']));
+    let redacted = redacted.map(|url| (Kind::Server, redact(url).into()));
+    all.map(|(kind, name)| (kind, name.clone())).chain(own).chain(redacted).collect()
 }
 
 #[cfg(test)]

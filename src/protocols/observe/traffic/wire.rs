@@ -1,5 +1,6 @@
 //! What peers ask each other of their traffic. Fields are added, never renumbered: releases differ.
 
+use pontoon_http::url::redact;
 use prost::Message;
 
 use super::durations::Durations;
@@ -15,7 +16,7 @@ const BUSIEST_MAX: usize = 1000;
 
 /// A question.
 #[derive(Clone, PartialEq, Message)]
-pub struct Asked {
+pub struct Query {
     /// 0 for the whole, else a [`Kind`] and 1.
     #[prost(uint32, tag = "1")]
     kind: u32,
@@ -33,7 +34,7 @@ pub struct Asked {
 
 /// An answer: a line for each name that was asked for, or the busiest names with their rates.
 #[derive(Clone, PartialEq, Message)]
-pub struct Told {
+pub struct Statistics {
     #[prost(message, repeated, tag = "1")]
     lines: Vec<Line>,
     #[prost(message, repeated, tag = "2")]
@@ -67,7 +68,11 @@ struct Busy {
     rate: f32,
 }
 
-impl Asked {
+impl Query {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok()
+    }
+
     /// The whole of a peer.
     pub fn whole(points: usize) -> Self {
         Self { points: u32::try_from(points).unwrap_or(u32::MAX), ..Self::default() }
@@ -134,7 +139,11 @@ impl From<&Line> for Series {
     }
 }
 
-impl Told {
+impl Statistics {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
     /// As it came from another peer; `None` where it is none.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Self::decode(bytes).ok()
@@ -153,13 +162,13 @@ impl Told {
 
 impl Traffic {
     /// What this peer has counted.
-    pub fn tell(&self, asked: &Asked) -> Told {
+    pub fn query(&self, asked: &Query) -> Statistics {
         let points = usize::try_from(asked.points).unwrap_or(POINTS_MAX).min(POINTS_MAX);
         let Some(kind) = asked.kind() else {
-            return Told {
+            return Statistics {
                 lines: vec![(&self.whole(points)).into()],
                 uptime: self.uptime(),
-                ..Told::default()
+                ..Statistics::default()
             };
         };
         if asked.busiest {
@@ -168,24 +177,22 @@ impl Traffic {
                 name: name.to_string(),
                 rate: short(&[rate]).into_iter().sum(),
             });
-            return Told { busiest: busiest.collect(), ..Told::default() };
+            return Statistics { busiest: busiest.collect(), ..Statistics::default() };
         }
         let names = asked.names.get(..NAMES_MAX).unwrap_or(&asked.names);
         let lines = if kind == Kind::Server && !asked.service.is_empty() {
             let names: Vec<_> = names.iter().map(|url| server_of(&asked.service, url)).collect();
             self.series(Kind::ServerOfService, &names, points)
+        } else if kind == Kind::Server {
+            let names: Vec<_> = names.iter().map(|url| redact(url).into_owned()).collect();
+            self.series(kind, &names, points)
         } else {
             self.series(kind, names, points)
         };
-        Told { lines: lines.iter().map(Line::from).collect(), ..Told::default() }
+        Statistics { lines: lines.iter().map(Line::from).collect(), ..Statistics::default() }
     }
 
     fn uptime(&self) -> u32 {
         self.hours().now.saturating_add(1)
-    }
-
-    /// The answer to another peer's question; `None` to what is none.
-    pub fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        Some(self.tell(&Asked::decode(question).ok()?).encode_to_vec())
     }
 }

@@ -1,18 +1,15 @@
-//! The names of Traefik Hub's plugins. Their options hold credentials, which the file provider reads and the API hides.
+//! The names of Traefik Hub's plugins. Their options hold credentials, which the file provider reads.
 
 /// The middlewares of the gateway, under their names in `plugin`.
-pub const ALL: [&str; 18] = [
+pub const GATEWAY: [&str; 15] = [
     "ai-quota",
     "ai-rate-limit",
-    "api-key",
-    "apiKey",
     "chat-completion",
     "chat-completion-content-guard",
     "chat-completion-llm-guard",
     "chat-completion-llm-guard-custom",
     "chat-completion-semantic-cache",
     "content-guard",
-    "jwt",
     "llm-guard",
     "llm-guard-custom",
     "mcp",
@@ -21,6 +18,9 @@ pub const ALL: [&str; 18] = [
     "responses-api",
     "semantic-cache",
 ];
+
+/// The middlewares that check a key or a token.
+pub const AUTH: [&str; 3] = ["api-key", "apiKey", "jwt"];
 
 /// The middlewares that log users in.
 pub const LOGINS: [&str; 3] = ["ldap", "oAuthIntrospection", "oidc"];
@@ -31,11 +31,5 @@ pub fn find_login(name: &str) -> Option<&'static str> {
 
 /// Labels may have lost the case of a name.
 pub fn find(name: &str) -> Option<&'static str> {
-    ALL.into_iter().find(|known| known.eq_ignore_ascii_case(name))
-}
-
-/// Whether the options of this plugin may hold credentials.
-pub fn has_credentials(name: &str) -> bool {
-    find(name).or_else(|| find_login(name)).is_some()
-        || name.eq_ignore_ascii_case(super::distributed_rate_limit::NAME)
+    GATEWAY.into_iter().chain(AUTH).find(|known| known.eq_ignore_ascii_case(name))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster::certificates::{acme_json, certificate};
+use crate::cluster::missing_peers::{add_cached_route, expect_missing};
 use crate::cluster::news::wait_ready;
 use crate::cluster::peers::{ALL, Peers, text};
 use crate::cluster::rolling::Balancer;
@@ -80,6 +81,44 @@ async fn a_rolling_upgrade_with_crashing_leaders_loses_no_write_and_no_request()
 #[ignore = "needs PONTOON_TEST_PREVIOUS"]
 async fn a_rolling_upgrade_from_the_previous_release_loses_no_write_and_no_request() {
     upgrade_with_crashing_leaders(PREVIOUS).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn peers_of_the_previous_release_are_not_missing() {
+    let mut peers = cluster_of(PREVIOUS, "").await;
+    add_cached_route(&peers).await;
+    peers.kill(&[0]).await;
+    upgrade(&mut peers, 0);
+    peers.spawn(&[0]).await;
+    wait_ready(&peers, 0).await;
+    expect_missing(&peers, 0, None).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn no_release_stores_a_placeholder_of_the_other_as_a_secret() {
+    let mut peers = cluster_of(PREVIOUS, "").await;
+    let headers = r#"{"headers":{"customRequestHeaders":{"X-Key":"hush"}}}"#;
+    let token = r#"{"plugin":{"chat-completion":{"token":"hush"}}}"#;
+    for (path, body) in [("http/middlewares/a", headers), ("http/middlewares/b", token)] {
+        assert_eq!(peers.put(1, path, body).await.status, 201);
+    }
+    peers.kill(&[0]).await;
+    upgrade(&mut peers, 0);
+    peers.spawn(&[0]).await;
+    peers.write_until_accepted(0, "new").await;
+    for (name, from, to, status) in [("a", 0, 1, 422), ("a", 0, 0, 200), ("b", 1, 0, 200)] {
+        let path = format!("http/middlewares/{name}");
+        let response = eventually("a leader", || async {
+            let shown = peers.call(from, "GET", &format!("/api/config/{path}")).await.text();
+            shown.contains("hidden:").then_some(())?;
+            Some(peers.put(to, &path, &shown).await).filter(|response| response.status < 500)
+        })
+        .await;
+        assert_eq!(response.status, status, "{}", response.text());
+        assert!(status != 200 || response.text().contains(r#""changes":[]"#));
+    }
 }
 
 async fn upgrade_with_crashing_leaders(release: Release) {

@@ -9,14 +9,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
+use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::{Ability, Dependencies};
 
-const LIST_TOPIC: &str = "dependencies";
-const PROBE_TOPIC: &str = "dependency-probe";
+const LIST: Topic<(), Vec<String>> = Topic::query("dependencies", REQUEST_TIMEOUT);
+/// The response is `None` while the probe runs.
+const PROBE: Topic<Request, Option<Ability>> = Topic::json("dependency-probe", REQUEST_TIMEOUT);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,12 +55,9 @@ impl Probes {
         let probes =
             Arc::new(Self { dependencies, tasks, requested: Mutex::default(), candidate_from });
         let weak = Arc::downgrade(&probes);
-        cluster.answer_others(LIST_TOPIC, Arc::new(move |_| weak.upgrade()?.list()));
+        LIST.serve(cluster, move |_, ()| weak.upgrade()?.list());
         let weak = Arc::downgrade(&probes);
-        cluster.answer_others(
-            PROBE_TOPIC,
-            Arc::new(move |question| weak.upgrade()?.respond(question.bytes)),
-        );
+        PROBE.serve(cluster, move |_, request| Some(weak.upgrade()?.respond(request)));
         probes
     }
 
@@ -86,15 +85,14 @@ impl Probes {
         timeout(PROBE_TIMEOUT, group.probe(name)).await.unwrap_or(Ability::None)
     }
 
-    fn list(&self) -> Option<Vec<u8>> {
+    fn list(&self) -> Option<Vec<String>> {
         if Instant::now() < *self.candidate_from.lock() {
             return None;
         }
-        serde_json::to_vec(&self.failing().into_keys().collect::<Vec<_>>()).ok()
+        Some(self.failing().into_keys().collect())
     }
 
-    fn respond(self: Arc<Self>, request: &[u8]) -> Option<Vec<u8>> {
-        let Request { name, round } = serde_json::from_slice(request).ok()?;
+    fn respond(self: Arc<Self>, Request { name, round }: Request) -> Option<Ability> {
         let mut requested = self.requested.lock();
         requested.retain(|_, probe| probe.round == round);
         let probe = requested.entry(name.clone()).or_insert_with(|| {
@@ -107,26 +105,20 @@ impl Probes {
             });
             probe
         });
-        serde_json::to_vec(&probe.result.get()).ok()
+        probe.result.get().copied()
     }
 }
 
 /// The peers that would take over, with the dependencies that each has configured. This starts no probe.
 pub(super) async fn candidates(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
-    let responses = cluster.ask_others(LIST_TOPIC, Vec::new(), REQUEST_TIMEOUT).await.into_iter();
-    responses
-        .filter_map(|(peer, names)| Some((peer, serde_json::from_slice(&names).ok()?)))
-        .collect()
+    LIST.gather(Some(cluster), &()).await.value
 }
 
 pub(super) async fn remote(cluster: &Cluster, peer: &str, name: &str, round: u64) -> Ability {
-    let request = serde_json::to_vec(&Request { name: name.to_owned(), round }).unwrap_or_default();
+    let request = Request { name: name.to_owned(), round };
     let poll = async {
         loop {
-            let response = cluster
-                .ask_peer(peer.to_owned(), PROBE_TOPIC, request.clone(), REQUEST_TIMEOUT)
-                .await?;
-            if let Some(ability) = serde_json::from_slice::<Option<Ability>>(&response).ok()? {
+            if let Some(ability) = PROBE.call(cluster, peer.to_owned(), &request).await? {
                 return Some(ability);
             }
             sleep(POLL_INTERVAL).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
+use pontoon_base::waits::capped;
 use pontoon_cluster::{Documents, Replica, Revision};
 use pontoon_compile::Settings;
 use tokio::task::spawn_blocking;
@@ -49,8 +50,8 @@ impl Recovery {
         let cluster = replica.cluster()?;
         let snapshot = Arc::new(Snapshot::of(cluster)?);
         let (marker, record) = Marker::open(cluster.data_dir(), tasks).await;
-        let backoff_end =
-            Instant::now() + BACKOFF.delay(record.crashes.saturating_sub(2).saturating_mul(2));
+        let backoff_end = Instant::now()
+            + capped(BACKOFF.delay(record.crashes.saturating_sub(2).saturating_mul(2)));
         let replica = replica.clone();
         let recovery = Self {
             replica,

@@ -1,0 +1,68 @@
+//! What the API takes from features. It knows them only as [`Feature`].
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use pontoon_cluster::Revision;
+use pontoon_feature::api::{Call, Outcome, Progress, Query};
+use pontoon_feature::{Context, Feature};
+use pontoon_peers::MissingPeers;
+use serde_json::Value;
+
+use super::parts::{Asked, Inner, broken};
+
+#[derive(Clone)]
+pub struct RunningFeatures {
+    pub all: Vec<Arc<dyn Feature>>,
+    pub context: Arc<Context>,
+}
+
+impl RunningFeatures {
+    /// Lets each feature extend the middlewares of an explanation.
+    pub(super) async fn explain(
+        &self,
+        explanation: &mut Value,
+        request: &http::request::Parts,
+    ) -> MissingPeers {
+        let mut missing = MissingPeers::new();
+        for entry_point in items(explanation, "entryPoints") {
+            for middleware in items(entry_point, "middlewares") {
+                for feature in &self.all {
+                    missing.extend(feature.explain(&self.context, request, middleware).await);
+                }
+            }
+        }
+        missing
+    }
+}
+
+fn items<'a>(object: &'a mut Value, name: &str) -> &'a mut [Value] {
+    object.get_mut(name).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+}
+
+impl Inner {
+    pub(super) async fn call_feature(self: Arc<Self>, handler: usize, asked: Asked) -> Outcome {
+        // The permit counts this request until it has its response.
+        let Asked { head, body, values, permit: _permit, .. } = asked;
+        let call = Call {
+            context: self.parts.features.context.clone(),
+            progress: self.clone(),
+            values: values.0.iter().map(|value| super::decoded(value).into_owned()).collect(),
+            query: head.query,
+            author: head.author,
+            body,
+        };
+        self.routes.handlers.get(handler).ok_or_else(broken)?(call).await
+    }
+}
+
+#[async_trait]
+impl Progress for Inner {
+    async fn records_available(&self) {
+        self.await_records().await;
+    }
+
+    async fn applied(&self, query: &Query, revision: Revision, body: Value) -> Value {
+        self.with_progress(query, revision, body).await
+    }
+}

@@ -1,0 +1,63 @@
+//! Limits the requests that could test a guess of a secret without leaving a trace in the history.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode, header};
+use parking_lot::Mutex;
+use pontoon_feature::api::problem::Problem;
+use tokio::time::Instant;
+use tracing::warn;
+
+/// Wrong guesses that a caller can make at once.
+const BURST: u32 = 20;
+/// The time in which a caller earns another guess.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// When each token or user will have the full burst again. Those that have it are not listed.
+#[derive(Default)]
+pub(super) struct Guesses(Mutex<HashMap<String, Instant>>);
+
+impl Guesses {
+    /// Only wrong guesses count. Over the limit right ones are rejected too, or the rejection would tell them apart.
+    pub(super) fn admit(&self, author: &str, is_wrong: bool, now: Instant) -> Result<(), Problem> {
+        let mut callers = self.0.lock();
+        callers.retain(|_, refilled| *refilled > now);
+        let refilled = callers.get(author).copied().unwrap_or(now) + INTERVAL;
+        let limit = now + INTERVAL * BURST;
+        if refilled > limit {
+            let detail = "too many dry runs or placeholders of 0.2.0 did not match the stored secrets: \
+                wait, or use an `admin` token";
+            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail)
+                .header(header::RETRY_AFTER, HeaderValue::from(INTERVAL.as_secs())));
+        }
+        if is_wrong {
+            callers.insert(author.to_owned(), refilled);
+            if refilled + INTERVAL > limit {
+                warn!(
+                    author,
+                    "a caller may be guessing secrets: revoke its token if this is unexpected"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_guesses_are_limited_for_each_caller() {
+        let (guesses, now) = (Guesses::default(), Instant::now());
+        let admitted = |author, is_wrong, now| {
+            (0..100).filter(|_| guesses.admit(author, is_wrong, now).is_ok()).count()
+        };
+        assert_eq!(admitted("ann", false, now), 100);
+        assert_eq!(admitted("ann", true, now), 20);
+        assert_eq!(admitted("ann", false, now), 0);
+        assert_eq!(admitted("bob", true, now), 20);
+        assert_eq!(admitted("ann", true, now + INTERVAL), 1);
+    }
+}

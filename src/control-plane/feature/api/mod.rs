@@ -1,0 +1,148 @@
+//! API endpoints of features. The crate `api` authenticates their callers, checks parameters, and limits bodies and concurrency.
+
+pub mod problem;
+mod query;
+mod response;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use pontoon_artifacts::Upload;
+use pontoon_cluster::{Replica, Revision};
+use pontoon_http::Response;
+use serde_json::Value;
+
+use crate::Context;
+
+pub use problem::Problem;
+pub use query::{Query, page_of};
+pub use response::{
+    MISSING_PEERS, gathered_response, instant, json_response, timestamp, traefik_error,
+    with_missing_peers,
+};
+
+pub type Outcome = Result<Response, Problem>;
+pub type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Outcome> + Send + Sync>;
+
+/// The role that an endpoint needs. `Write` and `Admin` also need `api.writable`.
+#[derive(Debug, Clone, Copy)]
+pub enum Access {
+    Any,
+    Read,
+    Write,
+    Admin,
+}
+
+/// One endpoint.
+pub struct Route {
+    pub method: &'static str,
+    /// A segment in braces matches any value.
+    pub path: &'static str,
+    pub access: Access,
+    /// The query parameters of a write beside `wait`; others are rejected.
+    pub parameters: &'static [&'static str],
+    /// Replaces the API's default.
+    pub body_bytes_max: Option<usize>,
+    pub handler: Handler,
+}
+
+impl Route {
+    pub fn new<S: Send + Sync + 'static, F: Future<Output = Outcome> + Send + 'static>(
+        method: &'static str,
+        path: &'static str,
+        access: Access,
+        state: &Arc<S>,
+        handler: fn(Arc<S>, Call) -> F,
+    ) -> Self {
+        let state = state.clone();
+        let handler: Handler = Box::new(move |call| Box::pin(handler(state.clone(), call)));
+        Self { method, path, access, parameters: &[], body_bytes_max: None, handler }
+    }
+
+    #[must_use]
+    pub fn with_parameters(self, parameters: &'static [&'static str]) -> Self {
+        Self { parameters, ..self }
+    }
+
+    /// Accepts what [`Call::upload`] reads.
+    #[must_use]
+    pub fn with_upload(self) -> Self {
+        Self {
+            parameters: &["url", "sha256"],
+            body_bytes_max: Some(pontoon_artifacts::BYTES_MAX),
+            ..self
+        }
+    }
+}
+
+/// Waits for the control plane on behalf of an endpoint, within the API's timeout.
+#[async_trait]
+pub trait Progress: Send + Sync {
+    /// Waits until a new cluster accepts records.
+    async fn records_available(&self);
+
+    /// Waits until a write is active here, or with `wait=all` on all peers, and adds the result to `body`.
+    async fn applied(&self, query: &Query, revision: Revision, body: Value) -> Value;
+}
+
+/// An authorized request.
+pub struct Call {
+    pub context: Arc<Context>,
+    pub progress: Arc<dyn Progress>,
+    /// The decoded segments that the route has in braces.
+    pub values: Vec<String>,
+    pub query: Query,
+    /// The name of the token; empty without one.
+    pub author: String,
+    pub body: Bytes,
+}
+
+impl Call {
+    pub fn value(&self, index: usize) -> &str {
+        self.values.get(index).map_or("", String::as_str)
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.context.replica
+    }
+
+    /// See [`Progress::applied`].
+    pub async fn applied(&self, revision: Revision, body: Value) -> Value {
+        self.progress.applied(&self.query, revision, body).await
+    }
+
+    pub fn upload(&self) -> Result<Upload<'_>, Problem> {
+        let url = self.query.get("url");
+        let Some(sha256) =
+            self.query.get("sha256").filter(|_| url.is_some() == self.body.is_empty())
+        else {
+            return Err(Problem::bad_request(
+                "give `sha256`, and either `url` or the file as the body",
+            ));
+        };
+        Ok(Upload {
+            sha256: sha256.to_owned().try_into()?,
+            url,
+            sent: self.body.clone(),
+            author: &self.author,
+        })
+    }
+}
+
+/// Waits until `replica` is as recent as the parameter `consistency` demands.
+pub async fn await_consistency(replica: &Replica, query: &Query) -> Result<(), Problem> {
+    match query.get("consistency") {
+        None | Some("linearizable") => Ok(replica.linearizable().await.map(drop)?),
+        Some("local") => Ok(()),
+        Some(other) => Err(Problem::bad_request(format!(
+            "consistency must be `linearizable` or `local`, not `{other}`"
+        ))),
+    }
+}
+
+/// Runs a handler that reads a file, or looks at many objects.
+pub async fn blocking(work: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+    tokio::task::spawn_blocking(work).await.map_err(|_error| problem::broken())?
+}

@@ -1,0 +1,38 @@
+//! Connects the AI gateway to the core.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use pontoon_feature::api::Route;
+use pontoon_feature::{Context, Feature, StartError};
+use pontoon_middleware::plugin::Builder;
+use pontoon_observe::family::Family;
+use pontoon_startup::Startup;
+
+use crate::gateway::Gateway;
+use crate::middleware::Middlewares;
+use crate::{api, peers};
+
+#[async_trait]
+impl Feature for Gateway {
+    fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
+        Some(Arc::new(Middlewares(self)))
+    }
+
+    async fn start(
+        self: Arc<Self>,
+        startup: &Startup,
+        context: &Context,
+    ) -> Result<(), StartError> {
+        peers::start(&self, startup, &context.replica, &context.tasks);
+        Ok(())
+    }
+
+    fn routes(self: Arc<Self>) -> Vec<Route> {
+        api::routes(&self)
+    }
+
+    fn metrics(&self) -> Vec<Family> {
+        self.statistics.families()
+    }
+}

@@ -1,0 +1,90 @@
+//! Connects the cache to the core.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use pontoon_feature::api::Route;
+use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
+use pontoon_middleware::plugin::Builder;
+use pontoon_observe::family::Family;
+use pontoon_peers::MissingPeers;
+use pontoon_startup::Startup;
+use serde_json::{Value, json};
+use tracing::error;
+
+use crate::{Caches, Middlewares, api, disk};
+
+#[async_trait]
+impl Feature for Caches {
+    fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
+        Some(Arc::new(Middlewares(self)))
+    }
+
+    fn check(&self, startup: &Startup) -> Vec<String> {
+        disk::problem(startup).into_iter().collect()
+    }
+
+    /// Nothing runs in the background until a middleware is built.
+    async fn start(
+        self: Arc<Self>,
+        startup: &Startup,
+        context: &Context,
+    ) -> Result<(), StartError> {
+        self.node.get_or_init(|| context.lag.clone());
+        if let Some(cluster) = context.replica.cluster() {
+            self.serve_peers(cluster);
+        }
+        if let Some(problem) = disk::problem(startup) {
+            error!("{problem}: the cache uses only memory");
+        }
+        Ok(())
+    }
+
+    fn routes(self: Arc<Self>) -> Vec<Route> {
+        api::routes(&self)
+    }
+
+    fn problems(&self) -> Vec<Diagnostic> {
+        let misplaced = self.misplaced().into_iter().map(|name| Diagnostic {
+            severity: Severity::Warn,
+            kind: "cache-order",
+            title: format!("{name} caches nothing where a guard follows it"),
+            subject: Subject::Middleware(name),
+            detail: "A hit would skip the guard, so those requests bypass the cache.".to_owned(),
+            hint: "List the cache after authentication, allow lists and bans.",
+            grace: Duration::ZERO,
+        });
+        let disk = self.disk.as_ref().and_then(|disk| disk.error()).map(|error| Diagnostic {
+            severity: Severity::Warn,
+            kind: "cache-disk",
+            title: "The disk tier of the HTTP cache fails".to_owned(),
+            subject: Subject::ThisPeer,
+            detail: format!("{error}. Responses are still cached in memory."),
+            hint: "Check the free space and the permissions of `httpCache.directory`, or lower \
+                   `httpCache.diskLimit`.",
+            grace: Duration::ZERO,
+        });
+        misplaced.chain(disk).collect()
+    }
+
+    fn metrics(&self) -> Vec<Family> {
+        self.families()
+    }
+
+    async fn explain(
+        &self,
+        context: &Context,
+        request: &http::request::Parts,
+        middleware: &mut Value,
+    ) -> MissingPeers {
+        let name = middleware.get("name").and_then(Value::as_str).unwrap_or_default();
+        let states = self.states(context, name, request).await;
+        if !states.value.is_empty() {
+            let all =
+                states.value.iter().map(|(peer, state)| json!({"peer": peer, "state": state}));
+            pontoon_json::set(middleware, "cache", all.collect::<Value>());
+        }
+        states.missing
+    }
+}

@@ -1,0 +1,27 @@
+//! Connects logins to the core.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use pontoon_feature::api::Route;
+use pontoon_feature::{Context, Feature, StartError};
+use pontoon_middleware::plugin::Builder;
+use pontoon_startup::Startup;
+
+use crate::{Logins, Middlewares, api};
+
+#[async_trait]
+impl Feature for Logins {
+    fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
+        Some(Arc::new(Middlewares(self)))
+    }
+
+    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+        self.node.get_or_init(|| context.lag.clone());
+        Ok(())
+    }
+
+    fn routes(self: Arc<Self>) -> Vec<Route> {
+        api::routes(&self)
+    }
+}
