@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use pontoon_api::parts::SettledLater;
+use pontoon_api::parts::DeferredSettings;
 use pontoon_api::ping::Draining;
 use pontoon_api::{ControlPlane, calls};
 use pontoon_base::cores::Cores;
@@ -32,10 +32,10 @@ use pontoon_control::documents::Store;
 use pontoon_control::leadership::handover::Dependencies;
 use pontoon_control::leadership::leader::{self, Duty};
 use pontoon_control::membership::members::Members;
-use pontoon_control::monitoring::metrics::Numbers;
+use pontoon_control::monitoring::metrics::MetricsSource;
 use pontoon_control::plan::follow::{self, Follower};
-use pontoon_control::providers::orphaned_documents::{self, Leftovers};
-use pontoon_control::tls::acme::{Answers, Resolvers};
+use pontoon_control::providers::orphaned_documents::{self, OrphanCollector};
+use pontoon_control::tls::acme::{ChallengeResponses, Resolvers};
 use pontoon_control::tls::ocsp::Stapler;
 use pontoon_control::tls::tickets;
 use pontoon_entrypoint::host_resolver::HostResolver;
@@ -56,7 +56,7 @@ use tracing::{error, info, warn};
 use crate::app::systemd::Manager;
 use features::Features;
 use ports::Ports;
-use shutdown::{Told, leave, serve_until, watch_signals};
+use shutdown::{ShutdownTriggers, leave, serve_until, watch_signals};
 
 pub(crate) use services::names_of_internal_services;
 
@@ -142,7 +142,7 @@ async fn serve(
     let ends = watch_signals(&loaded.startup)?;
     let tasks = Group::new(tokio::runtime::Handle::current());
     let origin = loaded.origin.clone();
-    let startup = told(loaded);
+    let startup = log_startup(loaded);
     let draining = Draining::default();
     let plan = plan::Handle::default();
     let store = store(&startup, routes.as_ref()).await?;
@@ -151,7 +151,7 @@ async fn serve(
     let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
     let (presence, mut steering) = presence::start(&startup, &store, &readiness, helper)?;
-    let (settled, leaving) = (SettledLater::default(), CancellationToken::new());
+    let (settled, leaving) = (DeferredSettings::default(), CancellationToken::new());
     let features = Features::new(&startup, presence.clone());
     let inputs = control_plane::Inputs {
         startup: &startup,
@@ -183,7 +183,7 @@ async fn serve(
     .with_alpn_challenges(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
     let bound = bind(&startup, &shared)?;
     let addresses = addresses(&bound);
-    let outputs = follow::Outputs { plan, shown, answers: Answers::new(challenges) };
+    let outputs = follow::Outputs { plan, shown, answers: ChallengeResponses::new(challenges) };
     share_sessions(&startup, &store, &settings.sessions, &tasks).await;
     tasks.spawn(control::plan::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
     let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
@@ -199,11 +199,11 @@ async fn serve(
     log_listening(&addresses);
     steering.iter_mut().for_each(pontoon_presence::Service::serve);
     socket::serve(commands, api_base_path(&startup), &tasks);
-    tell_ready(&addresses)?;
+    write_ready_file(&addresses)?;
     started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
     let manager = announce(cores, &tasks, &draining);
     let serving = Ports::new(cores, shared, view, tasks.clone(), serving);
-    let told = Told { ends, leaving, cluster: startup.cluster.clone(), presence };
+    let told = ShutdownTriggers { ends, leaving, cluster: startup.cluster.clone(), presence };
     serve_until(told, serving, || leave(&manager, &draining, &store), &tasks, &store).await
 }
 
@@ -217,7 +217,7 @@ fn start_observers(
     observers.start(&log, tasks);
     tasks.spawn(observers.clone().run(log, tasks.stop_token()));
     tasks.spawn(allocator::run(tasks.stop_token()));
-    tasks.spawn(tell_plans(observers.clone(), view.clone(), tasks.stop_token()));
+    tasks.spawn(report_plans(observers.clone(), view.clone(), tasks.stop_token()));
 }
 
 /// Where documents are kept: with `routes`, where those came with the command.
@@ -240,7 +240,7 @@ fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
     let (handles, stop) = (cores.handles().cloned().collect(), tasks.stop_token());
     tasks.spawn(async move { told.keep_alive(handles, stop).await });
     let draining = draining.clone();
-    let answers = liveness::answer(
+    let answers = liveness::serve(
         cores.handles().cloned().collect(),
         move || draining.now(),
         tasks.stop_token(),
@@ -250,7 +250,7 @@ fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
 }
 
 /// Says where the startup configuration comes from and what of it is wrong or not built; the rest of it is followed.
-fn told(loaded: Loaded) -> Startup {
+fn log_startup(loaded: Loaded) -> Startup {
     info!(from = %loaded.origin, "startup configuration loaded");
     for line in &loaded.deprecated {
         warn!("{line}");
@@ -332,7 +332,8 @@ fn start_providers(
         let ready = move || readiness.check().is_ok();
         // One that could not be built is in the configuration, too: then nothing is told.
         if all_built {
-            cluster.report(|report| report.providers = orphaned_documents::told(&providers));
+            cluster
+                .report(|report| report.providers = orphaned_documents::reported_names(&providers));
         }
         tasks.spawn(control::membership::cluster::report(cluster, view, ready, tasks.clone()));
     }
@@ -344,7 +345,8 @@ fn start_providers(
     }
     let (local, providers): (Vec<_>, Vec<_>) =
         providers.into_iter().partition(|provider| provider.is_local());
-    let leftovers = Leftovers::new(store.clone(), local.iter().map(|provider| provider.name()));
+    let leftovers =
+        OrphanCollector::new(store.clone(), local.iter().map(|provider| provider.name()));
     for provider in local {
         leader::run_here(&store, provider, timing, tasks);
     }
@@ -425,7 +427,7 @@ async fn wait_for_providers(store: &Store, view: &follow::View, providers: &[&st
 }
 
 /// Tells metrics of each plan, so that series of vanished objects end.
-async fn tell_plans(observers: Arc<Observers>, view: follow::View, stop: CancellationToken) {
+async fn report_plans(observers: Arc<Observers>, view: follow::View, stop: CancellationToken) {
     let mut changed = view.changed();
     let mut plans = 0;
     loop {
@@ -464,7 +466,7 @@ pub(crate) fn files_of(
 /// What a start would be refused for, although the configuration can be read: addresses that are none, and files for
 /// the API and the cluster that cannot be used. A line of the token file with a mistake is among them, although a start
 /// goes on without it. Takes no port.
-pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
+pub(crate) fn startup_errors(startup: &Startup) -> Vec<String> {
     let entry_points = startup.entry_points.iter();
     let wrong = entry_points.filter_map(|(name, options)| entrypoint::check(name, options).err());
     let mut found: Vec<String> = wrong.map(|error| error.to_string()).collect();
@@ -485,7 +487,7 @@ pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
 }
 
 /// True for a file that holds startup configuration, not only dynamic.
-pub(crate) fn says_something(startup: &Startup) -> bool {
+pub(crate) fn has_startup_options(startup: &Startup) -> bool {
     let mut nothing = Startup::default();
     nothing.entry_points.clone_from(&startup.entry_points);
     startup.entry_points.keys().any(|name| name != "http") || *startup != nothing
@@ -519,7 +521,7 @@ fn connect(
 ) {
     let features = plane.features.all.clone();
     let families = move || features.iter().flat_map(|feature| feature.metrics()).collect();
-    observers.connect(Arc::new(Numbers {
+    observers.connect(Arc::new(MetricsSource {
         view: plane.readiness.view.clone(),
         store: plane.store.clone(),
         limits: settings.limits.clone(),
@@ -534,7 +536,7 @@ fn connect(
 }
 
 /// Writes the bound addresses, `NAME ADDRESS` a line, to the file that the environment names.
-fn tell_ready(addresses: &[(String, String)]) -> Result<()> {
+fn write_ready_file(addresses: &[(String, String)]) -> Result<()> {
     let Some(path) = std::env::var_os("PONTOON_READY_FILE") else { return Ok(()) };
     let lines: Vec<String> =
         addresses.iter().map(|(name, address)| format!("{name} {address}")).collect();

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::large_bodies;
-use super::parts::{Inner, broken};
+use super::parts::{ApiState, interrupted};
 
-impl Inner {
+impl ApiState {
     fn backups(&self) -> Result<&Backups, Problem> {
         self.cluster()?;
-        self.parts.backups.as_deref().ok_or_else(broken)
+        self.parts.backups.as_deref().ok_or_else(interrupted)
     }
 
     pub(super) async fn backup(&self, permit: OwnedSemaphorePermit) -> Result<Response, Problem> {

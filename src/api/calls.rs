@@ -1,5 +1,5 @@
-//! Our own calls as they come in. A request arrives on a core of the data plane; all but its body is worked on by the control
-//! plane's threads.
+//! Receives requests for Pontoon's own endpoints. Only the body is read on the data plane's core; the control plane does the
+//! rest.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -20,7 +20,7 @@ use super::guesses::Guesses;
 use super::large_bodies::{check_size, spool, timed_out, too_large, unreadable};
 use super::list::Query;
 use super::mask::Masker;
-use super::parts::{Asked, Caller, Head, Inner, Parts, broken};
+use super::parts::{ApiRequest, ApiState, Caller, Parts, RequestHead, interrupted};
 use super::placeholders::Placeholders;
 use super::route::{Routes, Row, Target};
 use super::tokens::{self, Tokens};
@@ -38,7 +38,7 @@ const WATCHES_MAX: usize = 64;
 
 /// Answers the calls. Clones share everything.
 #[derive(Clone)]
-pub struct Calls(Arc<Inner>);
+pub struct NativeApi(Arc<ApiState>);
 
 /// Marks a request of the user that this process runs as, or of root: it may read without a token.
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ pub fn check_tokens(path: &Path) -> Result<(), Error> {
     tokens::check_file(path).map_err(Error::Tokens)
 }
 
-impl Calls {
+impl NativeApi {
     pub fn new(parts: Parts) -> Result<Self, Error> {
         let tokens = parts.token_file.as_deref().map(Tokens::open);
         let tokens = tokens.transpose().map_err(Error::Tokens)?;
@@ -72,7 +72,7 @@ impl Calls {
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         let (writes, reads) = (semaphore(WRITE_UNITS), semaphore(READS_MAX));
         let watches = semaphore(WATCHES_MAX);
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(ApiState {
             placeholders: Placeholders::new(parts.store.cluster()),
             guesses: Guesses::default(),
             routes: Routes::new(parts.features.all.iter().flat_map(|it| it.clone().routes())),
@@ -134,10 +134,10 @@ impl Calls {
             }
             let role = inner.role(&headers, own_login.as_ref());
             inner
-                .authorise(call.callers, &headers, own_login.as_ref())
+                .authorize(call.callers, &headers, own_login.as_ref())
                 .map(|(author, caller)| (author, caller, role))
         });
-        let (author, caller, role) = identified.await.map_err(|_error| broken())??;
+        let (author, caller, role) = identified.await.map_err(|_error| interrupted())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let permit = permit(&self.0, &call, announced)?;
         // A body that is announced and does not come would hold the place of a call that needs none.
@@ -150,18 +150,18 @@ impl Calls {
             }
             _ => (gather(body, call.body_bytes_max).await?, None),
         };
-        let head = Head { headers: parts.headers, query, author, caller, role, login };
-        let asked = Asked { head, body, spooled, values, permit };
+        let head = RequestHead { headers: parts.headers, query, author, caller, role, login };
+        let asked = ApiRequest { head, body, spooled, values, permit };
         let work = match call.target {
             Target::Core(work) => work(self.0.clone(), asked),
             Target::Feature(handler) => Box::pin(self.0.clone().call_feature(handler, asked)),
         };
-        control.spawn(work).await.map_err(|_error| broken())?
+        control.spawn(work).await.map_err(|_error| interrupted())?
     }
 }
 
 /// Lets the other peers compare their token files with this one's.
-async fn share_token_digest(inner: Weak<Inner>) {
+async fn share_token_digest(inner: Weak<ApiState>) {
     while let Some(inner) = inner.upgrade() {
         let share = move || {
             let (tokens, problems) = (inner.tokens.as_ref()?, inner.parts.peer_problems.as_ref()?);
@@ -176,7 +176,7 @@ async fn share_token_digest(inner: Weak<Inner>) {
 }
 
 #[async_trait]
-impl Handler for Calls {
+impl Handler for NativeApi {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let head_only = request.method() == Method::HEAD;
         let mut response = self.call(request).await.unwrap_or_else(Problem::into_response);
@@ -188,7 +188,7 @@ impl Handler for Calls {
 }
 
 /// What parameters of a write can be, where that is not any text.
-const VALUES: [(&str, &[&str]); 3] =
+const PARAMETER_VALUES: [(&str, &[&str]); 3] =
     [("dryRun", &["true", "false"]), ("wait", &["all"]), ("force", &["true", "false"])];
 
 /// Refuses what would be passed over: of `dryrun=true`, what was only to be tried would be done.
@@ -199,7 +199,7 @@ fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {
         let detail = format!("this endpoint accepts `{known}`, not `{other}`; nothing was changed");
         return Err(Problem::bad_request(detail));
     }
-    for (name, values) in VALUES {
+    for (name, values) in PARAMETER_VALUES {
         if let Some(other) = query.all(name).iter().find(|value| !values.contains(value)) {
             let values = values.join("` or `");
             let detail = format!("{name} must be `{values}`, not `{other}`; nothing was changed");
@@ -228,7 +228,7 @@ pub(super) async fn gather(body: Body, limit: usize) -> Result<Bytes, Problem> {
 
 /// A place among the calls that are made at once. `announced`: the size of the body, where that is known before it comes.
 fn permit(
-    inner: &Inner,
+    inner: &ApiState,
     call: &Row,
     announced: Option<usize>,
 ) -> Result<OwnedSemaphorePermit, Problem> {

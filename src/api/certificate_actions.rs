@@ -15,20 +15,20 @@ use pontoon_http::Response;
 use pontoon_json::set;
 use serde_json::{Value, json};
 
-use super::parts::{Head, Inner};
-use super::{answer, certificates};
+use super::parts::{ApiState, RequestHead};
+use super::{certificates, json_response};
 
 /// Longest wait for the leader's result; after it, the response is 202.
 const OPERATION_WAIT: Duration = Duration::from_secs(45);
 
-impl Inner {
+impl ApiState {
     /// Asks the leader to renew a certificate now.
-    pub(super) async fn renew(&self, head: &Head, name: &str) -> Result<Response, Problem> {
+    pub(super) async fn renew(&self, head: &RequestHead, name: &str) -> Result<Response, Problem> {
         let inventory = self.parts.store.inventory();
         let (resolver, id) = self.issued(&inventory, name, "renew")?;
         let (key, value) = state::renewal_wanted(&resolver, &id, clock::now().as_secs());
         let revision = self.commit(Batch::of_entry(key, Some(value)), &inventory, head).await?;
-        Ok(answer(
+        Ok(json_response(
             StatusCode::ACCEPTED,
             &json!({ "resolver": resolver, "id": id, "revision": revision }),
         ))
@@ -36,7 +36,7 @@ impl Inner {
 
     pub(super) async fn delete_certificate(
         &self,
-        head: &Head,
+        head: &RequestHead,
         name: &str,
     ) -> Result<Response, Problem> {
         self.newest().await?;
@@ -44,10 +44,13 @@ impl Inner {
         let (resolver, id) = self.issued(&inventory, name, "remove")?;
         batch.delete_certificate(&resolver, &id);
         let revision = self.commit(batch, &inventory, head).await?;
-        Ok(answer(StatusCode::OK, &json!({ "resolver": resolver, "id": id, "revision": revision })))
+        Ok(json_response(
+            StatusCode::OK,
+            &json!({ "resolver": resolver, "id": id, "revision": revision }),
+        ))
     }
 
-    pub(super) async fn revoke(&self, head: &Head, name: &str) -> Result<Response, Problem> {
+    pub(super) async fn revoke(&self, head: &RequestHead, name: &str) -> Result<Response, Problem> {
         let reason = head.query.get("reason").map(|it| serde_json::from_value::<Reason>(it.into()));
         let reason = reason
             .transpose()
@@ -64,7 +67,11 @@ impl Inner {
         self.operate(&operation, body, head).await
     }
 
-    pub(super) async fn roll_key(&self, head: &Head, resolver: &str) -> Result<Response, Problem> {
+    pub(super) async fn roll_key(
+        &self,
+        head: &RequestHead,
+        resolver: &str,
+    ) -> Result<Response, Problem> {
         let operation =
             Operation { resolver: resolver.to_owned(), action: Action::RollKey, result: None };
         self.operate(&operation, json!({ "resolver": resolver }), head).await
@@ -75,7 +82,7 @@ impl Inner {
         &self,
         operation: &Operation,
         mut body: Value,
-        head: &Head,
+        head: &RequestHead,
     ) -> Result<Response, Problem> {
         self.check_resolver(&operation.resolver)?;
         self.await_records().await;
@@ -96,7 +103,7 @@ impl Inner {
         let is_done =
             result.transpose().map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, why))?.is_some();
         set(&mut body, "done", json!(is_done));
-        Ok(answer(if is_done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
+        Ok(json_response(if is_done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
     }
 
     /// A new cluster reaches the feature level for records a moment after its first election.
@@ -143,7 +150,7 @@ impl Inner {
         &self,
         batch: Batch,
         inventory: &Inventory,
-        head: &Head,
+        head: &RequestHead,
     ) -> Result<Revision, Problem> {
         let applied =
             propose(&self.parts.store, batch.operations(inventory, None), &head.author).await?;

@@ -113,10 +113,10 @@ pub(super) fn rows<'a>(
     let configured = configured.iter().filter_map(|pair| Row::of(pair, None));
     let stored =
         inventory.certificates().values().filter_map(|it| Row::of(&it.pair, Some(&it.key)));
-    configured.chain(stored).chain(on_order(inventory))
+    configured.chain(stored).chain(pending_order(inventory))
 }
 
-fn on_order(inventory: &Inventory) -> impl Iterator<Item = Row<'_>> {
+fn pending_order(inventory: &Inventory) -> impl Iterator<Item = Row<'_>> {
     let all = inventory.unsettled().filter(|(key, _)| !inventory.certificates().contains_key(*key));
     all.map(|(key, record)| {
         let (resolver, id) = place_of(key);
@@ -144,7 +144,7 @@ pub(super) fn find(inventory: &Inventory, configured: &[Arc<Pair>], name: &str) 
     let stored = by_fingerprint.chain(by_id).chain(inventory.listing(name));
     let stored = stored.filter_map(|one| Row::of(&one.pair, Some(&one.key)));
     let configured = configured.iter().filter_map(|pair| Row::of(pair, None));
-    let all: Vec<_> = configured.chain(stored).chain(on_order(inventory)).collect();
+    let all: Vec<_> = configured.chain(stored).chain(pending_order(inventory)).collect();
     let has_id = |key: &str| matches!(place_of(key), (of, own) if own == id && (resolver.is_empty() || of == resolver));
     let tests: [&dyn Fn(&Row<'_>) -> bool; 3] =
         [&|row| row.name == name, &|row| row.key.is_some_and(has_id), &|row| {

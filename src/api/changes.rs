@@ -1,4 +1,4 @@
-//! What a change changes: each object before and after it, without its secrets.
+//! The diff of a write: each object before and after it, without its secrets.
 
 use bytes::Bytes;
 use pontoon_cluster::{Change, ChangeKind, MEMBERS, PEOPLE, SERVER_STATES, is_internal};
@@ -6,7 +6,7 @@ use pontoon_http::url::without_secrets;
 use serde_json::{Value, json};
 
 use super::document::{Difference, Stored, path_of};
-use super::mask::{hidden_changes, masked};
+use super::mask::{Masker, shape_of};
 
 /// Most bytes of objects that are told; of others only what happened to them.
 const BYTES_MAX: usize = 1 << 20;
@@ -73,28 +73,46 @@ impl Changes {
                 self.bytes += size;
                 let [before, after] =
                     [before, after].map(|bytes| serde_json::from_slice::<Value>(&bytes?).ok());
-                if let (Some(before), Some(after), false) = (&before, &after, is_internal(provider))
-                {
-                    let hidden = hidden_changes(before, after);
-                    if !hidden.is_empty() {
-                        fields.insert("hiddenChanges".to_owned(), hidden.into());
-                    }
-                }
                 // The internal documents that have a history hold no secrets.
-                let masked = |object: &Value| {
-                    if is_internal(provider) { object.clone() } else { masked(object) }
+                let redact = |object| {
+                    if is_internal(provider) {
+                        object
+                    } else {
+                        Masker::default().redact(shape_of(key), object)
+                    }
                 };
-                let objects = [("before", before), ("after", after)];
-                fields.extend(
-                    objects
-                        .into_iter()
-                        .filter_map(|(name, object)| Some((name.to_owned(), masked(&object?)))),
-                );
+                let shown = [&before, &after].map(|object| object.clone().map(redact));
+                let mut hidden = Vec::new();
+                if let (Some(before), Some(after), [Some(old), Some(new)]) =
+                    (&before, &after, &shown)
+                {
+                    find_hidden(&mut Vec::new(), [before, after, old, new], &mut hidden);
+                }
+                if !hidden.is_empty() {
+                    fields.insert("hiddenChanges".to_owned(), hidden.into());
+                }
+                let objects = ["before", "after"].into_iter().zip(shown);
+                fields
+                    .extend(objects.filter_map(|(name, object)| Some((name.to_owned(), object?))));
             } else {
                 fields.insert("omitted".to_owned(), true.into());
             }
         }
         self.told.push(told);
+    }
+}
+
+/// Lists where two objects differ although they look the same when redacted, such as `basicAuth.users`.
+fn find_hidden<'a>(path: &mut Vec<&'a str>, versions: [&'a Value; 4], found: &mut Vec<String>) {
+    let [before, after, shown_before, shown_after] = versions;
+    if let Value::Object(members) = shown_before {
+        for name in members.keys() {
+            path.push(name);
+            find_hidden(path, versions.map(|one| one.get(name).unwrap_or(&Value::Null)), found);
+            path.pop();
+        }
+    } else if before != after && shown_before == shown_after {
+        found.push(path.join("."));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The dashboard: a page of our own that shows what the read calls tell.
+//! Serves the dashboard, a single-page application that uses the API.
 //!
 //! Traefik v3: `api.dashboard`. Same addresses and redirects.
 //!

@@ -11,13 +11,13 @@ use pontoon_config::decode::nearest;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::{self, Document, Format, Node};
 use pontoon_dynamic::{Configuration, for_all_kinds};
-use pontoon_feature::api::problem::{Mistake, Problem};
+use pontoon_feature::api::problem::{FieldError, Problem};
 use serde_json::{Map, Value, json};
 
 /// Entries by key, as the log holds them.
 pub(crate) type Stored = Entries<Arc<str>, Entry>;
 /// Entries by key, as a write wants them.
-pub(crate) type Wanted = BTreeMap<String, Bytes>;
+pub(crate) type Desired = BTreeMap<String, Bytes>;
 
 macro_rules! kinds {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
@@ -74,7 +74,7 @@ impl Object {
     }
 
     /// Decodes the object alone: the key and its canonical JSON.
-    pub(crate) fn decode(&self, body: &Bytes, format: Format) -> Result<Wanted, Problem> {
+    pub(crate) fn decode(&self, body: &Bytes, format: Format) -> Result<Desired, Problem> {
         let parsed = parse(body, format)?;
         if matches!(parsed.root.value, node::Value::Null) {
             return Err(Problem::bad_request("the body is empty; DELETE removes an object"));
@@ -89,7 +89,7 @@ impl Object {
         let configuration = Configuration::decode(&document).map_err(mistakes)?;
         let value = configuration.entries().into_values().next();
         let value = value.ok_or_else(|| Problem::bad_request("the body holds no object"))?;
-        Ok(Wanted::from([(self.key.clone(), value.into())]))
+        Ok(Desired::from([(self.key.clone(), value.into())]))
     }
 }
 
@@ -100,7 +100,7 @@ fn map(key: &str, node: Node) -> Node {
 }
 
 fn mistakes(errors: Vec<pontoon_config::decode::Error>) -> Problem {
-    Problem::invalid(&errors.into_iter().map(Mistake::from).collect::<Vec<_>>())
+    Problem::invalid(&errors.into_iter().map(FieldError::from).collect::<Vec<_>>())
 }
 
 /// The notation of a body: JSON, YAML or TOML.
@@ -153,7 +153,7 @@ fn parse(body: &Bytes, format: Format) -> Result<Document, Problem> {
 }
 
 /// Decodes a whole document strictly. No body is no document: a file that could not be read must not remove all objects.
-pub(crate) fn decode(body: &Bytes, format: Format) -> Result<Wanted, Problem> {
+pub(crate) fn decode(body: &Bytes, format: Format) -> Result<Desired, Problem> {
     let document = parse(body, format)?;
     if body.trim_ascii().is_empty() || matches!(document.root.value, node::Value::Null) {
         return Err(Problem::bad_request("the body is empty; `{}` is a document without objects"));
@@ -161,28 +161,28 @@ pub(crate) fn decode(body: &Bytes, format: Format) -> Result<Wanted, Problem> {
     entries(&document)
 }
 
-fn entries(document: &Document) -> Result<Wanted, Problem> {
+fn entries(document: &Document) -> Result<Desired, Problem> {
     let sections = ["http", "tcp", "udp", "tls"];
     let mut found = Vec::new();
     for entry in document.root.entries().unwrap_or_default() {
         if !sections.iter().any(|section| section.eq_ignore_ascii_case(&entry.key)) {
             let hint = nearest(&entry.key, &sections).map(|hint| format!("did you mean `{hint}`?"));
             let message = format!("field not found, node: {}", entry.key);
-            found.push(Mistake::new(entry.key.clone(), message).hinting(hint));
+            found.push(FieldError::new(entry.key.clone(), message).with_hint(hint));
         }
     }
     let configuration = match Configuration::decode(document) {
         Ok(configuration) => configuration,
         Err(errors) => {
-            found.extend(errors.into_iter().map(Mistake::from));
+            found.extend(errors.into_iter().map(FieldError::from));
             Configuration::default()
         }
     };
     let entries = configuration.entries();
     for key in entries.keys().filter(|key| name_of(key).contains('@')) {
         found.push(
-            Mistake::new(path_of(key), "names of objects cannot contain `@`")
-                .hinting(Some("their provider, `cluster`, is added automatically".to_owned())),
+            FieldError::new(path_of(key), "names of objects cannot contain `@`")
+                .with_hint(Some("their provider, `cluster`, is added automatically".to_owned())),
         );
     }
     if !found.is_empty() {
@@ -230,7 +230,7 @@ pub(crate) fn to_json(stored: &Stored, mut edit: impl FnMut(&str, &mut Value)) -
 }
 
 /// Applies a merge patch to the document.
-pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Wanted, Problem> {
+pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Desired, Problem> {
     let mut document = to_json(stored, |_, _| {});
     merge(&mut document, patch);
     entries(&parse(&document.to_string().into(), Format::Json)?)
@@ -267,8 +267,8 @@ fn merge(target: &mut Value, patch: &Value) {
 }
 
 /// Certificates have no names in a document: those that are stored already keep their keys, others get free ones.
-pub(crate) fn keep_names(wanted: Wanted, stored: &Stored) -> Wanted {
-    let (certificates, mut kept): (Wanted, Wanted) =
+pub(crate) fn keep_names(wanted: Desired, stored: &Stored) -> Desired {
+    let (certificates, mut kept): (Desired, Desired) =
         wanted.into_iter().partition(|(key, _)| key.starts_with(CERTIFICATES));
     let known: Vec<(&str, &[u8])> = stored
         .iter()
@@ -298,13 +298,13 @@ pub(crate) fn keep_names(wanted: Wanted, stored: &Stored) -> Wanted {
 /// What a write would change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Difference {
-    pub set: Wanted,
+    pub set: Desired,
     pub created: BTreeSet<String>,
     pub(crate) deleted: Vec<String>,
 }
 
 impl Difference {
-    pub(crate) fn new(stored: &Stored, wanted: &Wanted) -> Self {
+    pub(crate) fn new(stored: &Stored, wanted: &Desired) -> Self {
         let mut difference = Self {
             deleted: stored
                 .keys()
@@ -318,7 +318,7 @@ impl Difference {
     }
 
     /// What a write of some objects changes; all others stay.
-    pub(crate) fn of_objects(stored: &Stored, wanted: &Wanted, unwanted: &[String]) -> Self {
+    pub(crate) fn of_objects(stored: &Stored, wanted: &Desired, unwanted: &[String]) -> Self {
         let mut difference = Self {
             deleted: unwanted
                 .iter()
@@ -331,7 +331,7 @@ impl Difference {
         difference
     }
 
-    fn add(&mut self, stored: &Stored, wanted: &Wanted) {
+    fn add(&mut self, stored: &Stored, wanted: &Desired) {
         for (key, bytes) in wanted {
             match stored.get(key.as_str()) {
                 Some(entry) if *entry.bytes == **bytes => continue,
@@ -371,7 +371,7 @@ mod tests {
         entries.iter().map(|(key, value)| ((*key).into(), entry(value))).collect()
     }
 
-    fn wanted(entries: &[(&str, &str)]) -> Wanted {
+    fn wanted(entries: &[(&str, &str)]) -> Desired {
         entries.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned().into())).collect()
     }
 
@@ -431,7 +431,7 @@ mod tests {
         }
         assert_eq!(decode(&Bytes::from("# all"), Format::Yaml).unwrap_err().status(), 400);
         assert_eq!(decode(&Bytes::from(""), Format::Toml).unwrap_err().status(), 400);
-        assert_eq!(decode(&Bytes::from("{}"), Format::Json).unwrap(), Wanted::new());
+        assert_eq!(decode(&Bytes::from("{}"), Format::Json).unwrap(), Desired::new());
     }
 
     /// A patch of `HTTP` took the place of all that stood under `http`.

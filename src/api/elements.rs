@@ -1,7 +1,6 @@
-//! Routers, services and middlewares as the API shows them: their options and what became of them, in
-//! one flat object.
+//! Routers, services and middlewares as the API shows them: options and status in one flat object.
 //!
-//! Differs: what options hold that name a file is hidden: providers have read it, where Traefik shows the file's name.
+//! Differs: secrets and the contents of files are redacted, where Traefik shows the secrets and the names of the files.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use pontoon_udp as udp;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::support::HIDDEN;
+use super::mask::Masker;
 
 type Fields = Map<String, Value>;
 
@@ -52,27 +51,51 @@ pub(super) fn object<O: Serialize>(name: &str, report: &ObjectReport<O>) -> Valu
 }
 
 /// `/api/rawdata`: maps by qualified name, empty ones left out.
-pub(super) fn rawdata(report: &Report) -> Value {
+pub(super) fn rawdata(report: &Report, masker: &Masker) -> Value {
     let mut all = Fields::new();
-    let mut add = |key: &str, map: Fields| {
+    let mut add = |key: &str, kind: &str, mut map: Fields| {
+        for (name, element) in &mut map {
+            *element = masker.redact_element(kind, name, element.take());
+        }
         if !map.is_empty() {
             all.insert(key.to_owned(), Value::Object(map));
         }
     };
     add(
         "routers",
+        "http/routers",
         raw(report.routers.iter().map(|(name, one)| (name, raw_http_router(name, one)))),
     );
-    add("middlewares", raw(report.middlewares.iter().map(|(name, one)| (name, raw_object(one)))));
-    add("services", raw(report.services.iter().map(|(name, one)| (name, raw_service(name, one)))));
+    add(
+        "middlewares",
+        "http/middlewares",
+        raw(report.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
+    );
+    add(
+        "services",
+        "http/services",
+        raw(report.services.iter().map(|(name, one)| (name, raw_service(name, one)))),
+    );
     let Streams { tcp, udp, .. } = &*report.streams;
     let tcp_routers = tcp.routers.iter().map(|(name, one)| (name, raw_tcp_router(&one.report)));
-    add("tcpRouters", raw(tcp_routers));
-    add("tcpMiddlewares", raw(tcp.middlewares.iter().map(|(name, one)| (name, raw_object(one)))));
+    add("tcpRouters", "tcp/routers", raw(tcp_routers));
+    add(
+        "tcpMiddlewares",
+        "tcp/middlewares",
+        raw(tcp.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
+    );
     let tcp_services = tcp.services.iter().map(|(name, one)| (name, raw_stream_service(name, one)));
-    add("tcpServices", raw(tcp_services));
-    add("udpRouters", raw(udp.routers.iter().map(|(name, one)| (name, raw_stream_router(one)))));
-    add("udpServices", raw(udp.services.iter().map(|(name, one)| (name, raw_object(one)))));
+    add("tcpServices", "tcp/services", raw(tcp_services));
+    add(
+        "udpRouters",
+        "udp/routers",
+        raw(udp.routers.iter().map(|(name, one)| (name, raw_stream_router(one)))),
+    );
+    add(
+        "udpServices",
+        "udp/services",
+        raw(udp.services.iter().map(|(name, one)| (name, raw_object(one)))),
+    );
     Value::Object(all)
 }
 
@@ -131,26 +154,8 @@ fn with_priority<O>(mut fields: Fields, name: &str, report: &RouterReport<O>) ->
     complete(fields, name, "")
 }
 
-/// Options that name a file. What they hold here is its content: providers have read it.
-const FILES: [&str; 4] = ["ca", "cert", "key", "usersFile"];
-
-/// Hides what stood in files: private keys, hashes of passwords, and whatever else a label may have named.
-fn hide_files(fields: &mut Fields) {
-    for (name, value) in fields {
-        match value {
-            Value::Object(inner) => hide_files(inner),
-            Value::String(text) if FILES.contains(&name.as_str()) => HIDDEN.clone_into(text),
-            _ => {}
-        }
-    }
-}
-
 fn raw_object<O: Serialize>(report: &ObjectReport<O>) -> Fields {
     let mut fields = fields(&*report.options);
-    hide_files(&mut fields);
-    for (kind, options) in &mut fields {
-        pontoon_ai::credentials::each(kind, options, &mut |credential| *credential = HIDDEN.into());
-    }
     fields.insert("status".to_owned(), json!(report.status));
     if !report.used_by.is_empty() {
         fields.insert("usedBy".to_owned(), json!(report.used_by.keys().collect::<Vec<_>>()));
@@ -254,20 +259,5 @@ mod tests {
         let mut shown = fields(&json!({"weighted": {"sticky": {"cookie": {"name": "a b"}}}}));
         name_all(&mut shown, "plain@file");
         assert_eq!(shown["weighted"]["sticky"]["cookie"]["name"], "a_b");
-    }
-
-    /// Whoever could read the API got the private keys, and any other file that a container's label named.
-    #[test]
-    fn what_providers_have_read_from_files_is_not_shown() {
-        let mut shown = fields(&json!({
-            "basicAuth": {"usersFile": "ann:{SHA}x", "realm": "shop"},
-            "forwardAuth": {"tls": {"ca": "root:x:0:0", "key": "MIGH", "insecureSkipVerify": true}},
-        }));
-        hide_files(&mut shown);
-        let expected = json!({
-            "basicAuth": {"usersFile": "xxxx", "realm": "shop"},
-            "forwardAuth": {"tls": {"ca": "xxxx", "key": "xxxx", "insecureSkipVerify": true}},
-        });
-        assert_eq!(Value::Object(shown), expected);
     }
 }

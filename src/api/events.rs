@@ -13,7 +13,7 @@ use pontoon_identity::Login;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::parts::{Caller, Callers, Head, Inner};
+use super::parts::{ApiState, Caller, Callers, RequestHead};
 
 /// Writes on their way to a slow client.
 const QUEUE: usize = 16;
@@ -25,7 +25,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The writing end of an event stream.
 pub(super) struct Events {
     sender: mpsc::Sender<Bytes>,
-    inner: Arc<Inner>,
+    inner: Arc<ApiState>,
     /// With the token; none for the owner of the process.
     headers: Option<HeaderMap>,
     login: Option<Login>,
@@ -36,8 +36,8 @@ pub(super) struct Events {
 impl Events {
     /// The response, whose headers go out at once, and its writing end.
     pub(super) fn open(
-        inner: &Arc<Inner>,
-        Head { caller, headers, login, .. }: Head,
+        inner: &Arc<ApiState>,
+        RequestHead { caller, headers, login, .. }: RequestHead,
     ) -> (Response, Self) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         drop(sender.try_send(Bytes::from_static(b": watching\n\n")));
@@ -77,7 +77,7 @@ impl Events {
         let Some(headers) = self.headers.as_ref().filter(|_| is_due).cloned() else { return true };
         self.checked = Instant::now();
         let (inner, login) = (self.inner.clone(), self.login.clone());
-        let check = move || inner.authorise(Callers::Readers, &headers, login.as_ref()).is_ok();
+        let check = move || inner.authorize(Callers::Readers, &headers, login.as_ref()).is_ok();
         tokio::task::spawn_blocking(check).await.unwrap_or(false)
     }
 }

@@ -1,4 +1,4 @@
-//! `GET /explain`: what happens to a request, asked by its method, URL and headers.
+//! `GET /explain`: how a request with a given method, URL and headers would be routed.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,7 +15,7 @@ const HEADERS_MAX: usize = 100;
 
 /// A request that is only asked about.
 #[derive(Debug)]
-pub struct Asked {
+pub struct SampleRequest {
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -45,7 +45,7 @@ pub enum Error {
     Target(Box<dyn std::error::Error + Send + Sync>),
 }
 
-impl Asked {
+impl SampleRequest {
     /// `headers` are `Name: value`. The host is that of the URL, unless one of them says another. A URL without scheme
     /// is one with `http://`, as for curl.
     pub fn new(
@@ -104,30 +104,30 @@ impl Asked {
     }
 
     /// The answer, for the plan in force or one that was only compiled.
-    pub fn answer(
+    pub fn explain(
         &self,
         compiled: &Compiled,
         settings: &Settings,
         entry_point: Option<&str>,
     ) -> Result<Value, Error> {
-        self.answer_with(compiled, settings, entry_point, |_, _| None)
+        self.explain_with(compiled, settings, entry_point, |_, _| None)
     }
 
     /// The explanation of the request, with its way from the entry point to the servers.
-    pub(super) fn answer_with_flow(
+    pub(super) fn explain_with_flow(
         &self,
         compiled: &Compiled,
         settings: &Settings,
         entry_point: Option<&str>,
         addresses: &Addresses,
     ) -> Result<Value, Error> {
-        self.answer_with(compiled, settings, entry_point, |explained, host| {
+        self.explain_with(compiled, settings, entry_point, |explained, host| {
             Flow::of_explained(compiled, addresses, explained, host)
         })
     }
 
     /// `flow` is asked with the host of a request over TLS.
-    fn answer_with(
+    fn explain_with(
         &self,
         compiled: &Compiled,
         settings: &Settings,
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn the_host_is_that_of_the_url_unless_a_header_says_another() {
-        let asked = Asked::new("GET", "https://a.example:8443/x", &[], None).unwrap();
+        let asked = SampleRequest::new("GET", "https://a.example:8443/x", &[], None).unwrap();
         assert!(asked.secure);
         assert_eq!(asked.headers["host"], "a.example:8443");
-        let asked = Asked::new("GET", "/x", &["Host: b.example", "X-A: 1"], None).unwrap();
+        let asked = SampleRequest::new("GET", "/x", &["Host: b.example", "X-A: 1"], None).unwrap();
         assert!(!asked.secure);
         assert_eq!(asked.headers["host"], "b.example");
         assert_eq!(asked.headers["x-a"], "1");
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn a_url_needs_no_scheme() {
         for (url, path) in [("a.example", "/"), ("a.example:80/x", "/x"), ("a.example/x?y", "/x")] {
-            let asked = Asked::new("GET", url, &[], None).unwrap();
+            let asked = SampleRequest::new("GET", url, &[], None).unwrap();
             assert_eq!((asked.uri.path(), asked.secure), (path, false), "{url}");
             assert!(asked.headers["host"].to_str().unwrap().starts_with("a.example"));
         }
@@ -189,9 +189,9 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        assert!(Asked::new("G T", "/", &[], None).is_err());
-        assert!(Asked::new("GET", "ftp://a/", &[], None).is_err());
-        assert!(Asked::new("GET", "/", &["no header"], None).is_err());
-        assert!(Asked::new("GET", "/", &[], Some("localhost")).is_err());
+        assert!(SampleRequest::new("G T", "/", &[], None).is_err());
+        assert!(SampleRequest::new("GET", "ftp://a/", &[], None).is_err());
+        assert!(SampleRequest::new("GET", "/", &["no header"], None).is_err());
+        assert!(SampleRequest::new("GET", "/", &[], Some("localhost")).is_err());
     }
 }

@@ -9,7 +9,7 @@ use pontoon_feature::{Context, Feature};
 use pontoon_peers::MissingPeers;
 use serde_json::Value;
 
-use super::parts::{Asked, Inner, broken};
+use super::parts::{ApiRequest, ApiState, interrupted};
 
 #[derive(Clone)]
 pub struct RunningFeatures {
@@ -40,10 +40,14 @@ fn items<'a>(object: &'a mut Value, name: &str) -> &'a mut [Value] {
     object.get_mut(name).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
 }
 
-impl Inner {
-    pub(super) async fn call_feature(self: Arc<Self>, handler: usize, asked: Asked) -> Outcome {
+impl ApiState {
+    pub(super) async fn call_feature(
+        self: Arc<Self>,
+        handler: usize,
+        asked: ApiRequest,
+    ) -> Outcome {
         // The permit counts this request until it has its response.
-        let Asked { head, body, values, permit: _permit, .. } = asked;
+        let ApiRequest { head, body, values, permit: _permit, .. } = asked;
         let call = Call {
             context: self.parts.features.context.clone(),
             progress: self.clone(),
@@ -52,12 +56,12 @@ impl Inner {
             author: head.author,
             body,
         };
-        self.routes.handlers.get(handler).ok_or_else(broken)?(call).await
+        self.routes.handlers.get(handler).ok_or_else(interrupted)?(call).await
     }
 }
 
 #[async_trait]
-impl Progress for Inner {
+impl Progress for ApiState {
     async fn records_available(&self) {
         self.await_records().await;
     }

@@ -1,4 +1,4 @@
-//! The way of a request, from the entry point to the servers, as details of routers and explanations show it.
+//! The path of a request from the entry point to the servers, for router details and explanations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

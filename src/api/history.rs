@@ -10,8 +10,8 @@ use pontoon_http::Response;
 use serde_json::Value;
 
 use super::changes::Changes;
-use super::parts::{Head, Inner, number};
-use super::{answer, watch};
+use super::parts::{ApiState, RequestHead, number};
+use super::{json_response, watch};
 
 const LIMIT_DEFAULT: usize = 100;
 /// Objects that are listed for one change of a provider, which may have a hundred thousand.
@@ -26,9 +26,9 @@ pub(super) fn source_of(provider: &str) -> &str {
     }
 }
 
-impl Inner {
+impl ApiState {
     /// Newest first.
-    fn changes(&self, head: &Head) -> impl Iterator<Item = Arc<Change>> {
+    fn changes(&self, head: &RequestHead) -> impl Iterator<Item = Arc<Change>> {
         let source = head.query.get("source").map(str::to_owned);
         self.replica().all_changes().into_iter().rev().filter(move |change| {
             source.as_ref().is_none_or(|source| source == source_of(&change.provider))
@@ -53,17 +53,20 @@ impl Inner {
         written.filter(|revision| upgrade.is_none_or(|upgrade| *revision < upgrade)).max()
     }
 
-    pub(super) fn history(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) fn history(&self, head: &RequestHead) -> Result<Response, Problem> {
         let limit = number(head, "limit")?.and_then(|limit| usize::try_from(limit).ok());
         let start = self.start_of_all_sources().filter(|_| head.query.get("source").is_none());
         let is_listed =
             |change: &Arc<Change>| change.provider == PEOPLE || Some(change.revision) > start;
         let changes = self.changes(head).filter(is_listed).take(limit.unwrap_or(LIMIT_DEFAULT));
-        Ok(answer(StatusCode::OK, &changes.map(|change| listed(&change)).collect::<Vec<_>>()))
+        Ok(json_response(
+            StatusCode::OK,
+            &changes.map(|change| listed(&change)).collect::<Vec<_>>(),
+        ))
     }
 
     /// One change, with each object before and after it. Blocks.
-    pub(super) fn change(&self, head: &Head, revision: &str) -> Result<Response, Problem> {
+    pub(super) fn change(&self, head: &RequestHead, revision: &str) -> Result<Response, Problem> {
         let revision = revision.parse().map(Revision);
         let revision =
             revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
@@ -86,7 +89,7 @@ impl Inner {
         if let Some(fields) = shown.as_object_mut() {
             fields.insert("changes".to_owned(), Changes::of_change(&shortened(&change), &after));
         }
-        Ok(answer(StatusCode::OK, &shown))
+        Ok(json_response(StatusCode::OK, &shown))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: a write that is sent again is answered as it was first, whatever it would do by now.
+//! `Idempotency-Key`: a repeated write gets its first response again, and has no further effect.
 //!
 //! A key belongs to one request of one token: method, path, condition and body. `wait` may differ.
 
@@ -8,13 +8,17 @@ use pontoon_feature::api::problem::Problem;
 use sha2::{Digest as _, Sha256};
 
 use super::document::Write;
-use super::parts::Head;
+use super::parts::RequestHead;
 
 /// Longest key.
 const KEY_BYTES_MAX: usize = 256;
 
 /// The key of a write, and what makes it the same write. None for a dry run: it does nothing.
-pub(super) fn of(write: &Write, head: &Head, body: &[u8]) -> Result<Option<Idempotency>, Problem> {
+pub(super) fn of(
+    write: &Write,
+    head: &RequestHead,
+    body: &[u8],
+) -> Result<Option<Idempotency>, Problem> {
     let Some(key) = head.headers.get("idempotency-key") else { return Ok(None) };
     let key = match key.to_str() {
         Ok(key) if !key.is_empty() && key.len() <= KEY_BYTES_MAX => key.to_owned(),
@@ -32,7 +36,7 @@ pub(super) fn of(write: &Write, head: &Head, body: &[u8]) -> Result<Option<Idemp
 }
 
 /// A digest of all that decides what the call does.
-fn request(write: &Write, head: &Head, body: &[u8]) -> bytes::Bytes {
+fn request(write: &Write, head: &RequestHead, body: &[u8]) -> bytes::Bytes {
     let mut digest = Sha256::new();
     // Each part with its length, so that none can be taken for a piece of another.
     let mut add = |part: &[u8]| {
@@ -67,12 +71,12 @@ mod tests {
     use crate::document::Object;
     use crate::list::Query;
 
-    fn head(query: &str, headers: &[(&'static str, &str)]) -> Head {
+    fn head(query: &str, headers: &[(&'static str, &str)]) -> RequestHead {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        Head {
+        RequestHead {
             role: None,
             login: None,
             headers: map,

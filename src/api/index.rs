@@ -1,5 +1,4 @@
-//! What lists are searched in and sorted by: made when somebody asks, kept while the plan is the same, and forgotten when
-//! nobody has asked for a while.
+//! Search and sort indexes for lists. They are built on demand, and evicted when the plan changes or they are idle.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,11 +12,11 @@ use tokio::time::Instant;
 use super::items::{Item, Kind};
 
 /// Nobody has asked for so long: the memory is given back.
-const KEPT: Duration = Duration::from_mins(1);
+const IDLE_TTL: Duration = Duration::from_mins(1);
 
 /// What a list can be sorted by, beside names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum By {
+pub(super) enum SortKey {
     Priority,
     EntryPoints,
     Servers,
@@ -28,7 +27,7 @@ pub(super) enum By {
     Type,
 }
 
-impl By {
+impl SortKey {
     /// From `sortBy`; whatever else that says is the order of names.
     pub(super) fn of(kind: Kind, text: &str) -> Option<Self> {
         Some(match (kind.word(), text) {
@@ -47,10 +46,10 @@ impl By {
 
 /// Texts and orders of the objects of one plan.
 #[derive(Clone, Default)]
-pub(super) struct Index(Arc<Mutex<Kept>>);
+pub(super) struct Index(Arc<Mutex<CachedIndex>>);
 
 #[derive(Default)]
-struct Kept {
+struct CachedIndex {
     /// What it was made of. It does not keep that alive.
     report: Weak<Report>,
     prepared: BTreeMap<Kind, Arc<Prepared>>,
@@ -71,18 +70,18 @@ impl Index {
             kept.prepared.clear();
         }
         if kept.asked.replace(Instant::now()).is_none() {
-            drop(control.spawn(self.clone().forget()));
+            drop(control.spawn(self.clone().evict_idle()));
         }
         kept.prepared.entry(kind).or_default().clone()
     }
 
     /// Ends once there is nothing left to forget.
-    async fn forget(self) {
+    async fn evict_idle(self) {
         loop {
-            tokio::time::sleep(KEPT).await;
+            tokio::time::sleep(IDLE_TTL).await;
             let mut kept = self.0.lock();
-            if kept.asked.is_none_or(|asked| asked.elapsed() >= KEPT) {
-                *kept = Kept::default();
+            if kept.asked.is_none_or(|asked| asked.elapsed() >= IDLE_TTL) {
+                *kept = CachedIndex::default();
                 return;
             }
         }
@@ -93,7 +92,7 @@ impl Index {
 #[derive(Default)]
 pub(super) struct Prepared {
     texts: OnceLock<Texts>,
-    orders: Mutex<BTreeMap<By, Arc<[usize]>>>,
+    orders: Mutex<BTreeMap<SortKey, Arc<[usize]>>>,
 }
 
 impl Prepared {
@@ -102,23 +101,23 @@ impl Prepared {
     }
 
     /// The places of all, sorted. What is equal stands by names.
-    pub(super) fn order(&self, by: By, items: &[Item<'_>]) -> Arc<[usize]> {
+    pub(super) fn order(&self, by: SortKey, items: &[Item<'_>]) -> Arc<[usize]> {
         let mut orders = self.orders.lock();
         orders.entry(by).or_insert_with(|| sorted(by, items)).clone()
     }
 }
 
-fn sorted(by: By, items: &[Item<'_>]) -> Arc<[usize]> {
+fn sorted(by: SortKey, items: &[Item<'_>]) -> Arc<[usize]> {
     let mut all: Vec<(usize, Item<'_>)> = items.iter().copied().enumerate().collect();
     match by {
-        By::Priority => all.sort_by_key(|(_, one)| one.priority()),
-        By::EntryPoints => all.sort_by_key(|(_, one)| one.entry_points().len()),
-        By::Servers => all.sort_by_key(|(_, one)| one.servers().len()),
-        By::Provider => all.sort_by_key(|(_, one)| one.provider()),
-        By::Status => all.sort_by_key(|(_, one)| one.status().as_str()),
-        By::Rule => all.sort_by_key(|(_, one)| one.rule()),
-        By::Service => all.sort_by_key(|(_, one)| one.service()),
-        By::Type => all.sort_by_cached_key(|(_, one)| one.type_name()),
+        SortKey::Priority => all.sort_by_key(|(_, one)| one.priority()),
+        SortKey::EntryPoints => all.sort_by_key(|(_, one)| one.entry_points().len()),
+        SortKey::Servers => all.sort_by_key(|(_, one)| one.servers().len()),
+        SortKey::Provider => all.sort_by_key(|(_, one)| one.provider()),
+        SortKey::Status => all.sort_by_key(|(_, one)| one.status().as_str()),
+        SortKey::Rule => all.sort_by_key(|(_, one)| one.rule()),
+        SortKey::Service => all.sort_by_key(|(_, one)| one.service()),
+        SortKey::Type => all.sort_by_cached_key(|(_, one)| one.type_name()),
     }
     all.into_iter().map(|(place, _)| place).collect()
 }
@@ -145,7 +144,7 @@ impl Texts {
     }
 
     /// For each object, whether all of `words` are in its text. They are in lower case.
-    pub(super) fn fitting(&self, words: &[String]) -> Vec<bool> {
+    pub(super) fn matching(&self, words: &[String]) -> Vec<bool> {
         let mut start = 0;
         let fits = self.ends.iter().map(|end| {
             let text = self.all.get(start..*end).unwrap_or_default();

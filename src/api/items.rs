@@ -1,9 +1,7 @@
-//! The objects of a plan as lists go by them: filters, search and order look at what is there, and only what is asked for
-//! becomes JSON ([`super::elements`]).
+//! Borrowed views of a plan's objects for filtering and sorting. Only the requested page becomes JSON ([`super::elements`]).
 
 use std::sync::Arc;
 
-use pontoon_cluster::PEOPLE;
 use pontoon_compile::source::split;
 use pontoon_compile::{
     Compiled, ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport,
@@ -11,6 +9,7 @@ use pontoon_compile::{
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::reason::Reason;
 use pontoon_config::text::Text;
+use pontoon_http::url::redact;
 use pontoon_middleware as middleware;
 use pontoon_provider::{Place, Providers};
 use pontoon_service::{LoadBalancer, ServerStatus};
@@ -409,8 +408,8 @@ impl<'a> Item<'a> {
         add(self.service(), provider);
         self.middlewares().into_iter().for_each(|name| add(name, provider));
         for server in self.servers() {
-            // A search would let callers without a token guess what is masked.
-            if provider == PEOPLE { add(&super::mask::server(server), "") } else { add(server, "") }
+            // A search would let callers guess what is redacted.
+            add(&redact(server), "");
         }
     }
 }

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::parts::broken;
+use super::parts::interrupted;
 
 /// Longest wait for the client to send or take the next piece.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -99,7 +99,7 @@ pub(super) async fn spool(
         }
     }
     drop(sender);
-    writer.await.map_err(|_error| broken())?.map_err(|error| {
+    writer.await.map_err(|_error| interrupted())?.map_err(|error| {
         Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             format!("buffering the body in `dataDir`: {error}"),

@@ -1,4 +1,4 @@
-//! The HTTP API: Traefik's read calls, our write calls, health.
+//! The HTTP API: Traefik's read-only endpoints, Pontoon's own, those of features, and health checks.
 //!
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
@@ -56,7 +56,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use pontoon_backup::Backups;
 use pontoon_control::providers::files::Files;
-use pontoon_feature::api::{json_response as answer, traefik_error, with_missing_peers};
+use pontoon_feature::api::{json_response, traefik_error, with_missing_peers};
 use pontoon_peers::Gathered;
 use serde_json::{Value, json};
 use tokio::runtime;
@@ -71,13 +71,13 @@ use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
-use pontoon_control::monitoring::traffic::{Everywhere, Rates};
-use pontoon_control::plan::follow::{InForce, View};
+use pontoon_control::monitoring::traffic::{ClusterTraffic, Rates};
+use pontoon_control::plan::follow::{ActivePlan, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use pontoon_observe::traffic::Kind as Counted;
 use pontoon_provider::Providers;
 
-use calls::{Calls, Owner};
+use calls::{NativeApi, Owner};
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};
@@ -85,7 +85,7 @@ use mask::Masker;
 use ping::Readiness;
 
 /// What the API tells of the startup configuration.
-pub struct Facts {
+pub struct StartupInfo {
     /// `api.basePath`, without a slash at its end.
     pub base_path: String,
     /// Entry points: name to options as JSON.
@@ -110,7 +110,7 @@ pub struct ControlPlane {
     pub store: Store,
     pub providers: Providers,
     pub readiness: Readiness,
-    pub traffic: Arc<Everywhere>,
+    pub traffic: Arc<ClusterTraffic>,
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
@@ -139,34 +139,34 @@ const READS_MAX: usize = 4;
 
 /// Answers the API's calls.
 pub struct Api {
-    reads: Arc<Reads>,
+    reads: Arc<TraefikApi>,
     places: Arc<Semaphore>,
     /// The calls of docs/API.md.
-    more: Option<Calls>,
+    more: Option<NativeApi>,
 }
 
 impl Api {
-    pub fn new(reads: Reads, more: Option<Calls>) -> Self {
+    pub fn new(reads: TraefikApi, more: Option<NativeApi>) -> Self {
         Self { reads: Arc::new(reads), places: Arc::new(Semaphore::new(READS_MAX)), more }
     }
 }
 
 /// Answers Traefik's calls.
-pub struct Reads {
-    facts: Facts,
+pub struct TraefikApi {
+    facts: StartupInfo,
     view: View,
     store: Store,
     /// The control plane's threads.
     control: runtime::Handle,
     providers: Providers,
     addresses: Addresses,
-    traffic: Arc<Everywhere>,
+    traffic: Arc<ClusterTraffic>,
     index: Index,
 }
 
-impl Reads {
+impl TraefikApi {
     pub fn new(
-        facts: Facts,
+        facts: StartupInfo,
         plane: &ControlPlane,
         control: runtime::Handle,
         addresses: Addresses,
@@ -198,7 +198,7 @@ impl Reads {
     }
 
     /// A router, where it is written, and the way behind it; a service or a middleware as Traefik shows it, or with its `source`.
-    fn detail(&self, now: &InForce, kind: Kind, one: Item<'_>, query: &list::Query) -> Value {
+    fn detail(&self, now: &ActivePlan, kind: Kind, one: Item<'_>, query: &list::Query) -> Value {
         let mut shown = one.to_json();
         let Some(fields) = shown.as_object_mut() else { return shown };
         if kind.word() == "router" || query.get("withSource") == Some("true") {
@@ -259,18 +259,18 @@ impl Handler for Api {
                 None => response,
             })
         });
-        let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
+        let response = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
         // Of the paths that there are, only GET is routed.
         if request.method() != Method::GET {
             let mut refusal = Response::new(Body::Empty);
             *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
             return Ok(refusal);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-impl Reads {
+impl TraefikApi {
     fn read(
         &self,
         segments: &[&str],
@@ -285,17 +285,20 @@ impl Reads {
             // No name is empty.
             ["api", .., ""] => Err(ProxyError::NotFound),
             ["api", "version"] => {
-                let mut version = answer(StatusCode::OK, &self.version());
+                let mut version = json_response(StatusCode::OK, &self.version());
                 let kind = HeaderValue::from_static("application/json; charset=UTF-8");
                 version.headers_mut().insert(header::CONTENT_TYPE, kind);
                 Ok(version)
             }
             ["api", "support-dump"] => self.dump(report),
-            ["api", "schema"] => Ok(answer(StatusCode::OK, &self.schemas(masker))),
-            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &elements::rawdata(report, masker))),
-            ["api", "overview"] => {
-                Ok(answer(StatusCode::OK, &overview::of(now, &self.store.inventory(), &self.facts)))
+            ["api", "schema"] => Ok(json_response(StatusCode::OK, &self.schemas(masker))),
+            ["api", "rawdata"] => {
+                Ok(json_response(StatusCode::OK, &elements::rawdata(report, masker)))
             }
+            ["api", "overview"] => Ok(json_response(
+                StatusCode::OK,
+                &overview::of(now, &self.store.inventory(), &self.facts),
+            )),
             ["api", "entrypoints"] => {
                 let all =
                     self.facts.entry_points.iter().map(|(name, options)| named(options, name));
@@ -305,7 +308,7 @@ impl Reads {
                 let id = decoded(id);
                 let found = self.facts.entry_points.iter().find(|(name, _)| *name == id);
                 Ok(match found {
-                    Some((name, options)) => answer(StatusCode::OK, &named(options, name)),
+                    Some((name, options)) => json_response(StatusCode::OK, &named(options, name)),
                     None => missing("entry point", &id),
                 })
             }
@@ -338,7 +341,7 @@ impl Reads {
                 Ok(kind.find(report, &id).map_or_else(
                     || missing(kind.word(), &id),
                     |one| {
-                        answer(
+                        json_response(
                             StatusCode::OK,
                             &shown(kind, one, self.detail(now, kind, one, query)),
                         )
@@ -349,10 +352,11 @@ impl Reads {
         }
     }
 
-    fn certificate(&self, now: &InForce, name: &str) -> Response {
+    fn certificate(&self, now: &ActivePlan, name: &str) -> Response {
         let found =
             certificates::find(&self.store.inventory(), &now.compiled.listed_certificates, name);
-        found.map_or_else(|| missing("certificate", name), |one| answer(StatusCode::OK, &one))
+        found
+            .map_or_else(|| missing("certificate", name), |one| json_response(StatusCode::OK, &one))
     }
 
     fn schemas(&self, masker: &Masker) -> Value {

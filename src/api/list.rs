@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 use super::certificates::{self, Row, life_left};
-use super::index::{By, Prepared};
+use super::index::{Prepared, SortKey};
 use super::items::{Item, Kind};
 pub(super) use pontoon_feature::api::{Query, page_of};
 
@@ -28,13 +28,13 @@ pub(super) fn objects<'a>(
 ) -> Vec<Item<'a>> {
     let all = kind.all(report);
     let words = words(query);
-    let found = (!words.is_empty()).then(|| prepared.texts(&all).fitting(&words));
+    let found = (!words.is_empty()).then(|| prepared.texts(&all).matching(&words));
     let filters = Filters::of(kind, query);
     let wanted = |place: usize| {
         let found = found.as_ref().is_none_or(|found| found.get(place) == Some(&true));
         all.get(place).copied().filter(|one| found && filters.take(*one))
     };
-    let order = By::of(kind, query.get("sortBy").unwrap_or_default());
+    let order = SortKey::of(kind, query.get("sortBy").unwrap_or_default());
     let mut chosen: Vec<Item<'_>> = match order {
         Some(by) => prepared.order(by, &all).iter().filter_map(|place| wanted(*place)).collect(),
         None => (0..all.len()).filter_map(wanted).collect(),

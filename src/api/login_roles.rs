@@ -9,7 +9,7 @@ use super::parts::Callers;
 use super::tokens::Role;
 
 /// A browser sends cookies by itself, but lets no other site add a header.
-const INTENT: &str = "x-requested-with";
+const CSRF_HEADER: &str = "x-requested-with";
 
 pub struct LoginRoles {
     middleware: String,
@@ -78,7 +78,7 @@ impl LoginRoles {
                 role.as_str(),
                 needed.as_str()
             ),
-            Some(_) if callers.write() && !headers.contains_key(INTENT) => {
+            Some(_) if callers.write() && !headers.contains_key(CSRF_HEADER) => {
                 "a write with a login needs the header `X-Requested-With`".to_owned()
             }
             Some(_) => return Ok(()),

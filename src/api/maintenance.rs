@@ -12,14 +12,14 @@ use pontoon_middleware::maintenance::Notice;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::parts::{Asked, Inner};
-use super::{answer, certificates};
+use super::parts::{ApiRequest, ApiState};
+use super::{certificates, json_response};
 
 const NOTICE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Wanted {
+struct MaintenanceRequest {
     message: String,
     allow: Vec<String>,
 }
@@ -40,11 +40,11 @@ fn resolve(name: &str, known: &BTreeSet<String>) -> Result<Option<String>, Probl
     Ok(fitting.into_iter().next())
 }
 
-impl Inner {
+impl ApiState {
     pub(super) fn maintenance(&self) -> Response {
         let document = self.parts.store.document(DOCUMENT).unwrap_or_default();
         let shown = |(router, Notice { message, allow, by, since })| json!({"router": router, "message": message, "allow": allow, "by": by, "since": since});
-        answer(StatusCode::OK, &notices(&document).map(shown).collect::<Value>())
+        json_response(StatusCode::OK, &notices(&document).map(shown).collect::<Value>())
     }
 
     /// Routers as they are written, not the copies that entry points make.
@@ -69,7 +69,7 @@ impl Inner {
 
     pub(super) async fn switch_maintenance(
         &self,
-        asked: &Asked,
+        asked: &ApiRequest,
         is_on: bool,
     ) -> Result<Response, Problem> {
         let revision = self.replica().linearizable().await?;
@@ -96,7 +96,7 @@ impl Inner {
             }
             _ => self.parts.store.documents().revision,
         };
-        Ok(answer(
+        Ok(json_response(
             StatusCode::OK,
             &self
                 .with_progress(
@@ -109,12 +109,12 @@ impl Inner {
     }
 }
 
-fn notice(asked: &Asked) -> Result<Vec<u8>, Problem> {
+fn notice(asked: &ApiRequest) -> Result<Vec<u8>, Problem> {
     let invalid = |problem: &dyn std::fmt::Display| {
         Problem::bad_request(format!("{problem}; nothing was changed"))
     };
-    let Wanted { message, allow } = if asked.body.is_empty() {
-        Wanted::default()
+    let MaintenanceRequest { message, allow } = if asked.body.is_empty() {
+        MaintenanceRequest::default()
     } else {
         serde_json::from_slice(&asked.body).map_err(|error| invalid(&error))?
     };

@@ -8,12 +8,12 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use serde_json::json;
 
-use super::answer;
-use super::parts::{Head, Inner};
+use super::json_response;
+use super::parts::{ApiState, RequestHead};
 
 /// What is wished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum MemberAction {
     Join,
     Leave,
     Remove,
@@ -22,9 +22,9 @@ pub(crate) enum Wish {
     Transfer,
 }
 
-impl Inner {
+impl ApiState {
     /// `POST /cluster/publish-files`
-    pub(super) async fn publish_files(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) async fn publish_files(&self, head: &RequestHead) -> Result<Response, Problem> {
         self.cluster()?;
         let conflict = |detail: &str| Problem::new(StatusCode::CONFLICT, detail);
         let files = self
@@ -36,7 +36,7 @@ impl Inner {
             files::Error::Publish(PublishError::Propose(error)) => error.into(),
             error => conflict(&error.to_string()),
         })?;
-        Ok(answer(
+        Ok(json_response(
             StatusCode::OK,
             &self.with_progress(&head.query, revision, json!({ "peer": self.parts.name })).await,
         ))
@@ -45,8 +45,8 @@ impl Inner {
     /// Any peer takes these calls. `join` and `leave` are about the peer that is asked; the others name one.
     pub(super) async fn change_members(
         &self,
-        wish: Wish,
-        head: &Head,
+        action: MemberAction,
+        head: &RequestHead,
     ) -> Result<Response, Problem> {
         let cluster = self.cluster()?;
         let name = head.query.get("name").map(ToOwned::to_owned);
@@ -54,17 +54,17 @@ impl Inner {
         let named = || {
             name.clone().ok_or_else(|| Problem::bad_request("`name` is missing: the peer's name"))
         };
-        let change = match wish {
-            Wish::Join => {
+        let change = match action {
+            MemberAction::Join => {
                 let addresses = head.query.all("address");
                 cluster.join(addresses.into_iter().map(ToOwned::to_owned).collect()).await?;
                 let role = if cluster.joins_as_learner() { "learner" } else { "voter" };
-                return Ok(answer(
+                return Ok(json_response(
                     StatusCode::OK,
                     &json!({ "joined": cluster.status().name, "role": role }),
                 ));
             }
-            Wish::Leave => {
+            MemberAction::Leave => {
                 let own = cluster.status().name;
                 if name.is_some_and(|name| name != own) {
                     let detail =
@@ -75,18 +75,18 @@ impl Inner {
                 cluster.change(MemberChange::Remove(own.clone()), true).await?;
                 if dry {
                     let answered = json!({ "changed": false, "leader": cluster.status().leader });
-                    return Ok(answer(StatusCode::OK, &answered));
+                    return Ok(json_response(StatusCode::OK, &answered));
                 }
                 self.parts.leave.cancel();
-                return Ok(answer(StatusCode::ACCEPTED, &json!({ "leaving": own })));
+                return Ok(json_response(StatusCode::ACCEPTED, &json!({ "leaving": own })));
             }
-            Wish::Remove => MemberChange::Remove(named()?),
-            Wish::Promote => MemberChange::Promote(named()?),
-            Wish::Demote => MemberChange::Demote(named()?),
-            Wish::Transfer => MemberChange::Transfer(name),
+            MemberAction::Remove => MemberChange::Remove(named()?),
+            MemberAction::Promote => MemberChange::Promote(named()?),
+            MemberAction::Demote => MemberChange::Demote(named()?),
+            MemberAction::Transfer => MemberChange::Transfer(name),
         };
         cluster.change(change, dry).await?;
         let leader = cluster.status().leader;
-        Ok(answer(StatusCode::OK, &json!({ "changed": !dry, "leader": leader })))
+        Ok(json_response(StatusCode::OK, &json!({ "changed": !dry, "leader": leader })))
     }
 }

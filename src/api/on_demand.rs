@@ -15,8 +15,8 @@ use pontoon_json::set;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::parts::{Asked, Head, Inner, Values};
-use super::{answer, certificates, list};
+use super::parts::{ApiRequest, ApiState, PathValues, RequestHead};
+use super::{certificates, json_response, list};
 
 /// Names in one request.
 const EDITS_MAX: usize = 10_000;
@@ -28,8 +28,12 @@ struct Edits {
     remove: Vec<String>,
 }
 
-impl Inner {
-    pub(super) fn allowed_names(&self, head: &Head, resolver: &str) -> Result<Response, Problem> {
+impl ApiState {
+    pub(super) fn allowed_names(
+        &self,
+        head: &RequestHead,
+        resolver: &str,
+    ) -> Result<Response, Problem> {
         self.check_resolver(resolver)?;
         let (inventory, prefix) = (self.parts.store.inventory(), key_of(resolver, ""));
         let keys = inventory.records().of(Kind::AllowedNames).with_prefix(&prefix);
@@ -37,25 +41,28 @@ impl Inner {
         Ok(list::page_of(keys, &head.query, |key| state(&inventory, resolver, &place_of(key).1)))
     }
 
-    pub(super) fn name_state(&self, values: &Values) -> Result<Response, Problem> {
+    pub(super) fn name_state(&self, values: &PathValues) -> Result<Response, Problem> {
         let (resolver, name) = (values.text(0), host_name(&values.text(1))?);
         self.check_resolver(&resolver)?;
-        Ok(answer(StatusCode::OK, &state(&self.parts.store.inventory(), &resolver, &name)))
+        Ok(json_response(StatusCode::OK, &state(&self.parts.store.inventory(), &resolver, &name)))
     }
 
     pub(super) async fn set_name(
         &self,
-        asked: &Asked,
+        asked: &ApiRequest,
         is_allowed: bool,
     ) -> Result<Response, Problem> {
         let name = host_name(&asked.values.text(1))?;
         let edits = [(name.clone(), is_allowed)].into();
         let revision = self.store_names(asked, edits).await?;
         let body = state(&self.parts.store.inventory(), &asked.values.text(0), &name);
-        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head.query, revision, body).await))
+        Ok(json_response(
+            StatusCode::OK,
+            &self.with_progress(&asked.head.query, revision, body).await,
+        ))
     }
 
-    pub(super) async fn edit_names(&self, asked: &Asked) -> Result<Response, Problem> {
+    pub(super) async fn edit_names(&self, asked: &ApiRequest) -> Result<Response, Problem> {
         let Edits { add, remove } = serde_json::from_slice(&asked.body).map_err(|error| {
             Problem::bad_request(format!(
                 "the body must be JSON with the lists `add` and `remove`: {error}"
@@ -70,7 +77,7 @@ impl Inner {
             add.iter().map(|name| (name, true)).chain(remove.iter().map(|name| (name, false)));
         let edits = all.map(|(name, is_allowed)| Ok((host_name(name)?, is_allowed)));
         let revision = self.store_names(asked, edits.collect::<Result<_, Problem>>()?).await?;
-        Ok(answer(
+        Ok(json_response(
             StatusCode::OK,
             &self.with_progress(&asked.head.query, revision, json!({})).await,
         ))
@@ -78,7 +85,7 @@ impl Inner {
 
     async fn store_names(
         &self,
-        asked: &Asked,
+        asked: &ApiRequest,
         edits: BTreeMap<String, bool>,
     ) -> Result<Revision, Problem> {
         let resolver = asked.values.text(0);

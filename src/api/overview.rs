@@ -2,10 +2,10 @@
 
 use pontoon_acme::inventory::Inventory;
 use pontoon_compile::{Status, Streams};
-use pontoon_control::plan::follow::InForce;
+use pontoon_control::plan::follow::ActivePlan;
 use serde_json::{Value, json};
 
-use super::{Facts, certificates};
+use super::{StartupInfo, certificates};
 
 fn count(statuses: impl Iterator<Item = Status>) -> Value {
     let (mut total, mut warnings, mut errors) = (0, 0, 0);
@@ -20,7 +20,7 @@ fn count(statuses: impl Iterator<Item = Status>) -> Value {
     json!({ "total": total, "warnings": warnings, "errors": errors })
 }
 
-pub(super) fn of(now: &InForce, inventory: &Inventory, facts: &Facts) -> Value {
+pub(super) fn of(now: &ActivePlan, inventory: &Inventory, facts: &StartupInfo) -> Value {
     let report = &now.compiled.report;
     let Streams { tcp, udp, .. } = &*report.streams;
     let time = certificates::now();

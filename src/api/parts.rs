@@ -1,4 +1,4 @@
-//! What calls work on, who may make them, and what all of them know of themselves.
+//! The state that endpoints share, their requests, and authorization.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,9 +17,9 @@ use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
-use pontoon_control::monitoring::traffic::Everywhere;
+use pontoon_control::monitoring::traffic::ClusterTraffic;
 use pontoon_control::providers::files::Files;
-use pontoon_feature::api::problem::{Mistake, Problem};
+use pontoon_feature::api::problem::{FieldError, Problem};
 use pontoon_identity::Login;
 use pontoon_json::set;
 use pontoon_provider::Providers;
@@ -42,10 +42,10 @@ use super::replicated_tokens;
 use super::route::Routes;
 use super::summary::cache::Shared;
 use super::tokens::{self, Role, Token, Tokens};
-pub(super) use pontoon_feature::api::problem::broken;
+pub(super) use pontoon_feature::api::problem::interrupted;
 
 /// Set once everything is there: the calls are a part of what these settings hold.
-pub type SettledLater = Arc<OnceLock<Weak<Settings>>>;
+pub type DeferredSettings = Arc<OnceLock<Weak<Settings>>>;
 
 /// What the calls work on.
 pub struct Parts {
@@ -55,7 +55,7 @@ pub struct Parts {
     /// What this peer is called.
     pub name: String,
     pub features: RunningFeatures,
-    pub traffic: Arc<Everywhere>,
+    pub traffic: Arc<ClusterTraffic>,
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
@@ -68,7 +68,7 @@ pub struct Parts {
     /// What has changed in the startup configuration file since the start.
     pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
-    pub settings: SettledLater,
+    pub settings: DeferredSettings,
     pub readiness: Readiness,
     /// The control plane's threads.
     pub control: runtime::Handle,
@@ -101,7 +101,7 @@ impl Parts {
     }
 }
 
-pub(super) struct Inner {
+pub(super) struct ApiState {
     pub(super) parts: Parts,
     pub(super) routes: Routes,
     pub(super) tokens: Option<Tokens>,
@@ -145,13 +145,13 @@ impl Callers {
     }
 
     /// True where there is no call without tokens, whatever else is configured.
-    pub(super) fn always_have_token(self) -> bool {
+    pub(super) fn requires_token(self) -> bool {
         matches!(self, Self::Trusted(_) | Self::Writers(_))
     }
 }
 
 /// A call's head.
-pub(super) struct Head {
+pub(super) struct RequestHead {
     pub(super) headers: HeaderMap,
     pub(super) query: Query,
     /// The name of the token; empty without one.
@@ -173,7 +173,7 @@ pub(super) enum Caller {
     Anonymous,
 }
 
-impl Head {
+impl RequestHead {
     /// `value` as this caller may see it.
     pub(super) fn visible(&self, mut value: Value) -> Value {
         if self.role != Some(Role::Admin) {
@@ -184,21 +184,21 @@ impl Head {
 }
 
 /// A call as it came, once its caller may make it.
-pub(super) struct Asked {
-    pub(super) head: Head,
+pub(super) struct ApiRequest {
+    pub(super) head: RequestHead,
     /// Of a body that is in `spooled`: its digest.
     pub(super) body: Bytes,
     pub(super) spooled: Option<std::fs::File>,
-    pub(super) values: Values,
+    pub(super) values: PathValues,
     /// The place of this call among those that are made at once.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
 /// The parts of a path that are values, in their order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Values(pub(super) Vec<String>);
+pub(super) struct PathValues(pub(super) Vec<String>);
 
-impl Values {
+impl PathValues {
     /// As it came.
     pub(super) fn raw(&self, number: usize) -> &str {
         self.0.get(number).map_or("", String::as_str)
@@ -209,9 +209,9 @@ impl Values {
     }
 }
 
-impl Inner {
+impl ApiState {
     /// Who calls, if the call is allowed. Reads the token file: call it where blocking is allowed.
-    pub(super) fn authorise(
+    pub(super) fn authorize(
         &self,
         callers: Callers,
         headers: &HeaderMap,
@@ -237,7 +237,7 @@ impl Inner {
             (Some(all), None) if tokens::check(&all, headers, Role::Read).is_ok() => {
                 Ok((String::new(), Caller::Token))
             }
-            (None, _) if callers.always_have_token() => {
+            (None, _) if callers.requires_token() => {
                 let detail = "this endpoint requires tokens: set `api.tokenFile`, or run `pontoon token create`";
                 Err(Problem::new(StatusCode::FORBIDDEN, detail))
             }
@@ -344,18 +344,18 @@ impl Inner {
 }
 
 /// The mistakes that a compilation found.
-pub(super) fn mistakes(verdict: &Verdict) -> Vec<Mistake> {
+pub(super) fn mistakes(verdict: &Verdict) -> Vec<FieldError> {
     let faults = verdict.faults.iter();
     faults
         .map(|fault| {
             let path = document::path_of(&fault.key);
-            Mistake::new(path, fault.reason.to_string()).hinting(fault.hint.clone())
+            FieldError::new(path, fault.reason.to_string()).with_hint(fault.hint.clone())
         })
         .collect()
 }
 
 /// A parameter that is a number.
-pub(super) fn number(head: &Head, name: &str) -> Result<Option<u64>, Problem> {
+pub(super) fn number(head: &RequestHead, name: &str) -> Result<Option<u64>, Problem> {
     let Some(text) = head.query.get(name) else { return Ok(None) };
     let number = text.parse();
     number.map(Some).map_err(|_error| Problem::bad_request(format!("`{name}` must be a number")))

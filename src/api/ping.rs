@@ -1,4 +1,4 @@
-//! `/ping` and `/ready`: is this peer alive, may it get traffic.
+//! `/ping` and `/ready`: liveness and readiness.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use http::StatusCode;
 use pontoon_cluster::{Cluster, Standing, Start};
-use pontoon_control::plan::follow::{InForce, View};
+use pontoon_control::plan::follow::{ActivePlan, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
 
 /// Set once, when shutdown begins.
@@ -84,7 +84,7 @@ impl Readiness {
         }
     }
 
-    fn check_standing(&self, cluster: &Cluster, now: &InForce) -> Result<(), Cow<'static, str>> {
+    fn check_standing(&self, cluster: &Cluster, now: &ActivePlan) -> Result<(), Cow<'static, str>> {
         match &*cluster.standing().borrow() {
             Standing::Removed => Err("removed from the cluster: it receives no updates".into()),
             // The copy of a running peer has routes, but no leader ever brings them up to date.

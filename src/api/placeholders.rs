@@ -9,12 +9,12 @@ use std::collections::{HashMap, HashSet};
 use aws_lc_rs::hmac;
 use pontoon_base::hex;
 use pontoon_cluster::Cluster;
-use pontoon_feature::api::problem::Mistake;
+use pontoon_feature::api::problem::FieldError;
 use pontoon_http::url::{map_secrets, redact};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::document::{CERTIFICATES, Stored, Wanted, path_of};
+use super::document::{CERTIFICATES, Desired, Stored, path_of};
 use super::mask::{Location, Masker, each_leaf, shape_of};
 
 /// The feature level from which no member is of release 0.2.0.
@@ -37,7 +37,7 @@ pub(super) struct Placeholders(hmac::Key);
 /// What was found in the objects of a write.
 #[derive(Default)]
 pub(super) struct Resolution {
-    pub(super) mistakes: Vec<Mistake>,
+    pub(super) mistakes: Vec<FieldError>,
     /// Anybody can compute a placeholder of 0.2.0 from a guess.
     pub(super) has_legacy: bool,
 }
@@ -72,7 +72,7 @@ impl Placeholders {
     }
 
     /// Replaces the placeholders in `wanted`. It uses no schema, since the peer that made them may know other plugins.
-    pub(super) fn resolve(&self, wanted: &mut Wanted, stored: &Stored) -> Resolution {
+    pub(super) fn resolve(&self, wanted: &mut Desired, stored: &Stored) -> Resolution {
         let (mut resolution, mut scopes) = (Resolution::default(), HashMap::new());
         for (key, bytes) in wanted {
             if !str::from_utf8(bytes).is_ok_and(|text| text.contains(PREFIX)) {
@@ -92,7 +92,7 @@ impl Placeholders {
                     }
                 }
             });
-            resolution.mistakes.extend(is_unknown.then(|| Mistake::new(path_of(key), UNKNOWN)));
+            resolution.mistakes.extend(is_unknown.then(|| FieldError::new(path_of(key), UNKNOWN)));
             *bytes = object.to_string().into();
         }
         resolution
@@ -173,7 +173,7 @@ impl Placeholders {
 }
 
 /// Whether `wanted` gives a new secret to an object that already has secrets.
-pub(super) fn changes_secret(masker: &Masker, wanted: &Wanted, stored: &Stored) -> bool {
+pub(super) fn changes_secret(masker: &Masker, wanted: &Desired, stored: &Stored) -> bool {
     wanted.iter().any(|(key, after)| {
         let secrets = |bytes: &[u8]| {
             let mut found = HashSet::new();

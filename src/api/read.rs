@@ -1,4 +1,4 @@
-//! The calls that change nothing: the document and its history, the cluster's state, checks and explanations.
+//! Read-only endpoints: the document, the cluster's status, checks and explanations.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,37 +14,39 @@ use pontoon_json::set;
 use pontoon_peers::MissingPeers;
 use serde_json::{Value, json};
 
-use super::answer;
 use super::condition::etag;
-use super::document::{self, Object, Stored, UPGRADE_GUARD, Wanted};
+use super::document::{self, Desired, Object, Stored, UPGRADE_GUARD};
 use super::events::Events;
-use super::explain::Asked as Explained;
+use super::explain::SampleRequest;
+use super::json_response;
 use super::mask::each_leaf;
-use super::parts::{Asked, Caller, Callers, Head, Inner, broken, mistakes, number};
+use super::parts::{
+    ApiRequest, ApiState, Caller, Callers, RequestHead, interrupted, mistakes, number,
+};
 use super::placeholders::is_upgraded;
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
 
-impl Inner {
+impl ApiState {
     pub(super) fn ready(&self) -> Result<Response, Problem> {
         match self.parts.readiness.check() {
-            Ok(()) => Ok(answer(StatusCode::OK, &json!({ "ready": true }))),
+            Ok(()) => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
             Err(reason) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
         }
     }
 
-    pub(super) fn status(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) fn status(&self, head: &RequestHead) -> Result<Response, Problem> {
         let problems = self.parts.peer_problems.as_ref().map(|problems| problems.current());
         let mut status = shown(self.cluster()?, &problems.unwrap_or_default());
         for feature in &self.parts.features.all {
             feature.extend_status(&mut status);
         }
         self.key_digests(head, &mut status);
-        Ok(answer(StatusCode::OK, &status))
+        Ok(json_response(StatusCode::OK, &status))
     }
 
     /// Whose token the caller holds, and whether it can change something here. Blocks.
-    pub(super) fn own_token(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) fn own_token(&self, head: &RequestHead) -> Result<Response, Problem> {
         let role = self.role(&head.headers, head.login.as_ref());
         // It was valid a moment ago.
         let role = role.ok_or_else(|| {
@@ -58,15 +60,15 @@ impl Inner {
         {
             set(&mut own, "login", json!({"user": login.0.name, "logoutUrl": login.0.logout}));
         }
-        Ok(answer(StatusCode::OK, &own))
+        Ok(json_response(StatusCode::OK, &own))
     }
 
-    pub(super) async fn read(&self, head: &Head) -> Result<Arc<Documents>, Problem> {
+    pub(super) async fn read(&self, head: &RequestHead) -> Result<Arc<Documents>, Problem> {
         await_consistency(self.replica(), &head.query).await?;
         Ok(self.replica().documents())
     }
 
-    pub(super) async fn read_document(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) async fn read_document(&self, head: &RequestHead) -> Result<Response, Problem> {
         let documents = self.read(head).await?;
         let own = documents.documents.get(PROVIDER);
         let revision = own.map_or(Revision(0), |document| document.revision);
@@ -80,7 +82,7 @@ impl Inner {
 
     pub(super) async fn read_object(
         &self,
-        head: &Head,
+        head: &RequestHead,
         object: &Object,
     ) -> Result<Response, Problem> {
         let documents = self.read(head).await?;
@@ -101,7 +103,7 @@ impl Inner {
     }
 
     /// The digests of plans and files cover secrets. During an upgrade they stay as the peers of 0.2.0 show them.
-    fn key_digests(&self, head: &Head, status: &mut Value) {
+    fn key_digests(&self, head: &RequestHead, status: &mut Value) {
         if head.role == Some(Role::Admin) || !self.parts.store.cluster().is_some_and(is_upgraded) {
             return;
         }
@@ -116,7 +118,11 @@ impl Inner {
 
     /// Resolves the placeholders of a document that is only checked. Compiling an object may contact the servers that it
     /// names, so a reader gets this only for unchanged objects.
-    fn with_secrets_for_check(&self, head: &Head, mut wanted: Wanted) -> Result<Wanted, Problem> {
+    fn with_secrets_for_check(
+        &self,
+        head: &RequestHead,
+        mut wanted: Desired,
+    ) -> Result<Desired, Problem> {
         let document = self.parts.store.document(PROVIDER).unwrap_or_default();
         if head.role >= Some(Role::Write) {
             return self.with_secrets(head, wanted, &document.entries);
@@ -136,8 +142,8 @@ impl Inner {
         Ok(wanted)
     }
 
-    pub(super) async fn watch(self: &Arc<Self>, asked: Asked) -> Result<Response, Problem> {
-        let Asked { head, permit, .. } = asked;
+    pub(super) async fn watch(self: &Arc<Self>, asked: ApiRequest) -> Result<Response, Problem> {
+        let ApiRequest { head, permit, .. } = asked;
         let replica = self.replica();
         let last = head.headers.get("last-event-id").and_then(|value| value.to_str().ok());
         let last = last.and_then(|text| text.parse().ok());
@@ -165,18 +171,18 @@ impl Inner {
     }
 
     /// Blocks.
-    pub(super) async fn explain(self: Arc<Self>, head: Head) -> Result<Response, Problem> {
+    pub(super) async fn explain(self: Arc<Self>, head: RequestHead) -> Result<Response, Problem> {
         let inner = self.clone();
         let work = move || {
             // What is cached tells which URLs were visited.
             let may_read = head.caller == Caller::Owner
-                || inner.authorise(Callers::Readers, &head.headers, head.login.as_ref()).is_ok();
+                || inner.authorize(Callers::Readers, &head.headers, head.login.as_ref()).is_ok();
             inner
                 .routing(&head)
                 .map(|(explained, request)| (explained, may_read.then_some(request)))
         };
         let (mut explained, request) =
-            tokio::task::spawn_blocking(work).await.map_err(|_error| broken())??;
+            tokio::task::spawn_blocking(work).await.map_err(|_error| interrupted())??;
         let missing = match request {
             Some(request) => self.parts.features.explain(&mut explained, &request).await,
             None => MissingPeers::new(),
@@ -185,16 +191,16 @@ impl Inner {
     }
 
     /// The explanation of a request, and its head. Blocks.
-    fn routing(&self, head: &Head) -> Result<(Value, http::request::Parts), Problem> {
+    fn routing(&self, head: &RequestHead) -> Result<(Value, http::request::Parts), Problem> {
         let query = &head.query;
         let url = query.get("url").ok_or_else(|| Problem::bad_request("`url` is missing"))?;
         let method = query.get("method").unwrap_or("GET");
         let headers = query.all("header");
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
-        let asked = Explained::new(method, url, &headers, query.get("client"))
+        let asked = SampleRequest::new(method, url, &headers, query.get("client"))
             .map_err(|error| Problem::bad_request(error.to_string()))?
             .with_model(query.get("model"));
-        let explained = asked.answer_with_flow(
+        let explained = asked.explain_with_flow(
             &now.compiled,
             &settings,
             query.get("entryPoint"),
@@ -206,7 +212,11 @@ impl Inner {
     }
 
     /// The problems of a document that is not stored.
-    pub(super) async fn check(&self, head: &Head, body: &Bytes) -> Result<Response, Problem> {
+    pub(super) async fn check(
+        &self,
+        head: &RequestHead,
+        body: &Bytes,
+    ) -> Result<Response, Problem> {
         let format = document::format(&head.headers)?;
         let decoded = document::decode(body, format);
         let wanted = match decoded.and_then(|wanted| self.with_secrets_for_check(head, wanted)) {
@@ -217,25 +227,28 @@ impl Inner {
             },
         };
         let wanted = document::keep_names(wanted, &Stored::new());
-        let verdict = self.judge_alone(wanted).await?;
+        let verdict = self.validate_alone(wanted).await?;
         Ok(checked(&json!(mistakes(&verdict)), &verdict.warnings))
     }
 }
 
 fn checked(errors: &Value, warnings: &[String]) -> Response {
     let valid = errors.as_array().is_none_or(Vec::is_empty);
-    answer(StatusCode::OK, &json!({ "valid": valid, "errors": errors, "warnings": warnings }))
+    json_response(
+        StatusCode::OK,
+        &json!({ "valid": valid, "errors": errors, "warnings": warnings }),
+    )
 }
 
 /// An answer with its revision, or 304 where the caller has it already.
-fn tagged(head: &Head, revision: Revision, value: &Value) -> Response {
+fn tagged(head: &RequestHead, revision: Revision, value: &Value) -> Response {
     let tag = etag(revision);
     let mut response = if head.headers.get(header::IF_NONE_MATCH) == Some(&tag) {
         let mut response = Response::default();
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        answer(StatusCode::OK, value)
+        json_response(StatusCode::OK, value)
     };
     response.headers_mut().insert(header::ETAG, tag);
     response

@@ -11,9 +11,9 @@ use pontoon_http::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::answer;
 use super::certificates::timestamp;
-use super::parts::{Caller, Head, Inner, broken, number};
+use super::json_response;
+use super::parts::{ApiState, Caller, RequestHead, interrupted, number};
 use super::tokens::{self, Role, Token};
 
 const DOCUMENT: &str = pontoon_cluster::API_TOKENS;
@@ -32,7 +32,7 @@ struct Stored {
 /// The body of `POST /api/tokens`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct NewToken {
     name: String,
     role: String,
 }
@@ -55,7 +55,7 @@ pub(super) fn all(store: &Store) -> Option<Vec<Token>> {
     Some(stored(store)?.into_iter().filter_map(token).collect())
 }
 
-impl Inner {
+impl ApiState {
     /// `GET /api/tokens`. Blocks.
     pub(super) fn list_tokens(&self) -> Response {
         let replicated = stored(&self.parts.store).into_iter().flatten().map(|(name, it)| {
@@ -65,16 +65,20 @@ impl Inner {
         let in_file = in_file
             .iter()
             .map(|it| json!({ "name": it.name, "role": it.role.as_str(), "source": "file" }));
-        answer(StatusCode::OK, &replicated.chain(in_file).collect::<Value>())
+        json_response(StatusCode::OK, &replicated.chain(in_file).collect::<Value>())
     }
 
     /// `POST /api/tokens`
-    pub(super) async fn create_token(&self, head: &Head, body: &[u8]) -> Result<Response, Problem> {
+    pub(super) async fn create_token(
+        &self,
+        head: &RequestHead,
+        body: &[u8],
+    ) -> Result<Response, Problem> {
         self.cluster()?;
         let invalid = |error| {
             Problem::bad_request(format!(r#"the body must be {{"name": …, "role": …}}: {error}"#))
         };
-        let Wanted { name, role } = serde_json::from_slice(body).map_err(invalid)?;
+        let NewToken { name, role } = serde_json::from_slice(body).map_err(invalid)?;
         if !tokens::is_name(&name) || name == "self" || Role::parse(&role).is_none() {
             let detail = "the name must be one word of at most 128 bytes other than `self`, and the role read, write or admin";
             return Err(Problem::bad_request(detail));
@@ -85,7 +89,7 @@ impl Inner {
                 format!("there are {TOKENS_MAX} tokens: revoke some"),
             ));
         }
-        let (token, sha256) = tokens::generate().ok_or_else(broken)?;
+        let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
         let entry = Stored {
             role: role.clone(),
             sha256,
@@ -103,14 +107,18 @@ impl Inner {
             Problem::new(StatusCode::CONFLICT, format!("a token `{name}` exists: revoke it first"))
         };
         let peers = self.applied_by(revision.ok_or_else(exists)?).await?;
-        Ok(answer(
+        Ok(json_response(
             StatusCode::CREATED,
             &json!({ "name": name, "role": role, "token": token, "peers": peers }),
         ))
     }
 
     /// `DELETE /api/tokens/{name}`: responds once every reachable peer rejects the token.
-    pub(super) async fn revoke_token(&self, head: &Head, name: &str) -> Result<Response, Problem> {
+    pub(super) async fn revoke_token(
+        &self,
+        head: &RequestHead,
+        name: &str,
+    ) -> Result<Response, Problem> {
         self.cluster()?;
         let delete = vec![(name.to_owned(), Expected::Present)];
         let revision =
@@ -121,13 +129,13 @@ impl Inner {
             ))
         };
         let peers = self.applied_by(revision.ok_or_else(missing)?).await?;
-        Ok(answer(StatusCode::OK, &json!({ "name": name, "peers": peers })))
+        Ok(json_response(StatusCode::OK, &json!({ "name": name, "peers": peers })))
     }
 
     /// `None`: the entry is not as the patch expects it.
     async fn change_tokens(
         &self,
-        head: &Head,
+        head: &RequestHead,
         patch: PatchDocument,
     ) -> Result<Option<Revision>, Problem> {
         let patch = PatchDocument { provider: DOCUMENT.to_owned(), ..patch };
@@ -149,7 +157,7 @@ impl Inner {
     }
 
     /// `POST /api/cluster/token`
-    pub(super) fn join_token(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) fn join_token(&self, head: &RequestHead) -> Result<Response, Problem> {
         // Such a peer does not learn that the caller's token was revoked.
         let cluster = self.cluster()?;
         let is_removed =
@@ -173,10 +181,10 @@ impl Inner {
             .filter(|it| (1..=USES_MAX).contains(it));
         let uses = uses
             .ok_or_else(|| Problem::bad_request(format!("`uses` must be from 1 to {USES_MAX}")))?;
-        let token = self.parts.admission.as_ref().ok_or_else(broken)?.invite(ttl, uses);
+        let token = self.parts.admission.as_ref().ok_or_else(interrupted)?.invite(ttl, uses);
         let token = token.map_err(|error| Problem::new(StatusCode::CONFLICT, error.to_string()))?;
         let expires = timestamp(clock::now() + ttl);
-        Ok(answer(
+        Ok(json_response(
             StatusCode::CREATED,
             &json!({ "token": token, "uses": uses, "expires": expires }),
         ))

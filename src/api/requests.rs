@@ -14,14 +14,14 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::events::{CHECK_INTERVAL, Events};
-use super::parts::{Asked, Head, Inner, number};
+use super::parts::{ApiRequest, ApiState, RequestHead, number};
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Inner {
-    pub(super) async fn requests(&self, head: &Head) -> Result<Response, Problem> {
+impl ApiState {
+    pub(super) async fn requests(&self, head: &RequestHead) -> Result<Response, Problem> {
         let limit = number(head, "limit")?
             .map_or(LIMIT_DEFAULT, |limit| usize::try_from(limit).unwrap_or(LIMIT_MAX));
         let recent = self.parts.requests.recent(&selection(head)?, limit.min(LIMIT_MAX)).await;
@@ -30,9 +30,9 @@ impl Inner {
 
     pub(super) async fn watch_requests(
         self: &Arc<Self>,
-        asked: Asked,
+        asked: ApiRequest,
     ) -> Result<Response, Problem> {
-        let Asked { head, permit, .. } = asked;
+        let ApiRequest { head, permit, .. } = asked;
         let watch = self.parts.requests.watch(selection(&head)?).await;
         let Gathered { value: watch, missing } = watch.ok_or_else(|| Problem::busy("watches"))?;
         let (response, events) = Events::open(self, head);
@@ -44,7 +44,7 @@ impl Inner {
     }
 }
 
-fn selection(head: &Head) -> Result<Selection, Problem> {
+fn selection(head: &RequestHead) -> Result<Selection, Problem> {
     let conditions = head.query.pairs().iter().filter(|(name, _)| name != "limit");
     Selection::parse(conditions.cloned().collect())
         .map_err(|error| Problem::bad_request(error.to_string()))

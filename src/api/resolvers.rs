@@ -16,8 +16,8 @@ use pontoon_http::Response;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::parts::{Head, Inner, broken};
-use super::{answer, certificates, large_bodies};
+use super::parts::{ApiState, RequestHead, interrupted};
+use super::{certificates, json_response, large_bodies};
 
 /// What is done with the certificates of a file.
 #[derive(Debug, Default)]
@@ -31,21 +31,25 @@ struct Import {
     warnings: Vec<String>,
 }
 
-impl Inner {
+impl ApiState {
     /// Puts the certificates of an `acme.json` beside those that are held.
-    pub(super) async fn import(&self, head: &Head, body: Bytes) -> Result<Response, Problem> {
+    pub(super) async fn import(
+        &self,
+        head: &RequestHead,
+        body: Bytes,
+    ) -> Result<Response, Problem> {
         let inventory = self.parts.store.inventory();
         let (known, directories) = (inventory.clone(), self.parts.resolvers.clone());
         let read = tokio::task::spawn_blocking(move || Import::read(&body, &known, &directories));
         let Import { batches, taken, left, warnings, .. } =
-            read.await.map_err(|_error| broken())??;
+            read.await.map_err(|_error| interrupted())??;
         let mut revision = self.parts.store.documents().revision;
         for batch in batches {
             revision = self.commit(batch, &inventory, head).await?;
         }
         let body =
             json!({ "revision": revision, "taken": taken, "left": left, "warnings": warnings });
-        Ok(answer(StatusCode::OK, &body))
+        Ok(json_response(StatusCode::OK, &body))
     }
 
     /// All accounts and certificates of resolvers, with their keys, as Traefik's `acme.json`.

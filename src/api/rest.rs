@@ -19,8 +19,8 @@ use pontoon_http::{Handler, ProxyError, Request, Response};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
-use super::answer;
 use super::calls::gather;
+use super::json_response;
 
 const PROVIDER: &str = "rest";
 /// Largest configuration.
@@ -79,7 +79,7 @@ impl Rest {
             Ok::<Revision, PublishError>(revision)
         });
         match stored.await {
-            Ok(Ok(_revision)) => Ok(answer(StatusCode::OK, &configuration)),
+            Ok(Ok(_revision)) => Ok(json_response(StatusCode::OK, &configuration)),
             Ok(Err(PublishError::Propose(error))) => Err(error.into()),
             Ok(Err(PublishError::Refused(why))) => {
                 Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, why))

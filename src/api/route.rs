@@ -1,4 +1,4 @@
-//! Our own calls: a row for each, with all that is known of it before it is carried out.
+//! The routing table of Pontoon's own endpoints, with the role and limits of each.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use pontoon_http::Response;
 use serde_json::json;
 
 use super::document::{Object, Write};
-use super::members::Wish;
-use super::parts::{Asked, Callers, Inner, Values};
-use super::servers::Named;
+use super::members::MemberAction;
+use super::parts::{ApiRequest, ApiState, Callers, PathValues};
+use super::servers::ServerPath;
 use super::tokens::Role;
 
 /// Largest body of what only reads: anybody may ask for that.
@@ -26,7 +26,7 @@ const IMPORT_BYTES_MAX: usize = 96 << 20;
 /// Largest object.
 const OBJECT_BYTES_MAX: usize = 1 << 20;
 
-type Work = fn(Arc<Inner>, Asked) -> BoxFuture<'static, Result<Response, Problem>>;
+type CoreHandler = fn(Arc<ApiState>, ApiRequest) -> BoxFuture<'static, Result<Response, Problem>>;
 
 /// What is known of a call before it is carried out.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ pub(super) struct Row {
 
 #[derive(Clone, Copy)]
 pub(super) enum Target {
-    Core(Work),
+    Core(CoreHandler),
     /// An index into [`Routes::handlers`].
     Feature(usize),
 }
@@ -64,7 +64,7 @@ pub(super) struct Routes {
     pub(super) handlers: Vec<Handler>,
 }
 
-const fn row(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+const fn row(method: &'static str, path: &'static str, callers: Callers, work: CoreHandler) -> Row {
     with_defaults(method, path, callers, Target::Core(work))
 }
 
@@ -100,131 +100,131 @@ const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
 static ROWS: [Row; 51] = [
-    row("GET", "/api/config", SECRETS, |inner, asked| {
-        Box::pin(async move { inner.read_document(&asked.head).await })
+    row("GET", "/api/config", SECRETS, |inner, request| {
+        Box::pin(async move { inner.read_document(&request.head).await })
     }),
     Row {
         body_bytes_max: DOCUMENT_BYTES_MAX,
-        ..row("PUT", "/api/config", WRITE, |inner, asked| {
-            Box::pin(async move { inner.write(&Write::PutDocument, &asked).await })
+        ..row("PUT", "/api/config", WRITE, |inner, request| {
+            Box::pin(async move { inner.write(&Write::PutDocument, &request).await })
         })
     },
     Row {
         body_bytes_max: DOCUMENT_BYTES_MAX,
-        ..row("PATCH", "/api/config", WRITE, |inner, asked| {
-            Box::pin(async move { inner.write(&Write::PatchDocument, &asked).await })
+        ..row("PATCH", "/api/config", WRITE, |inner, request| {
+            Box::pin(async move { inner.write(&Write::PatchDocument, &request).await })
         })
     },
-    row("GET", "/api/config/history", READ, |inner, asked| {
-        Box::pin(async move { inner.history(&asked.head) })
+    row("GET", "/api/config/history", READ, |inner, request| {
+        Box::pin(async move { inner.history(&request.head) })
     }),
-    row("GET", "/api/config/history/{revision}", READ, |inner, asked| {
-        Box::pin(
-            async move { blocking(move || inner.change(&asked.head, asked.values.raw(0))).await },
-        )
+    row("GET", "/api/config/history/{revision}", READ, |inner, request| {
+        Box::pin(async move {
+            blocking(move || inner.change(&request.head, request.values.raw(0))).await
+        })
     }),
     Row {
         parameters: &["revision"],
         body_bytes_max: CHECKED_BYTES_MAX,
-        ..row("POST", "/api/config/rollback", WRITE, |inner, asked| {
-            Box::pin(async move { inner.write(&Write::Rollback, &asked).await })
+        ..row("POST", "/api/config/rollback", WRITE, |inner, request| {
+            Box::pin(async move { inner.write(&Write::Rollback, &request).await })
         })
     },
     Row {
         is_watch: true,
-        ..row("GET", "/api/config/watch", READ, |inner, asked| {
-            Box::pin(async move { inner.watch(asked).await })
+        ..row("GET", "/api/config/watch", READ, |inner, request| {
+            Box::pin(async move { inner.watch(request).await })
         })
     },
-    row("GET", "/api/config/{section}/{kind}/{name}", SECRETS, |inner, asked| {
-        Box::pin(async move { inner.read_object(&asked.head, &object(&asked.values)?).await })
+    row("GET", "/api/config/{section}/{kind}/{name}", SECRETS, |inner, request| {
+        Box::pin(async move { inner.read_object(&request.head, &object(&request.values)?).await })
     }),
-    row("PUT", "/api/config/{section}/{kind}/{name}", WRITE, |inner, asked| {
+    row("PUT", "/api/config/{section}/{kind}/{name}", WRITE, |inner, request| {
         Box::pin(
-            async move { inner.write(&Write::PutObject(object(&asked.values)?), &asked).await },
+            async move { inner.write(&Write::PutObject(object(&request.values)?), &request).await },
         )
     }),
-    row("DELETE", "/api/config/{section}/{kind}/{name}", WRITE, |inner, asked| {
-        Box::pin(
-            async move { inner.write(&Write::DeleteObject(object(&asked.values)?), &asked).await },
-        )
+    row("DELETE", "/api/config/{section}/{kind}/{name}", WRITE, |inner, request| {
+        Box::pin(async move {
+            inner.write(&Write::DeleteObject(object(&request.values)?), &request).await
+        })
     }),
-    row("POST", "/api/check", READ, |inner, asked| {
-        Box::pin(async move { inner.check(&asked.head, &asked.body).await })
+    row("POST", "/api/check", READ, |inner, request| {
+        Box::pin(async move { inner.check(&request.head, &request.body).await })
     }),
-    row("GET", "/api/cluster", ANY, |inner, asked| {
-        Box::pin(async move { inner.status(&asked.head) })
+    row("GET", "/api/cluster", ANY, |inner, request| {
+        Box::pin(async move { inner.status(&request.head) })
     }),
-    row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, asked| {
-        Box::pin(async move { inner.backup(asked.permit).await })
+    row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, request| {
+        Box::pin(async move { inner.backup(request.permit).await })
     }),
     Row {
         parameters: &["force"],
         body_bytes_max: BACKUP_BYTES_MAX,
         is_spooled: true,
-        ..row("POST", "/api/cluster/restore", ADMIN, |inner, asked| {
-            Box::pin(async move { inner.write(&Write::Restore, &asked).await })
+        ..row("POST", "/api/cluster/restore", ADMIN, |inner, request| {
+            Box::pin(async move { inner.write(&Write::Restore, &request).await })
         })
     },
     Row {
         is_for_owner: true,
         knows_dry_run: false,
-        ..member("/api/cluster/join", |inner, asked| {
-            Box::pin(async move { inner.change_members(Wish::Join, &asked.head).await })
+        ..member("/api/cluster/join", |inner, request| {
+            Box::pin(async move { inner.change_members(MemberAction::Join, &request.head).await })
         })
     },
-    for_owner("POST", "/api/cluster/publish-files", ADMIN, |inner, asked| {
-        Box::pin(async move { inner.publish_files(&asked.head).await })
+    for_owner("POST", "/api/cluster/publish-files", ADMIN, |inner, request| {
+        Box::pin(async move { inner.publish_files(&request.head).await })
     }),
-    member("/api/cluster/leave", |inner, asked| {
-        Box::pin(async move { inner.change_members(Wish::Leave, &asked.head).await })
+    member("/api/cluster/leave", |inner, request| {
+        Box::pin(async move { inner.change_members(MemberAction::Leave, &request.head).await })
     }),
-    member("/api/cluster/remove", |inner, asked| {
-        Box::pin(async move { inner.change_members(Wish::Remove, &asked.head).await })
+    member("/api/cluster/remove", |inner, request| {
+        Box::pin(async move { inner.change_members(MemberAction::Remove, &request.head).await })
     }),
-    member("/api/cluster/promote", |inner, asked| {
-        Box::pin(async move { inner.change_members(Wish::Promote, &asked.head).await })
+    member("/api/cluster/promote", |inner, request| {
+        Box::pin(async move { inner.change_members(MemberAction::Promote, &request.head).await })
     }),
-    member("/api/cluster/demote", |inner, asked| {
-        Box::pin(async move { inner.change_members(Wish::Demote, &asked.head).await })
+    member("/api/cluster/demote", |inner, request| {
+        Box::pin(async move { inner.change_members(MemberAction::Demote, &request.head).await })
     }),
-    member("/api/cluster/transfer", |inner, asked| {
-        Box::pin(async move { inner.change_members(Wish::Transfer, &asked.head).await })
+    member("/api/cluster/transfer", |inner, request| {
+        Box::pin(async move { inner.change_members(MemberAction::Transfer, &request.head).await })
     }),
-    row("GET", "/api/explain", ANY, |inner, asked| Box::pin(inner.explain(asked.head))),
-    row("GET", "/api/problems", ANY, |inner, asked| {
-        Box::pin(async move { inner.problems(&asked.head).await })
+    row("GET", "/api/explain", ANY, |inner, request| Box::pin(inner.explain(request.head))),
+    row("GET", "/api/problems", ANY, |inner, request| {
+        Box::pin(async move { inner.problems(&request.head).await })
     }),
-    row("GET", "/api/requests", READ, |inner, asked| {
-        Box::pin(async move { inner.requests(&asked.head).await })
+    row("GET", "/api/requests", READ, |inner, request| {
+        Box::pin(async move { inner.requests(&request.head).await })
     }),
     Row {
         is_watch: true,
-        ..row("GET", "/api/requests/watch", READ, |inner, asked| {
-            Box::pin(async move { inner.watch_requests(asked).await })
+        ..row("GET", "/api/requests/watch", READ, |inner, request| {
+            Box::pin(async move { inner.watch_requests(request).await })
         })
     },
     row("GET", "/api/resolvers", ANY, |inner, _| {
         let names: Vec<_> =
             inner.parts.resolvers.keys().map(|name| json!({ "name": name })).collect();
-        Box::pin(async move { Ok(super::answer(StatusCode::OK, &names)) })
+        Box::pin(async move { Ok(super::json_response(StatusCode::OK, &names)) })
     }),
-    row("GET", "/api/tokens/self", SECRETS, |inner, asked| {
-        Box::pin(async move { blocking(move || inner.own_token(&asked.head)).await })
+    row("GET", "/api/tokens/self", SECRETS, |inner, request| {
+        Box::pin(async move { blocking(move || inner.own_token(&request.head)).await })
     }),
     for_owner("GET", "/api/tokens", Callers::Trusted(Role::Admin), |inner, _| {
         Box::pin(async move { blocking(move || Ok(inner.list_tokens())).await })
     }),
-    for_owner("POST", "/api/tokens", ADMIN, |inner, asked| {
-        Box::pin(async move { inner.create_token(&asked.head, &asked.body).await })
+    for_owner("POST", "/api/tokens", ADMIN, |inner, request| {
+        Box::pin(async move { inner.create_token(&request.head, &request.body).await })
     }),
-    for_owner("DELETE", "/api/tokens/{name}", ADMIN, |inner, asked| {
-        Box::pin(async move { inner.revoke_token(&asked.head, &asked.values.text(0)).await })
+    for_owner("DELETE", "/api/tokens/{name}", ADMIN, |inner, request| {
+        Box::pin(async move { inner.revoke_token(&request.head, &request.values.text(0)).await })
     }),
     Row {
         parameters: &["ttl", "uses"],
-        ..for_owner("POST", "/api/cluster/token", ADMIN, |inner, asked| {
-            Box::pin(async move { inner.join_token(&asked.head) })
+        ..for_owner("POST", "/api/cluster/token", ADMIN, |inner, request| {
+            Box::pin(async move { inner.join_token(&request.head) })
         })
     },
     Row {
@@ -232,99 +232,111 @@ static ROWS: [Row; 51] = [
         ..row("GET", "/api/ready", ANY, |inner, _| Box::pin(async move { inner.ready() }))
     },
     row("GET", "/api/summary", ANY, |inner, _| Box::pin(async move { inner.summary().await })),
-    row("GET", "/api/traffic", ANY, |inner, asked| {
-        Box::pin(async move { inner.traffic(&asked.head).await })
+    row("GET", "/api/traffic", ANY, |inner, request| {
+        Box::pin(async move { inner.traffic(&request.head).await })
     }),
     row("GET", "/api/maintenance", READ, |inner, _| {
         Box::pin(async move { Ok(inner.maintenance()) })
     }),
-    action("PUT", "/api/maintenance/{router}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.switch_maintenance(&asked, true).await })
+    action("PUT", "/api/maintenance/{router}", WRITE, |inner, request| {
+        Box::pin(async move { inner.switch_maintenance(&request, true).await })
     }),
-    action("DELETE", "/api/maintenance/{router}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.switch_maintenance(&asked, false).await })
+    action("DELETE", "/api/maintenance/{router}", WRITE, |inner, request| {
+        Box::pin(async move { inner.switch_maintenance(&request, false).await })
     }),
     // As in `GET /api/http/services`.
-    row("GET", "/api/servers", ANY, |inner, asked| {
-        Box::pin(async move { Ok(inner.servers(&asked.head).await) })
+    row("GET", "/api/servers", ANY, |inner, request| {
+        Box::pin(async move { Ok(inner.servers(&request.head).await) })
     }),
-    row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, asked| {
-        Box::pin(async move { inner.read_server(&asked.head, &server(&asked.values)?) })
+    row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, request| {
+        Box::pin(async move { inner.read_server(&request.head, &server(&request.values)?) })
     }),
-    row("PUT", "/api/servers/{service}/{server}/state", WRITE, |inner, asked| {
+    row("PUT", "/api/servers/{service}/{server}/state", WRITE, |inner, request| {
         Box::pin(async move {
-            inner.rule_server(&asked.head, &server(&asked.values)?, &asked.body).await
+            inner.set_server_state(&request.head, &server(&request.values)?, &request.body).await
         })
     }),
     Row {
         knows_dry_run: false,
         body_bytes_max: IMPORT_BYTES_MAX,
-        ..row("POST", "/api/certificates/import", WRITE, |inner, asked| {
-            Box::pin(async move { inner.import(&asked.head, asked.body.clone()).await })
+        ..row("POST", "/api/certificates/import", WRITE, |inner, request| {
+            Box::pin(async move { inner.import(&request.head, request.body.clone()).await })
         })
     },
-    row("GET", "/api/certificates/export", Callers::Trusted(Role::Admin), |inner, asked| {
-        Box::pin(async move { Ok(inner.export(asked.permit)) })
+    row("GET", "/api/certificates/export", Callers::Trusted(Role::Admin), |inner, request| {
+        Box::pin(async move { Ok(inner.export(request.permit)) })
     }),
     Row {
         knows_dry_run: false,
-        ..row("POST", "/api/certificates/{name}/renew", WRITE, |inner, asked| {
-            Box::pin(async move { inner.renew(&asked.head, &asked.values.text(0)).await })
+        ..row("POST", "/api/certificates/{name}/renew", WRITE, |inner, request| {
+            Box::pin(async move { inner.renew(&request.head, &request.values.text(0)).await })
         })
     },
     Row {
         parameters: &["reason"],
-        ..action("POST", "/api/certificates/{name}/revoke", ADMIN, |inner, asked| {
-            Box::pin(async move { inner.revoke(&asked.head, &asked.values.text(0)).await })
+        ..action("POST", "/api/certificates/{name}/revoke", ADMIN, |inner, request| {
+            Box::pin(async move { inner.revoke(&request.head, &request.values.text(0)).await })
         })
     },
-    action("DELETE", "/api/certificates/{name}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.delete_certificate(&asked.head, &asked.values.text(0)).await })
+    action("DELETE", "/api/certificates/{name}", WRITE, |inner, request| {
+        Box::pin(
+            async move { inner.delete_certificate(&request.head, &request.values.text(0)).await },
+        )
     }),
-    action("POST", "/api/resolvers/{resolver}/rollover", ADMIN, |inner, asked| {
-        Box::pin(async move { inner.roll_key(&asked.head, &asked.values.text(0)).await })
+    action("POST", "/api/resolvers/{resolver}/rollover", ADMIN, |inner, request| {
+        Box::pin(async move { inner.roll_key(&request.head, &request.values.text(0)).await })
     }),
-    row("GET", "/api/resolvers/{resolver}/names", READ, |inner, asked| {
-        Box::pin(blocking(move || inner.allowed_names(&asked.head, &asked.values.text(0))))
+    row("GET", "/api/resolvers/{resolver}/names", READ, |inner, request| {
+        Box::pin(blocking(move || inner.allowed_names(&request.head, &request.values.text(0))))
     }),
-    action("PATCH", "/api/resolvers/{resolver}/names", WRITE, |inner, asked| {
-        Box::pin(async move { inner.edit_names(&asked).await })
+    action("PATCH", "/api/resolvers/{resolver}/names", WRITE, |inner, request| {
+        Box::pin(async move { inner.edit_names(&request).await })
     }),
-    row("GET", "/api/resolvers/{resolver}/names/{name}", READ, |inner, asked| {
-        Box::pin(async move { inner.name_state(&asked.values) })
+    row("GET", "/api/resolvers/{resolver}/names/{name}", READ, |inner, request| {
+        Box::pin(async move { inner.name_state(&request.values) })
     }),
-    action("PUT", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.set_name(&asked, true).await })
+    action("PUT", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, request| {
+        Box::pin(async move { inner.set_name(&request, true).await })
     }),
-    action("DELETE", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, asked| {
-        Box::pin(async move { inner.set_name(&asked, false).await })
+    action("DELETE", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, request| {
+        Box::pin(async move { inner.set_name(&request, false).await })
     }),
 ];
 
 /// A write without a dry run.
-const fn action(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+const fn action(
+    method: &'static str,
+    path: &'static str,
+    callers: Callers,
+    work: CoreHandler,
+) -> Row {
     Row { knows_dry_run: false, ..row(method, path, callers, work) }
 }
 
 /// A call about tokens.
-const fn for_owner(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+const fn for_owner(
+    method: &'static str,
+    path: &'static str,
+    callers: Callers,
+    work: CoreHandler,
+) -> Row {
     Row { is_for_owner: true, knows_dry_run: false, ..row(method, path, callers, work) }
 }
 
 /// A call that changes who is in the cluster.
-const fn member(path: &'static str, work: Work) -> Row {
+const fn member(path: &'static str, work: CoreHandler) -> Row {
     Row { parameters: &["name", "address"], ..row("POST", path, ADMIN, work) }
 }
 
 /// The object that a path names.
-fn object(values: &Values) -> Result<Object, Problem> {
+fn object(values: &PathValues) -> Result<Object, Problem> {
     let object = Object::parse(values.raw(0), values.raw(1), values.raw(2));
     object.unwrap_or_else(|| Err(unknown()))
 }
 
 /// The server that a path names.
-fn server(values: &Values) -> Result<Named, Problem> {
-    Named::parse(values.raw(0), values.raw(1))
+fn server(values: &PathValues) -> Result<ServerPath, Problem> {
+    ServerPath::parse(values.raw(0), values.raw(1))
 }
 
 fn unknown() -> Problem {
@@ -333,12 +345,12 @@ fn unknown() -> Problem {
 
 impl Row {
     /// The values of a path that is this row's.
-    fn values(&self, path: &str) -> Option<Values> {
+    fn values(&self, path: &str) -> Option<PathValues> {
         let (mut pattern, mut given) = (self.path.split('/'), path.split('/'));
         let mut values = Vec::new();
         loop {
             match (pattern.next(), given.next()) {
-                (None, None) => return Some(Values(values)),
+                (None, None) => return Some(PathValues(values)),
                 (Some(part), Some(text)) if part.starts_with('{') => values.push(text.to_owned()),
                 (Some(part), Some(text)) if part == text => {}
                 _ => return None,
@@ -379,7 +391,7 @@ impl Routes {
     }
 
     /// `path` is below `api.basePath`.
-    pub(super) fn find(&self, method: &Method, path: &str) -> Result<(Row, Values), Problem> {
+    pub(super) fn find(&self, method: &Method, path: &str) -> Result<(Row, PathValues), Problem> {
         // HEAD is answered as GET, without the body.
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         let first = self.rows.iter().find_map(|row| Some((row, row.values(path)?)));
@@ -467,9 +479,9 @@ mod tests {
     #[test]
     fn documents_are_for_those_who_hold_a_token() {
         for path in ["/api/config", "/api/config/tls/certificates/a", "/api/cluster/backup"] {
-            assert!(callers(&Method::GET, path).always_have_token(), "{path}");
+            assert!(callers(&Method::GET, path).requires_token(), "{path}");
         }
         let history = callers(&Method::GET, "/api/config/history");
-        assert!(!history.always_have_token(), "it tells names only");
+        assert!(!history.requires_token(), "it tells names only");
     }
 }

@@ -1,4 +1,4 @@
-//! `/servers`: drains single servers, takes them down and back, and shows how they are.
+//! `/servers`: lists servers with their health, and sets them to ready, draining or down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
 
 use super::condition::{Condition, check, etag};
-use super::parts::{Head, Inner};
+use super::parts::{ApiState, RequestHead};
 use super::tokens::Role;
 use super::unhealthy_servers;
-use super::{answer, certificates, decoded, list};
+use super::{certificates, decoded, json_response, list};
 
 /// Most servers that are drained or down at once; entries of servers that are gone count, too.
 const DECISIONS_MAX: usize = 10_000;
@@ -33,14 +33,14 @@ const NAMES_MAX: usize = 20;
 
 /// A server as a path names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct ServerPath {
     /// `name@provider`
     service: String,
     /// URL or address; its scheme may be left out.
     server: String,
 }
 
-impl Named {
+impl ServerPath {
     pub(super) fn parse(service: &str, server: &str) -> Result<Self, Problem> {
         let (service, server) = (decoded(service).into_owned(), decoded(server).into_owned());
         if service.is_empty() || server.is_empty() || server.contains(char::is_whitespace) {
@@ -53,7 +53,7 @@ impl Named {
 }
 
 /// A server that is configured, or about which something was decided.
-struct Shown {
+struct ServerView {
     service: Arc<str>,
     server: Arc<str>,
     /// `http`, `tcp` or `udp`; `None` where it is not configured now.
@@ -67,7 +67,7 @@ struct Shown {
     decision: Option<Decision>,
 }
 
-impl Shown {
+impl ServerView {
     fn state(&self) -> State {
         self.decision.as_ref().map(|decision| decision.state).unwrap_or_default()
     }
@@ -118,7 +118,7 @@ impl Shown {
 }
 
 /// Servers by service and name.
-type Servers = BTreeMap<(Arc<str>, Arc<str>), Shown>;
+type Servers = BTreeMap<(Arc<str>, Arc<str>), ServerView>;
 
 /// All servers of `report`, or those of one service, with what `document` says of them.
 fn servers(report: &Report, document: &Document, only: Option<&str>) -> Servers {
@@ -127,7 +127,7 @@ fn servers(report: &Report, document: &Document, only: Option<&str>) -> Servers 
     let mut add = |service: &Arc<str>, protocol, names: Vec<&str>, statuses: Vec<ServerStatus>| {
         for name in names {
             let status = statuses.iter().find(|status| *status.server == *name);
-            let shown = Shown {
+            let shown = ServerView {
                 service: service.clone(),
                 server: name.into(),
                 protocol: Some(protocol),
@@ -166,7 +166,7 @@ fn servers(report: &Report, document: &Document, only: Option<&str>) -> Servers 
     }
     for (service, server, decision) in decisions(document).filter(|(name, ..)| wanted(name)) {
         let (service, server): (Arc<str>, Arc<str>) = (service.into(), server.into());
-        let gone = || Shown {
+        let gone = || ServerView {
             service: service.clone(),
             server: server.clone(),
             protocol: None,
@@ -195,7 +195,7 @@ fn wanted(body: &Bytes) -> Result<State, Problem> {
 }
 
 /// The first of `names`, and how many more there are.
-fn some<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn abbreviated<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let shown = names.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMES_MAX) {
@@ -208,9 +208,9 @@ fn some<'a>(names: impl Iterator<Item = &'a str>) -> String {
 fn find(
     report: &Report,
     document: &Document,
-    named: &Named,
-    head: &Head,
-) -> Result<Shown, Problem> {
+    named: &ServerPath,
+    head: &RequestHead,
+) -> Result<ServerView, Problem> {
     let mut known = servers(report, document, Some(&named.service));
     let bare = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
     // Below `admin`, secrets are not compared: finding the server would confirm a guess.
@@ -229,7 +229,7 @@ fn find(
     }
     if !known.is_empty() {
         let names: Vec<_> = known.keys().map(|(_, server)| redact(server).into_owned()).collect();
-        let names = some(names.iter().map(String::as_str));
+        let names = abbreviated(names.iter().map(String::as_str));
         let detail =
             format!("service `{}` has no server `{}`; it has {names}", named.service, named.server);
         return Err(Problem::not_found(detail));
@@ -244,19 +244,19 @@ fn find(
         some_services => format!(
             "there is no service `{}` with servers; there are {}",
             named.service,
-            some(some_services.iter().copied())
+            abbreviated(some_services.iter().copied())
         ),
     };
     Err(Problem::not_found(detail))
 }
 
-impl Inner {
-    fn decided(&self) -> Arc<Document> {
+impl ApiState {
+    fn override_document(&self) -> Arc<Document> {
         self.parts.store.document(DOCUMENT).unwrap_or_default()
     }
 
     /// `GET /servers`; `service` and `state` choose some. The health checks of the other peers are included for one service only.
-    pub(super) async fn servers(&self, head: &Head) -> Response {
+    pub(super) async fn servers(&self, head: &RequestHead) -> Response {
         let checks = async {
             match head.query.get("service") {
                 Some(service) => unhealthy_servers::gather(&self.parts, service).await,
@@ -269,10 +269,11 @@ impl Inner {
         let missing = &failing.missing | &requests.missing;
         let (failing, requests) = (failing.value, requests.value);
         let now = self.parts.readiness.view.load();
-        let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));
+        let all =
+            servers(&now.compiled.report, &self.override_document(), head.query.get("service"));
         let state = head.query.get("state").map(State::named);
         let all = all.values().filter(|one| state.is_none_or(|state| state == Some(one.state())));
-        let show = |one: &Shown| {
+        let show = |one: &ServerView| {
             let mut shown = one.to_json();
             if let (Some(fields), Some(peers)) = (shown.as_object_mut(), failing.get(&*one.server))
             {
@@ -287,11 +288,15 @@ impl Inner {
     }
 
     /// `GET /servers/SERVICE/SERVER/state`
-    pub(super) fn read_server(&self, head: &Head, named: &Named) -> Result<Response, Problem> {
-        let (now, document) = (self.parts.readiness.view.load(), self.decided());
+    pub(super) fn read_server(
+        &self,
+        head: &RequestHead,
+        named: &ServerPath,
+    ) -> Result<Response, Problem> {
+        let (now, document) = (self.parts.readiness.view.load(), self.override_document());
         let found = find(&now.compiled.report, &document, named, head)?;
         let entry = document.entries.get(&*key(&found.service, &found.server));
-        let mut response = answer(StatusCode::OK, &head.visible(found.to_json()));
+        let mut response = json_response(StatusCode::OK, &head.visible(found.to_json()));
         if let Some(entry) = entry {
             response.headers_mut().insert(http::header::ETAG, etag(entry.revision));
         }
@@ -299,16 +304,16 @@ impl Inner {
     }
 
     /// `PUT /servers/SERVICE/SERVER/state`: answers once it is in force here, or everywhere with `wait=all`.
-    pub(super) async fn rule_server(
+    pub(super) async fn set_server_state(
         &self,
-        head: &Head,
-        named: &Named,
+        head: &RequestHead,
+        named: &ServerPath,
         body: &Bytes,
     ) -> Result<Response, Problem> {
         let state = wanted(body)?;
         let store = &self.parts.store;
         self.newest().await?;
-        let (now, document) = (self.parts.readiness.view.load(), self.decided());
+        let (now, document) = (self.parts.readiness.view.load(), self.override_document());
         let mut found = find(&now.compiled.report, &document, named, head)?;
         let key = key(&found.service, &found.server);
         let current = document.entries.get(&*key).map_or(Revision(0), |entry| entry.revision);
@@ -328,7 +333,7 @@ impl Inner {
                 since: certificates::instant(certificates::now()),
             };
             if !dry {
-                revision = self.decide(head, key, expected, &decision).await?;
+                revision = self.store_override(head, key, expected, &decision).await?;
             }
             found.decision = (state != State::Ready).then_some(decision);
         }
@@ -340,19 +345,19 @@ impl Inner {
             answered = self.with_progress(&head.query, revision, answered).await;
         }
         set(&mut answered, "term", json!(store.replica().term()));
-        if state != State::Ready && !self.takes_new(&found) {
+        if state != State::Ready && !self.has_other_ready_server(&found) {
             let service = &found.service;
             let warning =
                 format!("no server of `{service}` accepts new sessions now: they get 503");
             set(&mut answered, "warnings", json!([warning]));
         }
-        Ok(answer(StatusCode::OK, &answered))
+        Ok(json_response(StatusCode::OK, &answered))
     }
 
     /// Stores a decision; being ready is having none.
-    async fn decide(
+    async fn store_override(
         &self,
-        head: &Head,
+        head: &RequestHead,
         key: String,
         expected: Expected,
         decision: &Decision,
@@ -373,10 +378,10 @@ impl Inner {
     }
 
     /// True if another server of the same service is ready.
-    fn takes_new(&self, found: &Shown) -> bool {
+    fn has_other_ready_server(&self, found: &ServerView) -> bool {
         let now = self.parts.readiness.view.load();
-        let all = servers(&now.compiled.report, &self.decided(), Some(&found.service));
-        let ready = |one: &Shown| one.protocol.is_some() && one.state() == State::Ready;
+        let all = servers(&now.compiled.report, &self.override_document(), Some(&found.service));
+        let ready = |one: &ServerView| one.protocol.is_some() && one.state() == State::Ready;
         all.values().any(|one| one.server != found.server && ready(one))
     }
 }
@@ -397,7 +402,7 @@ mod tests {
 
     #[test]
     fn long_lists_of_names_are_cut() {
-        assert_eq!(some(["a", "b"].into_iter()), "a, b");
-        assert!(some(std::iter::repeat_n("a", 25)).ends_with("a and 5 more"));
+        assert_eq!(abbreviated(["a", "b"].into_iter()), "a, b");
+        assert!(abbreviated(std::iter::repeat_n("a", 25)).ends_with("a and 5 more"));
     }
 }

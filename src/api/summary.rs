@@ -1,5 +1,4 @@
-//! `GET /api/summary`: how the whole is, in a few numbers. What takes work is made about once a second for all who ask;
-//! how the peers are is always of this moment.
+//! `GET /api/summary`: key figures of the cluster. Expensive ones are cached for less than a second; the status of peers is not.
 
 pub(super) mod cache;
 
@@ -16,12 +15,12 @@ use pontoon_peers::Gathered;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use self::cache::{Lag, Last};
-use super::diagnosis::FRESH;
-use super::parts::Inner;
+use self::cache::{CachedSummary, Lag};
+use super::diagnosis::CACHE_TTL;
+use super::parts::ApiState;
 use super::traffic;
 
-impl Inner {
+impl ApiState {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {
         let cluster = self.parts.store.cluster();
         if let Some(cluster) = cluster {
@@ -32,7 +31,8 @@ impl Inner {
         let (found, ()) = tokio::join!(self.diagnose(), self.refresh_figures(&mut last));
         let found = found?;
         let [bad, warn] = found.counts();
-        let Last { by_peer: Gathered { value: by_peer, missing }, counts, lag, .. } = &mut *last;
+        let CachedSummary { by_peer: Gathered { value: by_peer, missing }, counts, lag, .. } =
+            &mut *last;
         let mut summary = match cluster {
             Some(cluster) => of_cluster(&cluster.status(), by_peer, lag),
             None => alone(&self.parts.name, self.parts.readiness.view.load().revision.0, by_peer),
@@ -45,7 +45,7 @@ impl Inner {
                 problems.filter(|it| matches!(it.kind, Kind::NotMember | Kind::Secret));
             let cause = causes.next().map(|it| format!("{}. {} {}", it.title, it.detail, it.hint));
             fields.extend(cause.map(|cause| ("cause".to_owned(), cause.into())));
-            fields.insert("traffic".to_owned(), traffic::moment(&traffic::sum(by_peer)));
+            fields.insert("traffic".to_owned(), traffic::latest_values(&traffic::sum(by_peer)));
             fields.insert("problems".to_owned(), json!({ "bad": bad, "warn": warn }));
             fields.insert("failing".to_owned(), found.failing());
             fields.insert("counts".to_owned(), counts.clone());
@@ -53,8 +53,8 @@ impl Inner {
         Ok(gathered_response(summary, &(&*missing | &found.missing_peers)))
     }
 
-    async fn refresh_figures(&self, last: &mut Last) {
-        if last.made.is_some_and(|made| made.elapsed() < FRESH) {
+    async fn refresh_figures(&self, last: &mut CachedSummary) {
+        if last.made.is_some_and(|made| made.elapsed() < CACHE_TTL) {
             return;
         }
         last.by_peer = self.parts.traffic.by_peer(2).await;
@@ -75,7 +75,7 @@ impl Inner {
 fn rate(by_peer: &[(String, Series)], name: &str) -> f64 {
     let found = by_peer.iter().find(|(peer, _)| peer == name);
     let rate = found.and_then(|(_, series)| series.rate.last()).copied().unwrap_or_default();
-    traffic::short(rate)
+    traffic::rounded(rate)
 }
 
 fn alone(name: &str, revision: u64, by_peer: &[(String, Series)]) -> Value {

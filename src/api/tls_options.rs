@@ -1,16 +1,16 @@
 //! `GET /api/tls/options`: the TLS options of all providers.
 
 use pontoon_config::entry_key::entry_key;
-use pontoon_control::plan::follow::InForce;
+use pontoon_control::plan::follow::ActivePlan;
 use pontoon_provider::Providers;
 use serde_json::{Value, json};
 
-use super::mask::masked;
+use super::mask::{Masker, shape_of};
 
 const KIND: &str = "tls/options";
 
 /// By provider and name, each with its place and what is wrong with it. Blocks.
-pub(super) fn all(now: &InForce, providers: &Providers) -> Vec<Value> {
+pub(super) fn all(now: &ActivePlan, providers: &Providers) -> Vec<Value> {
     let mut all = Vec::new();
     for (provider, source) in now.sources.iter() {
         for (short, options) in &source.tls_options {
@@ -24,7 +24,7 @@ pub(super) fn all(now: &InForce, providers: &Providers) -> Vec<Value> {
             all.push(json!({
                 "name": name,
                 "provider": provider,
-                "options": masked(&json!(options)),
+                "options": Masker::default().redact(shape_of(KIND), json!(options)),
                 "error": errors,
                 "source": place.map_or_else(|| json!({}), |place| json!(place)),
             }));

@@ -1,7 +1,6 @@
-//! Who may call: bearer tokens from `api.tokenFile`, re-read when the file changes.
+//! Bearer tokens from `api.tokenFile`, which is reloaded when it changes.
 //!
-//! A token is valid as long as its line can be read. A mistake takes its own line away and no other: neither does it keep a
-//! token alive whose line is gone, nor lock everybody out.
+//! An invalid line disables only its own token: it neither keeps a deleted token valid, nor locks everybody out.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -24,7 +23,7 @@ const TOKEN_BYTES_MAX: usize = 1024;
 /// Longest name of a token.
 const NAME_BYTES_MAX: usize = 128;
 /// At most this often the file is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a token allows; each role may do what the ones before it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,7 +137,7 @@ impl Tokens {
     pub fn open(path: &Path) -> Result<Self, Error> {
         let stamp = stamp(path);
         let (tokens, mistakes) = read(path)?;
-        tell(&mistakes);
+        log_errors(&mistakes);
         let state = State { tokens, stamp, looked: Instant::now() };
         Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
     }
@@ -156,7 +155,7 @@ impl Tokens {
     /// Looks at the file again. Reads it where it is another than the last time: call it where blocking is allowed.
     pub(super) fn current(&self) -> Arc<[Token]> {
         let mut state = self.state.lock();
-        if state.looked.elapsed() < LOOK_INTERVAL {
+        if state.looked.elapsed() < RELOAD_INTERVAL {
             return state.tokens.clone();
         }
         state.looked = Instant::now();
@@ -167,7 +166,7 @@ impl Tokens {
         match read(&self.path) {
             Ok((tokens, mistakes)) => {
                 info!(tokens = tokens.len(), "token file reloaded");
-                tell(&mistakes);
+                log_errors(&mistakes);
                 state.tokens = tokens;
                 state.stamp = stamp;
             }
@@ -185,7 +184,7 @@ impl Tokens {
 }
 
 /// An operator must know of tokens that do not work.
-fn tell(mistakes: &[Error]) {
+fn log_errors(mistakes: &[Error]) {
     for mistake in mistakes {
         error!(%mistake, "a line of the token file is ignored");
     }
@@ -197,13 +196,13 @@ fn unauthorized(detail: &str) -> Problem {
 }
 
 /// Where `Authorization` is for somebody before the API, such as `basicAuth`.
-const FIELD: &str = "pontoon-token";
+const TOKEN_HEADER: &str = "pontoon-token";
 
 /// The token of `Pontoon-Token: TOKEN` or `Authorization: Bearer TOKEN`.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let own = headers.contains_key(FIELD);
+    let own = headers.contains_key(TOKEN_HEADER);
     let mut values =
-        headers.get_all(if own { FIELD } else { header::AUTHORIZATION.as_str() }).iter();
+        headers.get_all(if own { TOKEN_HEADER } else { header::AUTHORIZATION.as_str() }).iter();
     let value = values.next()?.to_str().ok()?;
     let token = if own {
         value
@@ -323,9 +322,9 @@ mod tests {
     fn a_token_stands_beside_what_a_middleware_asks_for() {
         let mut both = headers("Basic YTpi");
         assert_eq!(bearer(&both), None);
-        both.insert(FIELD, "a".parse().unwrap());
+        both.insert(TOKEN_HEADER, "a".parse().unwrap());
         assert_eq!(bearer(&both), Some("a"));
-        both.append(FIELD, "b".parse().unwrap());
+        both.append(TOKEN_HEADER, "b".parse().unwrap());
         assert_eq!(bearer(&both), None, "two are none");
     }
 
@@ -367,7 +366,7 @@ mod tests {
         std::fs::write(&path, format!("{ann}\n{bob}\n")).unwrap();
         let tokens = Tokens::open(&path).unwrap();
         let valid = || {
-            tokens.state.lock().looked -= LOOK_INTERVAL;
+            tokens.state.lock().looked -= RELOAD_INTERVAL;
             ["Bearer a", "Bearer b"].map(|given| tokens.check(&headers(given), Role::Write).is_ok())
         };
         assert_eq!(valid(), [true, true]);

@@ -1,4 +1,4 @@
-//! `GET /api/traffic`: the last hour of up to 100 things, summed over all peers.
+//! `GET /api/traffic`: the last hour of up to 100 objects, summed over all peers.
 
 use http::StatusCode;
 use pontoon_feature::api::problem::Problem;
@@ -8,20 +8,20 @@ use pontoon_observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Query, Series};
 use pontoon_peers::Gathered;
 use serde_json::{Map, Value, json};
 
-use super::answer;
-use super::parts::{Head, Inner, number};
+use super::json_response;
+use super::parts::{ApiState, RequestHead, number};
 
 const POINTS_DEFAULT: usize = 60;
 
 /// What traffic is asked of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Of {
+enum Scope {
     All,
     Peer,
     Each(Kind),
 }
 
-impl Of {
+impl Scope {
     fn parse(text: Option<&str>) -> Result<Self, Problem> {
         Ok(match text {
             None | Some("all") => Self::All,
@@ -39,13 +39,13 @@ impl Of {
 }
 
 /// With three digits behind the point, which is more than anybody reads.
-pub(super) fn short(value: f64) -> f64 {
+pub(super) fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
 /// Rates and milliseconds.
 fn shown(series: &Series) -> Value {
-    let line = |rates: &[f64]| rates.iter().copied().map(short).collect::<Vec<_>>();
+    let line = |rates: &[f64]| rates.iter().copied().map(rounded).collect::<Vec<_>>();
     let mut shown = durations(series);
     shown.insert("step".to_owned(), json!(series.step));
     shown.insert("rate".to_owned(), json!(line(&series.rate)));
@@ -57,18 +57,22 @@ fn shown(series: &Series) -> Value {
 
 fn durations(series: &Series) -> Map<String, Value> {
     let percentiles = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99)];
-    let shown = percentiles
-        .map(|(name, part)| (name.to_owned(), json!(short(series.durations.percentile_ms(part)))));
+    let shown = percentiles.map(|(name, part)| {
+        (name.to_owned(), json!(rounded(series.durations.percentile_ms(part))))
+    });
     shown.into_iter().collect()
 }
 
 /// Of the whole, at this moment.
-pub(super) fn moment(series: &Series) -> Value {
+pub(super) fn latest_values(series: &Series) -> Value {
     let mut shown = durations(series);
-    shown.insert("rate".to_owned(), json!(series.rate.last().copied().map(short)));
-    shown.insert("errors".to_owned(), json!(series.errors.last().copied().map(short)));
-    shown.insert("clientErrors".to_owned(), json!(series.client_errors.last().copied().map(short)));
-    shown.insert("redirects".to_owned(), json!(series.redirects.last().copied().map(short)));
+    shown.insert("rate".to_owned(), json!(series.rate.last().copied().map(rounded)));
+    shown.insert("errors".to_owned(), json!(series.errors.last().copied().map(rounded)));
+    shown.insert(
+        "clientErrors".to_owned(),
+        json!(series.client_errors.last().copied().map(rounded)),
+    );
+    shown.insert("redirects".to_owned(), json!(series.redirects.last().copied().map(rounded)));
     Value::Object(shown)
 }
 
@@ -80,9 +84,9 @@ pub(super) fn sum(peers: &[(String, Series)]) -> Series {
     sum
 }
 
-impl Inner {
-    pub(super) async fn traffic(&self, head: &Head) -> Result<Response, Problem> {
-        let of = Of::parse(head.query.get("of"))?;
+impl ApiState {
+    pub(super) async fn traffic(&self, head: &RequestHead) -> Result<Response, Problem> {
+        let of = Scope::parse(head.query.get("of"))?;
         let points = number(head, "points")?
             .map_or(POINTS_DEFAULT, |points| usize::try_from(points).unwrap_or(POINTS_MAX));
         if !(2..=POINTS_MAX).contains(&points) {
@@ -95,20 +99,20 @@ impl Inner {
         }
         let everywhere = &self.parts.traffic;
         let Gathered { value: all, missing } = match of {
-            Of::All => {
+            Scope::All => {
                 everywhere.by_peer(points).await.map(|peers| vec![("all".to_owned(), sum(&peers))])
             }
-            Of::Peer => everywhere.by_peer(points).await.map(|peers| {
+            Scope::Peer => everywhere.by_peer(points).await.map(|peers| {
                 let peers = peers.into_iter().map(|(name, series)| match name.as_str() {
                     "" => (self.parts.name.clone(), series),
                     _ => (name, series),
                 });
                 peers.filter(|(name, _)| names.is_empty() || names.contains(name)).collect()
             }),
-            Of::Each(_) if names.is_empty() => {
+            Scope::Each(_) if names.is_empty() => {
                 return Err(Problem::bad_request("`name` is missing; it may be given 100 times"));
             }
-            Of::Each(kind) => {
+            Scope::Each(kind) => {
                 let service = head.query.get("service").unwrap_or_default();
                 let query = Query::names(kind, names.clone(), points).within(service);
                 everywhere
@@ -120,13 +124,13 @@ impl Inner {
         // The keys of the response are names, so the list is in each value.
         let member = |(name, series): (String, Series)| {
             let mut value = shown(&series);
-            if !missing.is_empty() && matches!(of, Of::Each(_)) {
+            if !missing.is_empty() && matches!(of, Scope::Each(_)) {
                 pontoon_json::set(&mut value, "missingPeers", json!(missing));
             }
             (name, value)
         };
         let body: Value = all.into_iter().map(member).collect();
-        Ok(with_missing_peers(answer(StatusCode::OK, &body), &missing))
+        Ok(with_missing_peers(json_response(StatusCode::OK, &body), &missing))
     }
 }
 
@@ -136,8 +140,8 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_is_known_or_refused() {
-        assert_eq!(Of::parse(None).unwrap(), Of::All);
-        assert_eq!(Of::parse(Some("server")).unwrap(), Of::Each(Kind::Server));
-        assert_eq!(Of::parse(Some("servers")).unwrap_err().status(), StatusCode::BAD_REQUEST);
+        assert_eq!(Scope::parse(None).unwrap(), Scope::All);
+        assert_eq!(Scope::parse(Some("server")).unwrap(), Scope::Each(Kind::Server));
+        assert_eq!(Scope::parse(Some("servers")).unwrap_err().status(), StatusCode::BAD_REQUEST);
     }
 }

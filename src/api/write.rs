@@ -1,4 +1,4 @@
-//! The calls that change the document: condition, validation, proposal, answer.
+//! Endpoints that change the document: precondition, validation, proposal, response.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -19,37 +19,37 @@ use pontoon_http::Response;
 use pontoon_http::url::redact_in_text;
 use serde_json::{Value, json};
 
-use super::answer;
 use super::changes::Changes;
 use super::condition::{Condition, check, etag};
-use super::document::{self, Difference, Object, Stored, Wanted, Write};
+use super::document::{self, Desired, Difference, Object, Stored, Write};
 use super::idempotency;
-use super::parts::{self, Head, Inner, mistakes, number};
+use super::json_response;
+use super::parts::{self, ApiState, RequestHead, mistakes, number};
 use super::placeholders::changes_secret;
 use super::watch::{self, PROVIDER};
 
 /// Tries of a merge patch while others write, too.
-const TRIES_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 /// Longest wait for the plan to hold what was read.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// From this round trip on, a write skips its read. Below it the read is cheap, and turns a lost leader into a clear 503
 /// instead of an unknown outcome.
-const FAR: Duration = Duration::from_millis(50);
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(50);
 
 /// Which objects must be without mistakes.
 enum Strict<'a> {
     /// Those that the write changes.
     Changed,
     /// Those, and all routers of the document as it is wanted.
-    Whole(&'a Wanted),
+    Whole(&'a Desired),
     /// None: mistakes are warnings.
     Nothing,
 }
 
 /// A write on its way.
-struct Asked<'a> {
-    head: &'a Head,
+struct PendingWrite<'a> {
+    head: &'a RequestHead,
     body: &'a Bytes,
     spooled: Option<&'a File>,
     condition: Condition,
@@ -67,11 +67,11 @@ struct Checked {
 }
 
 /// What became of a write.
-enum Ended {
+enum WriteOutcome {
     /// A dry run: what it would do to what is there.
-    Would(Checked, Arc<Document>),
+    DryRun(Checked, Arc<Document>),
     /// The response to a dry run of a restore.
-    WouldRestore(Value),
+    DryRunRestore(Value),
     Done(Done),
 }
 
@@ -87,7 +87,7 @@ struct Done {
     restore: Option<Value>,
 }
 
-impl Ended {
+impl WriteOutcome {
     fn done(applied: Applied, checked: Checked, before: Revision) -> Self {
         let Checked { difference, warnings } = checked;
         let changes = difference.to_json();
@@ -95,12 +95,12 @@ impl Ended {
     }
 }
 
-impl Inner {
+impl ApiState {
     /// Carries a write out, unless it was carried out before, and answers.
     pub(super) async fn write(
         &self,
         write: &Write,
-        parts::Asked { head, body, spooled, .. }: &parts::Asked,
+        parts::ApiRequest { head, body, spooled, .. }: &parts::ApiRequest,
     ) -> Result<Response, Problem> {
         let idempotency = idempotency::of(write, head, body)?;
         let condition = Condition::of(&head.headers)?;
@@ -115,9 +115,9 @@ impl Inner {
             None => None,
         };
         let ended = if let Some(applied) = before {
-            Ended::Done(self.again(accepted(applied)?))
+            WriteOutcome::Done(self.replay(accepted(applied)?))
         } else {
-            let asked = Asked {
+            let asked = PendingWrite {
                 head,
                 body,
                 spooled: spooled.as_ref(),
@@ -126,14 +126,14 @@ impl Inner {
                 now,
                 expected_document: Expected::Any,
             };
-            self.carry_out(write, &asked).await?
+            self.execute(write, &asked).await?
         };
         match ended {
-            Ended::Would(checked, now) => {
-                Ok(would(&checked, &now, self.parts.store.cluster().is_some()))
+            WriteOutcome::DryRun(checked, now) => {
+                Ok(dry_run_response(&checked, &now, self.parts.store.cluster().is_some()))
             }
-            Ended::WouldRestore(body) => Ok(answer(StatusCode::OK, &body)),
-            Ended::Done(done) => self.written(write, head, &done).await,
+            WriteOutcome::DryRunRestore(body) => Ok(json_response(StatusCode::OK, &body)),
+            WriteOutcome::Done(done) => self.written(write, head, &done).await,
         }
     }
 
@@ -142,12 +142,16 @@ impl Inner {
     async fn write_optimistically(
         &self,
         write: &Write,
-        head: &Head,
+        head: &RequestHead,
         body: &Bytes,
     ) -> Result<Option<Done>, Problem> {
         let is_guarded =
             matches!(write, Write::PutObject(_) | Write::DeleteObject(_) | Write::PatchDocument);
-        let is_far = self.parts.store.cluster().is_some_and(|cluster| cluster.round_trip() >= FAR);
+        let is_far = self
+            .parts
+            .store
+            .cluster()
+            .is_some_and(|cluster| cluster.round_trip() >= SLOW_ROUND_TRIP);
         if !is_guarded || !is_far || dry_run(head) {
             return Ok(None);
         }
@@ -155,7 +159,7 @@ impl Inner {
         let Ok(_only) = self.optimistic_write.try_acquire() else { return Ok(None) };
         let (now, condition) = (self.local().await, Condition::of(&head.headers)?);
         let expected_document = Expected::still(now.revision);
-        let asked = Asked {
+        let asked = PendingWrite {
             head,
             body,
             spooled: None,
@@ -164,19 +168,23 @@ impl Inner {
             now,
             expected_document,
         };
-        match self.carry_out(write, &asked).await {
+        match self.execute(write, &asked).await {
             // A patch that changes nothing in this copy is not proposed at all.
-            Ok(Ended::Done(done)) => {
+            Ok(WriteOutcome::Done(done)) => {
                 let is_unconfirmed =
                     matches!(write, Write::PatchDocument) && done.applied.reply == Reply::Unchanged;
                 Ok((!is_unconfirmed).then_some(done))
             }
             Err(problem) if problem.status().is_server_error() => Err(problem),
-            Ok(Ended::Would(..) | Ended::WouldRestore(_)) | Err(_) => Ok(None),
+            Ok(WriteOutcome::DryRun(..) | WriteOutcome::DryRunRestore(_)) | Err(_) => Ok(None),
         }
     }
 
-    async fn carry_out(&self, write: &Write, asked: &Asked<'_>) -> Result<Ended, Problem> {
+    async fn execute(
+        &self,
+        write: &Write,
+        asked: &PendingWrite<'_>,
+    ) -> Result<WriteOutcome, Problem> {
         match write {
             Write::PutDocument => self.put_document(asked).await,
             Write::PatchDocument => self.patch_document(asked).await,
@@ -188,7 +196,7 @@ impl Inner {
     }
 
     /// What a write has changed that was carried out before: the history tells, as long as it goes back so far.
-    fn again(&self, applied: Applied) -> Done {
+    fn replay(&self, applied: Applied) -> Done {
         let mut changes = json!([]);
         if let Reply::Stored { revision, .. } = applied.reply {
             let before = Revision(revision.0.saturating_sub(1));
@@ -202,8 +210,8 @@ impl Inner {
         Done { applied, changes, warnings: Vec::new(), before: None, restore: None }
     }
 
-    async fn put_document(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
-        let Asked { head, body, now, .. } = asked;
+    async fn put_document(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
+        let PendingWrite { head, body, now, .. } = asked;
         let wanted = document::decode(body, document::format(&head.headers)?)?;
         let expected = asked.condition.expected(now.revision)?;
         let wanted = document::keep_names(
@@ -219,27 +227,27 @@ impl Inner {
     /// it is, would cost its size each time.
     async fn put(
         &self,
-        asked: &Asked<'_>,
-        wanted: Wanted,
+        asked: &PendingWrite<'_>,
+        wanted: Desired,
         expected: Expected,
         checked: Checked,
-    ) -> Result<Ended, Problem> {
+    ) -> Result<WriteOutcome, Problem> {
         let before = asked.now.revision;
         if dry_run(asked.head) {
             check(expected, before)?;
-            return Ok(Ended::Would(checked, asked.now.clone()));
+            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
         }
         check(expected, before)?;
         if before.0 > 0 {
             // With a key, that nothing was to be done must be remembered, too.
             if checked.difference.is_empty() && asked.idempotency.is_none() {
-                return Ok(Ended::done(self.unchanged(), checked, before));
+                return Ok(WriteOutcome::done(self.unchanged(), checked, before));
             }
             let operation = patch_of(&checked.difference, Expected::still(before));
             let applied = self.propose(asked, operation).await?;
             let others_wrote = matches!(applied.reply, Reply::Conflict { .. });
             if !others_wrote || !matches!(expected, Expected::Any | Expected::Present) {
-                return Ok(Ended::done(accepted(applied)?, checked, before));
+                return Ok(WriteOutcome::done(accepted(applied)?, checked, before));
             }
         }
         let put = PutDocument {
@@ -249,15 +257,15 @@ impl Inner {
             fence: None,
         };
         let applied = accepted(self.propose(asked, Operation::Put(put)).await?)?;
-        Ok(Ended::done(applied, checked, before))
+        Ok(WriteOutcome::done(applied, checked, before))
     }
 
     /// Between reading and storing nobody else may have written: then it is done again with what is there now.
-    async fn patch_document(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
+    async fn patch_document(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
         document::check_patch(&asked.head.headers)?;
         let patch = document::patch(asked.body)?;
         let mut now = asked.now.clone();
-        for _ in 0..TRIES_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             check(asked.condition.expected(now.revision)?, now.revision)?;
             let wanted = document::patched(&now.entries, &patch)?;
             let wanted = document::keep_names(
@@ -267,16 +275,16 @@ impl Inner {
             let checked =
                 self.checked(Difference::new(&now.entries, &wanted), &Strict::Changed).await?;
             if dry_run(asked.head) {
-                return Ok(Ended::Would(checked, now));
+                return Ok(WriteOutcome::DryRun(checked, now));
             }
             // With a key, that nothing was to be done must be remembered, too.
             if checked.difference.is_empty() && asked.idempotency.is_none() {
-                return Ok(Ended::done(self.unchanged(), checked, now.revision));
+                return Ok(WriteOutcome::done(self.unchanged(), checked, now.revision));
             }
             let operation = patch_of(&checked.difference, Expected::still(now.revision));
             let applied = self.propose(asked, operation).await?;
             if !matches!(applied.reply, Reply::Conflict { .. }) {
-                return Ok(Ended::done(accepted(applied)?, checked, now.revision));
+                return Ok(WriteOutcome::done(accepted(applied)?, checked, now.revision));
             }
             now = self.newest().await?;
         }
@@ -286,10 +294,10 @@ impl Inner {
     /// `wanted` with the stored secrets in the place of their placeholders.
     pub(super) fn with_secrets(
         &self,
-        head: &Head,
-        mut wanted: Wanted,
+        head: &RequestHead,
+        mut wanted: Desired,
         stored: &Stored,
-    ) -> Result<Wanted, Problem> {
+    ) -> Result<Desired, Problem> {
         let resolution = self.placeholders.resolve(&mut wanted, stored);
         let (masker, is_resolved) = (self.masker(head.role), resolution.mistakes.is_empty());
         // A dry run reports no change if a guess is right.
@@ -307,7 +315,11 @@ impl Inner {
         Applied { reply: Reply::Unchanged, revision, term }
     }
 
-    async fn put_object(&self, asked: &Asked<'_>, object: &Object) -> Result<Ended, Problem> {
+    async fn put_object(
+        &self,
+        asked: &PendingWrite<'_>,
+        object: &Object,
+    ) -> Result<WriteOutcome, Problem> {
         let set = object.decode(asked.body, document::format(&asked.head.headers)?)?;
         let set = self.with_secrets(asked.head, set, &asked.now.entries)?;
         let current = revision_of(&asked.now, object);
@@ -316,7 +328,7 @@ impl Inner {
         let checked = self.checked(difference, &Strict::Changed).await?;
         if dry_run(asked.head) {
             check(expected, current)?;
-            return Ok(Ended::Would(checked, asked.now.clone()));
+            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
         }
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
@@ -325,21 +337,25 @@ impl Inner {
             ..PatchDocument::default()
         };
         let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
-        Ok(Ended::done(applied, checked, current))
+        Ok(WriteOutcome::done(applied, checked, current))
     }
 
-    async fn delete_object(&self, asked: &Asked<'_>, object: &Object) -> Result<Ended, Problem> {
+    async fn delete_object(
+        &self,
+        asked: &PendingWrite<'_>,
+        object: &Object,
+    ) -> Result<WriteOutcome, Problem> {
         let current = revision_of(&asked.now, object);
         let expected = asked.condition.expected(current)?;
         if current.0 == 0 && asked.idempotency.is_none() {
             return Err(missing(object));
         }
         let unwanted = std::slice::from_ref(&object.key);
-        let difference = Difference::of_objects(&asked.now.entries, &Wanted::new(), unwanted);
+        let difference = Difference::of_objects(&asked.now.entries, &Desired::new(), unwanted);
         let checked = self.checked(difference, &Strict::Changed).await?;
         if dry_run(asked.head) {
             check(expected, current)?;
-            return Ok(Ended::Would(checked, asked.now.clone()));
+            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
         }
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
@@ -348,11 +364,11 @@ impl Inner {
             ..PatchDocument::default()
         };
         let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
-        Ok(Ended::done(applied, checked, current))
+        Ok(WriteOutcome::done(applied, checked, current))
     }
 
     /// Going back is not refused for mistakes: what was in force may be put in force again.
-    async fn rollback(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
+    async fn rollback(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
         let revision = number(asked.head, "revision")?.map(Revision);
         let revision = revision.ok_or_else(|| Problem::bad_request("`revision` is missing"))?;
         let expected = asked.condition.expected(asked.now.revision)?;
@@ -373,19 +389,19 @@ impl Inner {
     }
 
     /// Replaces the documents of all providers; there is no revision of all of them to expect, and no trying.
-    async fn restore(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
+    async fn restore(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
         if asked.condition != Condition::None {
             return Err(Problem::bad_request("restoring supports no conditions"));
         }
-        let file = asked.spooled.ok_or_else(parts::broken)?;
+        let file = asked.spooled.ok_or_else(parts::interrupted)?;
         if dry_run(asked.head) {
-            return self.preview_restore(file).await.map(Ended::WouldRestore);
+            return self.preview_restore(file).await.map(WriteOutcome::DryRunRestore);
         }
         let force = asked.head.query.get("force") == Some("true");
         let author =
             RestoreAuthor { name: &asked.head.author, idempotency: asked.idempotency.clone() };
         let (applied, changes) = self.restore_backup(file, force, author).await?;
-        Ok(Ended::Done(Done { restore: Some(changes), ..self.again(applied) }))
+        Ok(WriteOutcome::Done(Done { restore: Some(changes), ..self.replay(applied) }))
     }
 
     /// The document as it is now, anywhere.
@@ -405,7 +421,7 @@ impl Inner {
     async fn local(&self) -> Arc<Document> {
         let documents = self.replica().documents();
         // What is compiled against what is in force should know of what was just written.
-        self.parts.readiness.view.reached(documents.revision, CATCH_UP).await;
+        self.parts.readiness.view.reached(documents.revision, PLAN_TIMEOUT).await;
         documents.documents.get(PROVIDER).cloned().unwrap_or_default()
     }
 
@@ -428,7 +444,7 @@ impl Inner {
             let deleted = changes.deleted.iter().map(|key| (key.as_str(), None));
             base.with(set.chain(deleted))
         };
-        let mut verdict = self.judge(prepare, keys).await?;
+        let mut verdict = self.validate(prepare, keys).await?;
         match strict {
             Strict::Nothing => verdict.warnings.extend(
                 verdict.faults.iter().map(|fault| format!("{}: {}", fault.key, fault.reason)),
@@ -444,17 +460,17 @@ impl Inner {
     }
 
     /// The verdict on a document that replaces the one that is there.
-    pub(super) async fn judge_alone(&self, wanted: Wanted) -> Result<Verdict, Problem> {
+    pub(super) async fn validate_alone(&self, wanted: Desired) -> Result<Verdict, Problem> {
         let keys = wanted.keys().cloned().collect();
         let prepare = move || {
             let set = wanted.iter().map(|(key, bytes)| (key.as_str(), Some(&**bytes)));
             Source::default().with(set)
         };
-        self.judge(prepare, keys).await
+        self.validate(prepare, keys).await
     }
 
     /// Compiles on a thread that may be busy for long.
-    async fn judge(
+    async fn validate(
         &self,
         prepare: impl FnOnce() -> Source + Send + 'static,
         keys: Vec<String>,
@@ -484,13 +500,22 @@ impl Inner {
         })
     }
 
-    async fn propose(&self, asked: &Asked<'_>, operation: Operation) -> Result<Applied, Problem> {
+    async fn propose(
+        &self,
+        asked: &PendingWrite<'_>,
+        operation: Operation,
+    ) -> Result<Applied, Problem> {
         let (author, idempotency) = (asked.head.author.clone(), asked.idempotency.clone());
         Ok(self.replica().propose(Command { operation, author, idempotency }).await?)
     }
 
     /// The answer to a write that was carried out, once it is in force.
-    async fn written(&self, write: &Write, head: &Head, done: &Done) -> Result<Response, Problem> {
+    async fn written(
+        &self,
+        write: &Write,
+        head: &RequestHead,
+        done: &Done,
+    ) -> Result<Response, Problem> {
         let Done { applied, changes, warnings, before, restore } = done;
         let (revision, tag, created) = match applied.reply {
             Reply::Stored { revision, created } => (revision, Some(revision), created),
@@ -515,7 +540,7 @@ impl Inner {
         if !warnings.is_empty() {
             add("warnings", json!(warnings));
         }
-        let mut response = answer(StatusCode::OK, &body);
+        let mut response = json_response(StatusCode::OK, &body);
         let headers = response.headers_mut();
         headers.insert("pontoon-revision", HeaderValue::from(revision.0));
         headers.insert("pontoon-term", HeaderValue::from(applied.term));
@@ -575,7 +600,7 @@ fn missing(object: &Object) -> Problem {
     Problem::not_found(format!("there is no {path}"))
 }
 
-fn unchanged(stored: &Stored) -> Wanted {
+fn unchanged(stored: &Stored) -> Desired {
     stored.iter().map(|(key, entry)| (key.to_string(), entry.bytes.to_bytes())).collect()
 }
 
@@ -583,17 +608,17 @@ fn revision_of(document: &Document, object: &Object) -> Revision {
     document.entries.get(object.key.as_str()).map_or(Revision(0), |entry| entry.revision)
 }
 
-fn dry_run(head: &Head) -> bool {
+fn dry_run(head: &RequestHead) -> bool {
     head.query.get("dryRun") == Some("true")
 }
 
 /// What a dry run answers.
-fn would(checked: &Checked, now: &Document, is_durable: bool) -> Response {
+fn dry_run_response(checked: &Checked, now: &Document, is_durable: bool) -> Response {
     let body = json!({
         "dryRun": true,
         "durable": is_durable,
         "changes": Changes::of_write(&now.entries, &checked.difference),
         "warnings": checked.warnings,
     });
-    answer(StatusCode::OK, &body)
+    json_response(StatusCode::OK, &body)
 }

@@ -14,7 +14,7 @@ use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
 use pontoon_control::monitoring::requests::Requests;
-use pontoon_control::monitoring::traffic::Everywhere;
+use pontoon_control::monitoring::traffic::ClusterTraffic;
 use pontoon_control::plan::follow::View;
 use pontoon_control::providers::files::Files;
 use pontoon_observe::Observers;
@@ -55,9 +55,9 @@ pub(super) async fn start(
 ) -> Result<ControlPlane> {
     let cluster = store.cluster();
     let traffic =
-        Arc::new(Everywhere::new(observers.traffic().unwrap_or_default(), cluster.cloned()));
+        Arc::new(ClusterTraffic::new(observers.traffic().unwrap_or_default(), cluster.cloned()));
     if observers.traffic().is_some() && cluster.is_some() {
-        tasks.spawn(traffic.clone().keep_others(tasks.stop_token()));
+        tasks.spawn(traffic.clone().copy_others(tasks.stop_token()));
     }
     let startup_file = if let Origin::File(path) = origin { Some(path) } else { None };
     let (changes, pending_restart) = watch::channel(None);

@@ -1,5 +1,5 @@
-//! Where `pontoon healthcheck` asks whether this process is well, whatever its configuration says: a socket in the abstract
-//! space of names, which needs no folder that can be written to and goes with the process.
+//! The socket for `pontoon healthcheck`, which works with any configuration. It is in the abstract namespace, so it needs no
+//! writable directory and disappears with the process.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,14 +14,14 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::systemd::all_answer;
+use super::systemd::all_respond;
 
 /// The purpose of the socket that health checks ask.
 pub(crate) const HEALTH: &str = "alive";
 /// What a process that is well answers.
-pub(crate) const WELL: &str = "OK";
+pub(crate) const HEALTHY: &str = "OK";
 /// A core that has run nothing for so long hangs.
-const HANGS_AFTER: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait until the answer is taken.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ pub(crate) fn address(name: &str) -> io::Result<SocketAddr> {
 }
 
 /// Answers whoever asks, until told to stop: that all cores get on with their work, or what is wrong.
-pub(crate) async fn answer(
+pub(crate) async fn serve(
     cores: Vec<Handle>,
     draining: impl Fn() -> bool + Send + Sync,
     stop: CancellationToken,
@@ -70,12 +70,12 @@ pub(crate) async fn answer(
         };
         let state = if draining() {
             "shutting down"
-        } else if tokio::time::timeout(HANGS_AFTER, all_answer(&cores)).await.is_err() {
+        } else if tokio::time::timeout(STALL_TIMEOUT, all_respond(&cores)).await.is_err() {
             "a worker thread is unresponsive"
         } else {
-            WELL
+            HEALTHY
         };
-        tell(&mut asks, state).await;
+        respond(&mut asks, state).await;
     }
 }
 
@@ -88,6 +88,6 @@ pub(crate) fn listen(purpose: &str, name: &str) -> io::Result<tokio::net::UnixLi
 }
 
 /// Whoever asks and goes away before the answer needs none.
-async fn tell(asks: &mut UnixStream, state: &str) {
+async fn respond(asks: &mut UnixStream, state: &str) {
     drop(tokio::time::timeout(WRITE_MAX, asks.write_all(state.as_bytes())).await);
 }

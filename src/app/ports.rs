@@ -1,4 +1,4 @@
-//! Entry points that serve: those of the startup configuration, and ports that plans ask for.
+//! The listening entry points: those of the startup configuration, and ports that the plan opens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 /// Pause between two looks while a port could not be had, or is there for nobody.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A port that nobody asks for stays open for so long: often somebody asks again.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 
@@ -23,12 +23,12 @@ pub(super) struct Ports<'a> {
     view: View,
     tasks: Group,
     always: Vec<Serving>,
-    asked: BTreeMap<Arc<str>, Asked>,
+    asked: BTreeMap<Arc<str>, DynamicPort>,
     /// Ports that could not be had, so that each is told once.
     failed: BTreeSet<Arc<str>>,
 }
 
-struct Asked {
+struct DynamicPort {
     serving: Serving,
     unused_since: Option<Instant>,
 }
@@ -55,7 +55,7 @@ impl<'a> Ports<'a> {
                 ended = changed.changed() => if ended.is_err() {
                     std::future::pending::<()>().await;
                 },
-                () = tokio::time::sleep(AGAIN), if !is_settled => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !is_settled => {}
             }
         }
     }
@@ -89,7 +89,7 @@ impl<'a> Ports<'a> {
                     info!(entry_point = %name, "listening on a port requested by a gateway");
                     ports::set_open(name, true);
                     self.failed.remove(name);
-                    self.asked.insert(name.clone(), Asked { serving, unused_since: None });
+                    self.asked.insert(name.clone(), DynamicPort { serving, unused_since: None });
                 }
                 Err(error) => {
                     if self.failed.insert(name.clone()) {

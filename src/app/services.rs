@@ -1,18 +1,18 @@
-//! Services that are our own: `api@internal`, `ping@internal` and the like.
+//! Internal services, such as `api@internal` and `ping@internal`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::Result;
 use http::StatusCode;
-use pontoon_api::calls::Calls;
+use pontoon_api::calls::NativeApi;
 use pontoon_api::dashboard::Dashboard;
 use pontoon_api::flow::Addresses;
 use pontoon_api::login_roles::{self, LoginRoles};
-use pontoon_api::parts::{Parts, SettledLater};
+use pontoon_api::parts::{DeferredSettings, Parts};
 use pontoon_api::ping::Ping;
 use pontoon_api::rest::Rest;
-use pontoon_api::{Api, ControlPlane, Facts, Reads, support};
+use pontoon_api::{Api, ControlPlane, StartupInfo, TraefikApi, support};
 use pontoon_control::documents::Store;
 use pontoon_control::plan::follow;
 use pontoon_http::{Handler, SharedHandler};
@@ -44,7 +44,7 @@ pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, S
 pub(super) fn internal_services(
     startup: &Startup,
     plane: &ControlPlane,
-    more: Option<Calls>,
+    more: Option<NativeApi>,
 ) -> HashMap<String, SharedHandler> {
     let readiness = &plane.readiness;
     let mut services: HashMap<String, SharedHandler> = HashMap::new();
@@ -59,7 +59,7 @@ pub(super) fn internal_services(
         add("ping", Arc::new(Ping { draining: readiness.draining.clone(), terminating }));
     }
     if let Some(api) = &startup.api {
-        let facts = Facts {
+        let facts = StartupInfo {
             base_path: base_path(&api.base_path),
             entry_points: startup
                 .entry_points
@@ -91,7 +91,7 @@ pub(super) fn internal_services(
             dashboard: api.dashboard,
         };
         let control = tokio::runtime::Handle::current();
-        let reads = Reads::new(facts, plane, control, addresses(startup));
+        let reads = TraefikApi::new(facts, plane, control, addresses(startup));
         add("api", Arc::new(Api::new(reads, more)));
         if api.dashboard {
             add("dashboard", Arc::new(Dashboard));
@@ -106,7 +106,7 @@ pub(super) fn api_of_commands(
     startup: &Startup,
     plane: &ControlPlane,
     services: &HashMap<String, SharedHandler>,
-    settings: SettledLater,
+    settings: DeferredSettings,
 ) -> MakeApi {
     if let Some(api) = services.get("api@internal").cloned() {
         return Box::new(|| Some(api));
@@ -144,9 +144,9 @@ fn addresses(startup: &Startup) -> Addresses {
 pub(super) fn calls(
     startup: &Startup,
     plane: &ControlPlane,
-    settings: SettledLater,
+    settings: DeferredSettings,
     leave: CancellationToken,
-) -> Result<Option<Calls>> {
+) -> Result<Option<NativeApi>> {
     let Some(api) = &startup.api else { return Ok(None) };
     if api.writable && startup.cluster.is_none() {
         warn!(
@@ -154,7 +154,7 @@ pub(super) fn calls(
         );
     }
     let timeout = startup.cluster.as_ref().map(|cluster| cluster.request_timeout.into());
-    let calls = Calls::new(Parts {
+    let calls = NativeApi::new(Parts {
         base_path: base_path(&api.base_path),
         store: plane.store.clone(),
         name: own_name(&plane.store),

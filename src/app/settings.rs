@@ -1,4 +1,4 @@
-//! What the startup configuration says to the compiler.
+//! Derives the compiler's settings from the startup configuration.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use pontoon_compile::Settings;
 use pontoon_compile::budget::Budget;
 use pontoon_config::value::FileOrContent;
-use pontoon_control::providers::internal::{self, Wanted};
+use pontoon_control::providers::internal::{self, InternalRoutes};
 use pontoon_http::SharedHandler;
 use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;
@@ -108,9 +108,9 @@ fn budget(plan: &startup::Plan) -> Result<Budget> {
     Ok(Budget { memory: plan.max_memory, depth: plan.max_depth, fan_out: plan.max_fan_out })
 }
 
-fn internal_routers(startup: &Startup) -> Wanted {
+fn internal_routers(startup: &Startup) -> InternalRoutes {
     let prometheus = startup.metrics.as_ref().and_then(|metrics| metrics.prometheus.as_ref());
-    Wanted {
+    InternalRoutes {
         insecure_api: startup
             .api
             .as_ref()

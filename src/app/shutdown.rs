@@ -1,4 +1,4 @@
-//! The end of this peer: who tells it, and in which order its parts end.
+//! What triggers a shutdown, and the order in which components stop.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use super::ports::Ports;
 use super::systemd::Manager;
 
 /// Longest wait for the control plane's tasks where somebody has asked twice.
-const CONTROL_GRACE_HURRIED: Duration = Duration::from_millis(500);
+const CONTROL_GRACE_URGENT: Duration = Duration::from_millis(500);
 
 /// What ends this peer.
-pub(super) struct Told {
+pub(super) struct ShutdownTriggers {
     pub(super) ends: [Signal; 2],
     pub(super) leaving: CancellationToken,
     /// Of a pod whose `StatefulSet` has become smaller: it leaves without being told.
@@ -32,14 +32,14 @@ pub(super) struct Told {
 /// Waits until this peer is told to end, and ends it in order: first `leave`, then clients, then the control plane. Who tells it
 /// a second time does not wait for them.
 pub(super) async fn serve_until(
-    Told { mut ends, leaving, cluster, presence }: Told,
+    ShutdownTriggers { mut ends, leaving, cluster, presence }: ShutdownTriggers,
     mut serving: Ports<'_>,
     leave: impl FnOnce(),
     tasks: &Group,
     store: &Store,
 ) -> Result<()> {
     tokio::select! {
-        () = until_told_to_end(&mut ends) => {
+        () = wait_for_shutdown(&mut ends) => {
             if let Some(options) = &cluster
                 && is_scaled_down(options).await
             {
@@ -59,14 +59,14 @@ pub(super) async fn serve_until(
     };
     let grace = tokio::select! {
         () = drain => CONTROL_GRACE,
-        () = until_told_to_end(&mut ends) => {
+        () = wait_for_shutdown(&mut ends) => {
             warn!("second shutdown signal: aborting requests in flight");
-            CONTROL_GRACE_HURRIED
+            CONTROL_GRACE_URGENT
         }
     };
     tokio::select! {
         ended = end(tasks, store, &leaving, grace) => ended,
-        () = until_told_to_end(&mut ends) => Ok(()),
+        () = wait_for_shutdown(&mut ends) => Ok(()),
     }
 }
 
@@ -120,7 +120,7 @@ pub(super) fn watch_signals(startup: &Startup) -> Result<[Signal; 2]> {
     ])
 }
 
-async fn until_told_to_end([terminate, interrupt]: &mut [Signal; 2]) {
+async fn wait_for_shutdown([terminate, interrupt]: &mut [Signal; 2]) {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

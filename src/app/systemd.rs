@@ -1,4 +1,4 @@
-//! What a service manager is told: ready, stopping, still alive (`sd_notify(3)`, `sd_watchdog_enabled(3)`).
+//! Notifies the service manager: ready, stopping, and the watchdog (`sd_notify(3)`, `sd_watchdog_enabled(3)`).
 
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
@@ -41,12 +41,12 @@ impl Manager {
 
     /// We accept connections.
     pub(crate) fn ready(&self) {
-        self.tell("READY=1");
+        self.notify("READY=1");
     }
 
     /// We end.
     pub(crate) fn stopping(&self) {
-        self.tell("STOPPING=1");
+        self.notify("STOPPING=1");
     }
 
     /// Tells the watchdog, twice in its time, that every core still gets on with its work. Returns at once where there
@@ -57,14 +57,14 @@ impl Manager {
         let mut ticks = tokio::time::interval(time / 2);
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
             // A core that hangs is not waited for: the manager acts when it hears nothing.
-            let alive = tokio::time::timeout(time, all_answer(&groups));
+            let alive = tokio::time::timeout(time, all_respond(&groups));
             if stop.run_until_cancelled(alive).await.is_some_and(|answered| answered.is_ok()) {
-                self.tell("WATCHDOG=1");
+                self.notify("WATCHDOG=1");
             }
         }
     }
 
-    fn tell(&self, state: &str) {
+    fn notify(&self, state: &str) {
         let Some((socket, address)) = &self.socket else { return };
         if let Err(error) = socket.send_to_addr(state.as_bytes(), address) {
             warn!(%error, state, "cannot notify the service manager");
@@ -73,7 +73,7 @@ impl Manager {
 }
 
 /// Returns when a task has run on each core.
-pub(crate) async fn all_answer(groups: &[Group]) {
+pub(crate) async fn all_respond(groups: &[Group]) {
     let (answers, mut answered) = mpsc::channel::<()>(groups.len().max(1));
     for group in groups {
         let answers = answers.clone();

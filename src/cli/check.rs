@@ -96,7 +96,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     add(&mut findings.errors, loaded.unserved.iter().cloned());
     let (_, problems) = app::providers(startup);
     let mut errors: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    errors.extend(app::refusals(startup));
+    errors.extend(app::startup_errors(startup));
     errors.extend(startup::ports(startup));
     errors.extend(startup::resolvers(startup));
     add(&mut findings.errors, errors.into_iter().map(placed));

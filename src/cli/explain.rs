@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
-use pontoon_api::explain::Asked;
+use pontoon_api::explain::SampleRequest;
 use pontoon_compile::{Compiled, Source, Sources, compile};
 use serde_json::Value;
 
@@ -117,9 +117,9 @@ fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
     sources.insert("file".into(), Arc::new(Source::default().with(changes)));
     let compiled = compile(&sources, &settings, &Compiled::default());
     let headers: Vec<&str> = arguments.headers.iter().map(String::as_str).collect();
-    Asked::new(&arguments.method, &arguments.url, &headers, arguments.client.as_deref())
+    SampleRequest::new(&arguments.method, &arguments.url, &headers, arguments.client.as_deref())
         .map(|asked| asked.with_model(arguments.model.as_deref()))
-        .and_then(|asked| asked.answer(&compiled, &settings, arguments.entry_point.as_deref()))
+        .and_then(|asked| asked.explain(&compiled, &settings, arguments.entry_point.as_deref()))
         .map_err(Into::into)
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 
-use super::http::{Call, Client};
+use super::call::{Call, Client};
 use super::output;
 use crate::app::liveness;
 
@@ -35,7 +35,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         && let Some(name) = only_one(&liveness::sockets(liveness::HEALTH))
     {
         return Ok(match ask(&name) {
-            Ok(state) if state == liveness::WELL => told(true, "OK: the running proxy is healthy"),
+            Ok(state) if state == liveness::HEALTHY => {
+                told(true, "OK: the running proxy is healthy")
+            }
             Ok(state) => told(false, &format!("Bad healthcheck: {state}")),
             Err(error) => told(false, &format!("Error calling healthcheck: {error:#}")),
         });

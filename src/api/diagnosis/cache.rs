@@ -1,4 +1,4 @@
-//! What is kept between two looks.
+//! The cached result of the last diagnosis.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -14,12 +14,12 @@ use super::finding::Findings;
 #[derive(Default)]
 pub(crate) struct Diagnosis {
     /// One look at a time.
-    pub(super) looking: tokio::sync::Mutex<()>,
-    pub(super) last: Mutex<Last>,
+    pub(super) running: tokio::sync::Mutex<()>,
+    pub(super) last: Mutex<CachedFindings>,
 }
 
 #[derive(Default)]
-pub(super) struct Last {
+pub(super) struct CachedFindings {
     pub(super) at: Option<Instant>,
     pub(super) found: Arc<Findings>,
     /// Since when each of them is known.
@@ -33,7 +33,7 @@ pub(super) struct Last {
 }
 
 impl Diagnosis {
-    pub(super) fn last(&self) -> parking_lot::MutexGuard<'_, Last> {
+    pub(super) fn last(&self) -> parking_lot::MutexGuard<'_, CachedFindings> {
         self.last.lock()
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates that end soon, and those that cannot be had.
+//! Certificates that expire soon, or cannot be obtained.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::certificates::{fingerprint, instant, life, now, status};
 const DAY: i64 = 24 * 3600;
 
 /// Looks at what is served, and at what is on order.
-pub(super) fn look(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Findings) {
+pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Findings) {
     let time = now();
     let mut failing: BTreeMap<_, _> =
         inventory.unsettled().filter(|(_, it)| it.failures > 0).collect();
@@ -58,7 +58,10 @@ pub(super) fn look(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Fi
             let detail =
                 format!("The resolver {} cannot obtain it: {}", place_of(key).0, record.last_error);
             let finding = Finding::new(Severity::Bad, "certificates", name, "order");
-            Finding { since: failed_at(record), ..finding.saying(title, detail, again(record)) }
+            Finding {
+                since: failed_at(record),
+                ..finding.with_text(title, detail, retry_hint(record))
+            }
         });
     }
 }
@@ -68,7 +71,7 @@ fn failed_at(record: &Record) -> Option<i64> {
 }
 
 /// What to do about an order that fails.
-fn again(record: &Record) -> String {
+fn retry_hint(record: &Record) -> String {
     let next = i64::try_from(record.next_try).ok().filter(|time| *time > now());
     let next = next.map(|time| format!(" The next retry is at {}.", instant(time)));
     format!(
@@ -96,7 +99,7 @@ fn served(
     let (title, detail, hint, since) = match order {
         Some((_, record)) if record.failures > 0 => {
             let detail = format!("{left} {}", record.last_error);
-            (what("cannot be renewed"), detail, again(record), failed_at(record))
+            (what("cannot be renewed"), detail, retry_hint(record), failed_at(record))
         }
         Some((resolver, _)) => {
             let hint = format!(
@@ -111,5 +114,5 @@ fn served(
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();
     let finding = Finding::new(severity, "certificates", &fingerprint, "certificate");
-    Finding { since, ..finding.saying(title, detail, hint) }
+    Finding { since, ..finding.with_text(title, detail, hint) }
 }

@@ -6,7 +6,7 @@ use pontoon_feature::{Diagnostic, Subject};
 use super::finding::{Finding, Severity};
 use crate::parts::Parts;
 
-pub(super) fn look(parts: &Parts) -> Vec<Finding> {
+pub(super) fn inspect(parts: &Parts) -> Vec<Finding> {
     let convert = |Diagnostic { severity, kind, subject, title, detail, hint, grace }| {
         let (object, name) = match &subject {
             Subject::ThisPeer => ("peers", &parts.name),
@@ -14,12 +14,12 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
             Subject::Middleware(name) => ("middlewares", name),
         };
         let finding =
-            Finding::new(severity, object, name, kind).saying(title, detail, hint.to_owned());
-        Finding { settles: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
+            Finding::new(severity, object, name, kind).with_text(title, detail, hint.to_owned());
+        Finding { grace_seconds: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
     };
     let document = parts.store.document(DOCUMENT).unwrap_or_default();
     let closed = notices(&document).map(|(router, notice)| {
-        Finding::new(Severity::Warn, "routers", router, "maintenance").saying(
+        Finding::new(Severity::Warn, "routers", router, "maintenance").with_text(
             format!("{router} is in maintenance"),
             format!("Its requests get 503 since {}.", notice.since),
             "`pontoon maintenance off ROUTER` ends it.".to_owned(),

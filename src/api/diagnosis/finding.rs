@@ -1,4 +1,4 @@
-//! One thing that is wrong, and how many are told of.
+//! One problem, and a bounded list of problems.
 
 use pontoon_compile::Compiled;
 use pontoon_config::decode;
@@ -33,7 +33,7 @@ pub(crate) struct Finding {
     pub(super) since: Option<i64>,
     pub(super) source: Option<Place>,
     /// It is told of once it has been so for as many seconds: what passes by itself is no problem.
-    pub(super) settles: i64,
+    pub(super) grace_seconds: i64,
 }
 
 impl Finding {
@@ -55,11 +55,11 @@ impl Finding {
             hint: String::new(),
             since: None,
             source: None,
-            settles: 0,
+            grace_seconds: 0,
         }
     }
 
-    pub(super) fn saying(self, title: String, detail: String, hint: String) -> Self {
+    pub(super) fn with_text(self, title: String, detail: String, hint: String) -> Self {
         let [title, detail, hint] =
             [title, detail, hint].map(|text| redact_in_text(&text).into_owned());
         Self { title, detail, hint, ..self }

@@ -1,7 +1,6 @@
-//! `GET /problems`: what is wrong now, worst first, and what to do about it.
+//! `GET /problems`: current problems with their remedies, worst first.
 //!
-//! It is looked about once a second, for all who ask, and now and then when nobody does: so it is known since when something
-//! is wrong.
+//! The result is cached for less than a second. The diagnosis also runs periodically, to record when each problem began.
 
 pub(super) mod cache;
 mod certificates;
@@ -30,15 +29,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::certificates::now;
-use super::parts::{Head, Inner, broken};
+use super::parts::{ApiState, RequestHead, interrupted};
 use finding::{Finding, Findings};
 
 /// Most that are told of.
 const SHOWN_MAX: usize = 200;
 /// An answer is as old at most.
-pub(super) const FRESH: Duration = Duration::from_millis(700);
+pub(super) const CACHE_TTL: Duration = Duration::from_millis(700);
 /// Between two looks while nobody asks.
-const LOOK: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The errors of the providers that run on the leader.
 const TOPIC: Topic<(), BTreeMap<String, Trouble>> =
     Topic::query("providers", Duration::from_millis(300));
@@ -48,21 +47,24 @@ pub(super) fn serve_peers(cluster: &Cluster) {
 }
 
 /// Starts the periodic diagnosis.
-pub(super) fn start(inner: &Arc<Inner>) {
+pub(super) fn start(inner: &Arc<ApiState>) {
     let control = &inner.parts.control;
     let inner = Arc::downgrade(inner);
     drop(control.spawn(async move {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(IDLE_INTERVAL).await;
             let Some(inner) = inner.upgrade() else { return };
             drop(inner.diagnose().await);
         }
     }));
 }
 
-impl Inner {
+impl ApiState {
     /// `GET /problems`
-    pub(super) async fn problems(self: &Arc<Self>, head: &Head) -> Result<Response, Problem> {
+    pub(super) async fn problems(
+        self: &Arc<Self>,
+        head: &RequestHead,
+    ) -> Result<Response, Problem> {
         let size = match head.query.get("per_page").map(str::parse::<usize>) {
             None => SHOWN_MAX,
             Some(Ok(size @ 1..)) => size.min(SHOWN_MAX),
@@ -79,14 +81,14 @@ impl Inner {
 
     /// All that is wrong; at most a second old.
     pub(super) async fn diagnose(self: &Arc<Self>) -> Result<Arc<Findings>, Problem> {
-        let _one_at_a_time = self.diagnosis.looking.lock().await;
+        let _one_at_a_time = self.diagnosis.running.lock().await;
         let status = self.parts.store.cluster().map(Cluster::status);
         let reachable =
             status.map_or(0, |status| status.peers.iter().filter(|peer| peer.reachable).count());
         {
             let mut last = self.diagnosis.last();
             let same = std::mem::replace(&mut last.reachable, reachable) == reachable;
-            if same && last.at.is_some_and(|at| at.elapsed() < FRESH) {
+            if same && last.at.is_some_and(|at| at.elapsed() < CACHE_TTL) {
                 return Ok(last.found.clone());
             }
         }
@@ -94,11 +96,11 @@ impl Inner {
         let (troubles, failing) =
             tokio::join!(provider_errors(cluster), failing::gather(&self.parts.name, cluster));
         let inner = self.clone();
-        let look = move || inner.look(&troubles, &failing);
-        self.parts.control.spawn_blocking(look).await.map_err(|_error| broken())
+        let inspect = move || inner.inspect(&troubles, &failing);
+        self.parts.control.spawn_blocking(inspect).await.map_err(|_error| interrupted())
     }
 
-    fn look(
+    fn inspect(
         &self,
         troubles: &Gathered<BTreeMap<String, Trouble>>,
         failing: &Gathered<Reports>,
@@ -113,7 +115,7 @@ impl Inner {
         let known = Some(of_plan)
             .filter(|(report, _)| std::ptr::eq(report.as_ptr(), Arc::as_ptr(&compiled.report)));
         let (_, of_plan) = known.unwrap_or_else(|| {
-            let mut found = objects::look(compiled, &in_force.sources);
+            let mut found = objects::inspect(compiled, &in_force.sources);
             if let Ok(settings) = self.parts.settings() {
                 objects::add_advice(compiled, &settings, &mut found);
             }
@@ -125,17 +127,17 @@ impl Inner {
         all.extend(of_cluster.map(peers::of_problem));
         if let Some(cluster) = self.parts.store.cluster() {
             let status = cluster.status();
-            all.extend(peers::look(&status, newest));
+            all.extend(peers::inspect(&status, newest));
             newest = peers::newest(&status);
         }
-        all.extend(providers::look(&troubles.value));
+        all.extend(providers::inspect(&troubles.value));
         all.extend(peers::of_backups(&self.parts));
-        all.extend(process::look(&self.parts));
-        all.extend(features::look(&self.parts));
-        servers::look(&compiled.report, &mut found);
-        requests::look(&failing.value, &compiled.report, &mut found);
+        all.extend(process::inspect(&self.parts));
+        all.extend(features::inspect(&self.parts));
+        servers::inspect(&compiled.report, &mut found);
+        requests::inspect(&failing.value, &compiled.report, &mut found);
         found.add_all(&of_plan);
-        certificates::look(
+        certificates::inspect(
             &compiled.listed_certificates,
             &self.parts.store.inventory(),
             &mut found,
@@ -147,7 +149,7 @@ impl Inner {
             let first = dated.get(&key).or_else(|| seen.get(&key)).copied().unwrap_or(now);
             dated.insert(key, first);
             finding.since.get_or_insert(first);
-            now - first >= finding.settles
+            now - first >= finding.grace_seconds
         };
         found.date(&mut date);
         all.retain_mut(date);

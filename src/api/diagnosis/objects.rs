@@ -1,4 +1,4 @@
-//! Objects that do not work, or not as they are written: the plan alone says so.
+//! Objects with errors or warnings. They depend only on the plan.
 
 use pontoon_compile::source::{INTERNAL, split};
 use pontoon_compile::{
@@ -22,7 +22,7 @@ const KINDS: [Kind; 8] = [
 ];
 
 /// Those of a plan that was made of `sources`.
-pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
+pub(super) fn inspect(compiled: &Compiled, sources: &Sources) -> Findings {
     let mut findings = Findings::default();
     let mut hints = 0..HINTS_MAX;
     for (provider, key, reason) in compiled.rejected() {
@@ -50,7 +50,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
             };
             let hint = advice(split(&problem.name).1);
             let finding = Finding::new(Severity::Bad, kind, &problem.name, "tls");
-            finding.saying(title, problem.text.clone(), hint)
+            finding.with_text(title, problem.text.clone(), hint)
         });
     }
     findings
@@ -77,13 +77,13 @@ pub(super) fn add_advice(compiled: &Compiled, settings: &Settings, findings: &mu
         };
         findings.add(severity, || {
             let finding = Finding { of, ..Finding::new(severity, kind, name, what) };
-            finding.saying(title, one.reason.to_string(), advice(split(name).1))
+            finding.with_text(title, one.reason.to_string(), advice(split(name).1))
         });
     }
     for (name, text) in settings.weak_entry_points() {
         findings.add(Severity::Warn, || {
             let finding = Finding::new(Severity::Warn, "entryPoints", name, "weak");
-            finding.saying(title(&format!("The entry point {name}")), text, advice(INTERNAL))
+            finding.with_text(title(&format!("The entry point {name}")), text, advice(INTERNAL))
         });
     }
 }
@@ -136,7 +136,7 @@ fn object(
     };
     let finding = Finding::new(severity, kind.plural(), one.name, "status");
     let source = one.errors().iter().find_map(|reason| place_in(reason));
-    let finding = finding.saying(title, errors.to_string(), near + &advice(one.provider()));
+    let finding = finding.with_text(title, errors.to_string(), near + &advice(one.provider()));
     Finding { of: Some(kind), source, ..finding }
 }
 
@@ -147,7 +147,7 @@ fn entry(provider: &str, key: &str, error: &str, what: &'static str, verdict: &s
     let name = format!("{}@{provider}", name_of(key));
     let title = format!("{} of {provider} {verdict}", path_of(key));
     let finding = Finding::new(Severity::Bad, known.map_or("objects", Kind::plural), &name, what);
-    let finding = finding.saying(title, error.to_owned(), advice(provider));
+    let finding = finding.with_text(title, error.to_owned(), advice(provider));
     Finding { of: known, source: place_in(error), ..finding }
 }
 
@@ -180,7 +180,7 @@ mod tests {
             json!({"routers": {"t": {"rule": "HostSNI(`*`)", "service": "none"}}});
         let bad = source(&configuration).with([("http/services/x", Some(&b"{\"a\": 1}"[..]))]);
         let found =
-            look(&compiled(&configuration), &Sources::from([("file".into(), Arc::new(bad))]));
+            inspect(&compiled(&configuration), &Sources::from([("file".into(), Arc::new(bad))]));
         let told: Vec<_> =
             found.iter().map(|one| (one.severity, one.kind, one.name.as_str())).collect();
         assert_eq!(

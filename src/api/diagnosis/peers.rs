@@ -1,4 +1,4 @@
-//! The cluster: its quorum, peers that are away or behind, or whose files differ.
+//! Problems of the cluster: no quorum, and peers that are unreachable, lag, or have other files.
 
 use pontoon_cluster::{PeerStatus, Revision, Status};
 use pontoon_control::membership::peer_problems::{Kind, PeerProblem};
@@ -8,7 +8,7 @@ use crate::certificates::now;
 use crate::parts::Parts;
 
 /// Seconds for which a peer may start or drain before that is a problem.
-const START: i64 = 6;
+const START_GRACE_SECONDS: i64 = 6;
 
 /// The newest revision that a peer proxies by.
 pub(super) fn newest(status: &Status) -> Revision {
@@ -18,23 +18,28 @@ pub(super) fn newest(status: &Status) -> Revision {
 
 /// What this peer sees of the others. `before` is what was the newest revision a while ago: who has not got that far is behind,
 /// and not just about to hear of the last change.
-pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
+pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
     let mut found = Vec::new();
     for peer in &status.peers {
         if !peer.reachable {
-            found.extend((!peer.untrusted).then(|| away(peer)));
+            found.extend((!peer.untrusted).then(|| unreachable_peer(peer)));
             continue;
         }
         if let Some(trouble) = &peer.trouble {
             let title = format!("{} has failed", peer.name);
             let hint = format!("Check the log of {}.", peer.name);
-            found.push(of(peer, Severity::Bad, "trouble").saying(title, trouble.clone(), hint));
+            found.push(peer_finding(peer, Severity::Bad, "trouble").with_text(
+                title,
+                trouble.clone(),
+                hint,
+            ));
         } else if !peer.ready {
             let title = format!("{} is not ready", peer.name);
             let detail = "It is starting, draining, or has nothing to serve.".to_owned();
             let hint = format!("`/ready` of {} gives the reason.", peer.name);
-            let finding = of(peer, Severity::Warn, "ready").saying(title, detail, hint);
-            found.push(Finding { settles: START, ..finding });
+            let finding =
+                peer_finding(peer, Severity::Warn, "ready").with_text(title, detail, hint);
+            found.push(Finding { grace_seconds: START_GRACE_SECONDS, ..finding });
         }
         found.extend(clock(peer).into_iter().chain(timing(peer)));
         if peer.revision < before {
@@ -42,13 +47,13 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
             let detail =
                 format!("It serves revision {}; the latest is {}.", peer.revision, newest(status));
             let hint = "Check its disk and network before it becomes the leader.".to_owned();
-            found.push(of(peer, Severity::Warn, "behind").saying(title, detail, hint));
+            found.push(peer_finding(peer, Severity::Warn, "behind").with_text(title, detail, hint));
         }
     }
     found
 }
 
-fn of(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
+fn peer_finding(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
     Finding::new(severity, "peers", &peer.name, what)
 }
 
@@ -57,15 +62,16 @@ pub(super) fn of_problem(problem: PeerProblem) -> Finding {
     let PeerProblem { kind, peer, title, detail, hint } = problem;
     let is_bad = kind.stops_writes() || kind == Kind::Secret;
     let severity = if is_bad { Severity::Bad } else { Severity::Warn };
-    let finding = Finding::new(severity, "peers", &peer, kind.as_str()).saying(title, detail, hint);
-    Finding { settles: i64::try_from(kind.grace().as_secs()).unwrap_or(0), ..finding }
+    let finding =
+        Finding::new(severity, "peers", &peer, kind.as_str()).with_text(title, detail, hint);
+    Finding { grace_seconds: i64::try_from(kind.grace().as_secs()).unwrap_or(0), ..finding }
 }
 
 pub(super) fn of_backups(parts: &Parts) -> Option<Finding> {
     let failure = parts.backups.as_ref()?.schedule_failure()?;
     let title = format!("The scheduled backup of {} has failed", parts.name);
     let hint = "Check `cluster.backups.directory`. Earlier backups are kept, and it is retried within a minute.";
-    Some(Finding::new(Severity::Warn, "peers", &parts.name, "backup").saying(
+    Some(Finding::new(Severity::Warn, "peers", &parts.name, "backup").with_text(
         title,
         failure,
         hint.to_owned(),
@@ -82,17 +88,21 @@ fn clock(peer: &PeerStatus) -> Option<Finding> {
     );
     let hint =
         format!("Check the time synchronization (NTP) on {} and on the other peers.", peer.name);
-    Some(of(peer, Severity::Bad, "clock").saying(title, detail, hint))
+    Some(peer_finding(peer, Severity::Bad, "clock").with_text(title, detail, hint))
 }
 
 fn timing(peer: &PeerStatus) -> Option<Finding> {
     let title = format!("The election timeout of {} is too short", peer.name);
     let hint =
         "Remove `cluster.electionTimeout` on all peers, and restart them one at a time.".to_owned();
-    Some(of(peer, Severity::Warn, "timing").saying(title, peer.timing_warning.clone()?, hint))
+    Some(peer_finding(peer, Severity::Warn, "timing").with_text(
+        title,
+        peer.timing_warning.clone()?,
+        hint,
+    ))
 }
 
-fn away(peer: &PeerStatus) -> Finding {
+fn unreachable_peer(peer: &PeerStatus) -> Finding {
     let seconds = peer.last_contact_ms.map(|ms| i64::try_from(ms / 1000).unwrap_or(0));
     let title = format!("{} cannot be reached", peer.name);
     let detail = match seconds {
@@ -104,7 +114,7 @@ fn away(peer: &PeerStatus) -> Finding {
         peer.name
     );
     let since = seconds.map(|seconds| now() - seconds);
-    Finding { since, ..of(peer, Severity::Warn, "away").saying(title, detail, hint) }
+    Finding { since, ..peer_finding(peer, Severity::Warn, "away").with_text(title, detail, hint) }
 }
 
 #[cfg(test)]
@@ -160,27 +170,27 @@ mod tests {
         let told = |change: fn(&mut Status)| {
             let mut status = status();
             change(&mut status);
-            look(&status, Revision(7))
+            inspect(&status, Revision(7))
                 .iter()
                 .map(|one| (one.what, one.name.clone()))
                 .collect::<Vec<_>>()
         };
-        let of = |what, name: &str| (what, name.to_owned());
+        let peer_finding = |what, name: &str| (what, name.to_owned());
         assert_eq!(told(|_| {}), []);
         let lost = told(|status| {
             status.leader = None;
             status.peers.iter_mut().for_each(|peer| peer.leader = false);
             status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
         });
-        assert_eq!(lost, [of("away", "b"), of("away", "c")]);
+        assert_eq!(lost, [peer_finding("away", "b"), peer_finding("away", "c")]);
         let behind = told(|status| {
             status.peers[1].revision = Revision(6);
         });
-        assert_eq!(behind, [of("behind", "b")]);
+        assert_eq!(behind, [peer_finding("behind", "b")]);
         let sick = told(|status| {
             status.peers[1].trouble = Some("no room on its disk".to_owned());
             status.peers[2].ready = false;
         });
-        assert_eq!(sick, [of("trouble", "b"), of("ready", "c")]);
+        assert_eq!(sick, [peer_finding("trouble", "b"), peer_finding("ready", "c")]);
     }
 }

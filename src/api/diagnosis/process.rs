@@ -6,15 +6,15 @@ use pontoon_control::monitoring::record_limits;
 use super::finding::{Finding, Severity};
 use crate::parts::Parts;
 
-pub(super) fn look(parts: &Parts) -> Vec<Finding> {
+pub(super) fn inspect(parts: &Parts) -> Vec<Finding> {
     let new = |what| Finding::new(Severity::Warn, "peers", &parts.name, what);
     let restart = parts.pending_restart.borrow().clone().map(|detail| {
         let hint = "The startup configuration is read only at the start.".to_owned();
-        new("restart").saying(format!("{} needs a restart", parts.name), detail, hint)
+        new("restart").with_text(format!("{} needs a restart", parts.name), detail, hint)
     });
     let has_writes = parts.store.document(PEOPLE).is_some_and(|it| !it.entries.is_empty());
     let volatile = (has_writes && parts.store.cluster().is_none()).then(|| {
-        new("volatile").saying(
+        new("volatile").with_text(
             "Changes made through the API are not stored".to_owned(),
             "They are lost when this process exits.".to_owned(),
             "Save them with `pontoon config get`, set `cluster.dataDir`, restart, and apply them again.".to_owned(),
@@ -23,7 +23,7 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
     let records = parts.store.replica().records();
     let full = record_limits::nearly_full(&records).map(|(kind, percent)| {
         let name = kind.as_str();
-        Finding::new(Severity::Warn, "peers", &parts.name, name).saying(
+        Finding::new(Severity::Warn, "peers", &parts.name, name).with_text(
             format!("The replicated records of kind {name} are nearly full"),
             format!(
                 "They use {percent} % of {} MiB. At the limit, new ones of this kind are rejected.",
@@ -33,7 +33,7 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
         )
     });
     let stale = parts.readiness.view.load().stale.map(|stale| {
-        Finding::new(Severity::Bad, "peers", &parts.name, "stale-plan").saying(
+        Finding::new(Severity::Bad, "peers", &parts.name, "stale-plan").with_text(
             format!("{} does not serve the current configuration", parts.name),
             stale.to_string(),
             stale.remedy().to_owned(),

@@ -10,7 +10,11 @@ use super::finding::{Finding, Findings, Severity};
 use crate::items::Kind;
 
 /// Adds one finding for each culprit, unless a health check has found it.
-pub(super) fn look(reports: &Reports, objects: &pontoon_compile::Report, findings: &mut Findings) {
+pub(super) fn inspect(
+    reports: &Reports,
+    objects: &pontoon_compile::Report,
+    findings: &mut Findings,
+) {
     let mut culprits: BTreeMap<&Culprit, (&Report, Vec<&str>)> = BTreeMap::new();
     for (peer, reports) in reports {
         for report in reports {
@@ -78,7 +82,7 @@ fn finding(report: &Report, severity: Severity, place: &str) -> Finding {
         format!("{failures} of the last {requests} {unit} failed ({reason}): {message}.{place}");
     let hint = FailureKind::named(reason).map_or("", remedy).to_owned();
     let finding =
-        Finding::new(severity, kind.plural(), name, "requests").saying(title, detail, hint);
+        Finding::new(severity, kind.plural(), name, "requests").with_text(title, detail, hint);
     let server = match culprit {
         Culprit::Server { url, .. } => Some(url.clone()),
         Culprit::TcpServer { address, .. } => Some(address.to_string()),

@@ -1,26 +1,26 @@
 //! Services of which a server fails its checks, or that have none left.
 
 use pontoon_compile::Report;
+use pontoon_http::url::redact;
 use pontoon_service::{ServerStatus, State};
 
 use super::finding::{Finding, Findings, Severity};
 use crate::items::{Item, Kind};
-use crate::mask;
 
 /// Most servers that a sentence names.
 const NAMED_MAX: usize = 3;
 
 /// Looks at the services that routers use.
-pub(super) fn look(report: &Report, findings: &mut Findings) {
+pub(super) fn inspect(report: &Report, findings: &mut Findings) {
     for kind in [Kind::HttpService, Kind::TcpService] {
         for service in kind.all(report) {
             let Some((up, checked)) = service.is_up() else { continue };
             if !up {
-                findings.add(Severity::Bad, || nobody(kind, service));
+                findings.add(Severity::Bad, || all_down(kind, service));
             } else if checked {
                 let statuses = service.server_statuses().unwrap_or_default();
                 if statuses.iter().any(fails) {
-                    findings.add(Severity::Warn, || some(kind, service, &statuses));
+                    findings.add(Severity::Warn, || partly_down(kind, service, &statuses));
                 }
             }
         }
@@ -33,20 +33,20 @@ fn fails(status: &ServerStatus) -> bool {
 }
 
 /// The servers that fail, with what they said last.
-fn words(statuses: &[ServerStatus]) -> String {
+fn failure_texts(statuses: &[ServerStatus]) -> String {
     let failing: Vec<&ServerStatus> = statuses.iter().filter(|one| fails(one)).collect();
-    let mut words: Vec<String> = failing
+    let mut failure_texts: Vec<String> = failing
         .iter()
         .take(NAMED_MAX)
         .map(|one| match &one.checked {
-            Some(checked) => format!("{}: {}", mask::server(&one.server), checked.said),
-            None => format!("{}: requests to it fail", mask::server(&one.server)),
+            Some(checked) => format!("{}: {}", redact(&one.server), checked.said),
+            None => format!("{}: requests to it fail", redact(&one.server)),
         })
         .collect();
     if failing.len() > NAMED_MAX {
-        words.push(format!("and {} more", failing.len() - NAMED_MAX));
+        failure_texts.push(format!("and {} more", failing.len() - NAMED_MAX));
     }
-    words.join("; ")
+    failure_texts.join("; ")
 }
 
 /// Since when the first, or the last, of those that fail does.
@@ -56,7 +56,7 @@ fn since(statuses: &[ServerStatus], last: bool) -> Option<i64> {
     if last { times.max() } else { times.min() }
 }
 
-fn nobody(kind: Kind, service: Item<'_>) -> Finding {
+fn all_down(kind: Kind, service: Item<'_>) -> Finding {
     let statuses = service.server_statuses().unwrap_or_default();
     let refused = if kind == Kind::HttpService {
         "Its requests get 503."
@@ -76,23 +76,23 @@ fn nobody(kind: Kind, service: Item<'_>) -> Finding {
     } else {
         (
             "has no server left",
-            words(&statuses) + ". ",
+            failure_texts(&statuses) + ". ",
             "Start one of them, or review the health check.",
         )
     };
     let finding = Finding::new(Severity::Bad, "services", service.name, "no server");
     let title = format!("{} {title}", service.name);
-    let finding = finding.saying(title, reason + refused, hint.to_owned());
+    let finding = finding.with_text(title, reason + refused, hint.to_owned());
     let since = since(&statuses, true);
     Finding { of: Some(kind), since, ..finding }
 }
 
-fn some(kind: Kind, service: Item<'_>, statuses: &[ServerStatus]) -> Finding {
+fn partly_down(kind: Kind, service: Item<'_>, statuses: &[ServerStatus]) -> Finding {
     let (failing, all) = (statuses.iter().filter(|one| fails(one)).count(), statuses.len());
     let verb = if failing == 1 { "fails" } else { "fail" };
     let title = format!("{}: {failing} of {all} servers {verb}", service.name);
     let hint = "Start the failing servers, or take them down until they are fixed.".to_owned();
     let finding = Finding::new(Severity::Warn, "services", service.name, "servers");
-    let finding = finding.saying(title, words(statuses), hint);
+    let finding = finding.with_text(title, failure_texts(statuses), hint);
     Finding { of: Some(kind), since: since(statuses, false), ..finding }
 }

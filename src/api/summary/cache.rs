@@ -1,4 +1,4 @@
-//! What is kept between two summaries.
+//! The cached figures of the summary.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ const REVISIONS_MAX: usize = 256;
 
 /// What answers need to know of those before.
 #[derive(Default)]
-pub(crate) struct Last {
+pub(crate) struct CachedSummary {
     pub(super) made: Option<Instant>,
     pub(super) by_peer: Gathered<Vec<(String, Series)>>,
     pub(super) counts: Value,
@@ -24,7 +24,7 @@ pub(crate) struct Last {
 }
 
 /// Shared by all who ask.
-pub(crate) type Shared = Mutex<Last>;
+pub(crate) type Shared = Mutex<CachedSummary>;
 
 /// When revisions were first seen in force at any peer, oldest first.
 #[derive(Default)]

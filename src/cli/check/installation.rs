@@ -100,7 +100,7 @@ impl Installation {
         let inputs = Inputs { arguments: &[], environment: &[], read: &cli::read_bounded };
         match load_document(&inputs, &document) {
             Ok(loaded) => {
-                if self.loaded.is_none() || app::says_something(&loaded.startup) {
+                if self.loaded.is_none() || app::has_startup_options(&loaded.startup) {
                     (self.loaded, self.document) = (Some(loaded), Some(document));
                 }
             }

@@ -1,4 +1,4 @@
-//! The documents in force, and how the control loops write theirs.
+//! The replicated documents, as the control loops read and write them.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Learned sessions between this peer and the others.
+//! Replicates learned sticky sessions.
 //!
-//! What requests have noted goes into the log in one command per `syncInterval`, if there is anything; what the log says
-//! goes back to where requests look. Without a quorum notes are kept, and sent when there is one.
+//! New sessions are proposed in one command per `syncInterval`, and committed ones are copied to the table that requests read.
+//! Without a quorum, new sessions stay queued.
 
 #[cfg(test)]
 mod tests;
@@ -25,12 +25,12 @@ const SECRET: &str = "secret";
 /// Most sessions in one command: some 250 KiB.
 const BATCH: usize = 8192;
 /// How often it is looked whether sessions have to expire.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Sessions expire by the time of commands: one comes at least this often within the shortest time to live.
 const TICKS: u64 = 16;
 const TICK_MIN: Duration = Duration::from_millis(50);
 /// Wait after a command that was not accepted.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Takes over what is known, before the first request. A peer alone has nobody to agree with on a secret.
 pub async fn prepare(store: &Store, sessions: &Sessions) {
@@ -69,7 +69,7 @@ pub async fn send(store: Store, sessions: Sessions, interval: Duration, stop: Ca
     let mut sender = Sender { store, sessions, last: (0, Instant::now()), waits: false };
     let work = async {
         loop {
-            let news = tokio::time::timeout(sender.next_look(), sender.sessions.news()).await;
+            let news = tokio::time::timeout(sender.next_poll(), sender.sessions.news()).await;
             if news.is_ok() {
                 // Others may come within the same interval.
                 tokio::time::sleep(interval).await;
@@ -103,8 +103,8 @@ impl Sender {
     }
 
     /// How long to wait for news before looking whether sessions expire.
-    fn next_look(&self) -> Duration {
-        tick(&self.applied()).map_or(LOOK, |tick| tick.min(LOOK))
+    fn next_poll(&self) -> Duration {
+        tick(&self.applied()).map_or(POLL_INTERVAL, |tick| tick.min(POLL_INTERVAL))
     }
 
     /// Sends one command, if there is something to say. True if there may be more.
@@ -127,7 +127,7 @@ impl Sender {
                 if !std::mem::replace(&mut self.waits, true) {
                     warn!(%error, "learned sessions stay on this peer until the cluster accepts them");
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
         !noted.is_empty()
@@ -163,6 +163,6 @@ async fn agree_on_secret(store: &Store) {
     };
     if let Err(error) = store.patch(patch, "pontoon").await {
         warn!(%error, "sessions are not learned until the peers agree on a secret");
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -11,13 +11,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-use crate::documents::Store;
 use super::handover::{Dependencies, Handover};
+use crate::documents::Store;
 use crate::providers::provider_health::ProviderHealth;
 use crate::providers::publish::{Publisher, publish};
 
 /// Between two questions for what is in force.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Work that one peer does for all: the leader, or a peer that is alone.
 #[async_trait]
@@ -50,7 +50,8 @@ pub struct Timing {
 
 impl Timing {
     fn publisher(self, document: &'static str, term: u64) -> Publisher {
-        let grace = if document == crate::providers::files::PROVIDER { Duration::ZERO } else { self.grace };
+        let grace =
+            if document == crate::providers::files::PROVIDER { Duration::ZERO } else { self.grace };
         Publisher { document, term, throttle: self.throttle, grace }
     }
 }
@@ -153,7 +154,7 @@ fn start(
 async fn published(cluster: &Cluster, document: &str) -> Option<Arc<Document>> {
     while let Err(error) = cluster.linearizable().await {
         debug!(%error, provider = document, "the active configuration is not known yet");
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     cluster.replica().document(document)
 }

@@ -1,4 +1,4 @@
-//! Starts the cluster part from the startup configuration, and tells the other peers about this one.
+//! Starts Raft from the startup configuration, and reports this peer's status to the others.
 
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -18,13 +18,13 @@ use tracing::{error, info, warn};
 use crate::plan::follow::View;
 
 /// How often readiness is checked without news of it.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a peer that leaves the cluster goes on asking to.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
-const LEAVE_PAUSE: Duration = Duration::from_millis(500);
+const LEAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Where a peer without others listens, and is.
-const NOWHERE: &str = "127.0.0.1:0";
+const NO_ADDRESS: &str = "127.0.0.1:0";
 
 /// Why the cluster part does not start.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +75,7 @@ fn completed(options: &startup::Cluster) -> Result<startup::Cluster, Error> {
         let made = make_secret(&folder, &options.own_secret());
         made.map_err(|error| option("dataDir", format!("{}: {error}", folder.display())))?;
     }
-    options.initial_peers.insert(options.name.clone(), NOWHERE.to_owned());
+    options.initial_peers.insert(options.name.clone(), NO_ADDRESS.to_owned());
     Ok(options)
 }
 
@@ -222,7 +222,7 @@ pub async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
         if left.is_ok() || Instant::now() >= deadline {
             break left;
         }
-        tokio::time::sleep(LEAVE_PAUSE).await;
+        tokio::time::sleep(LEAVE_RETRY_DELAY).await;
     };
     match &left {
         Ok(()) => info!("this peer has left the cluster"),
@@ -275,7 +275,7 @@ async fn report_readiness(cluster: &Cluster, view: View, ready: impl Fn() -> boo
                 changed = condition.changed() => changed,
             }
         };
-        if matches!(tokio::time::timeout(REPORT_EVERY, news).await, Ok(Err(_))) {
+        if matches!(tokio::time::timeout(REPORT_INTERVAL, news).await, Ok(Err(_))) {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! What metrics show of plan, certificates, servers and cluster, read when they are asked for.
+//! Metrics of the plan, certificates, servers and the cluster, collected at each scrape.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use crate::tls::acme::Resolvers;
 const CERTIFICATES_MAX: usize = 15_000;
 
 /// Reads from what is in force.
-pub struct Numbers {
+pub struct MetricsSource {
     pub view: View,
     pub store: Store,
     pub limits: Arc<Limits>,
@@ -35,7 +35,7 @@ pub struct Numbers {
     pub dropped_lines: Option<Arc<AtomicU64>>,
 }
 
-impl Numbers {
+impl MetricsSource {
     /// Each certificate once.
     fn pairs(&self) -> Vec<Arc<Pair>> {
         let inventory = self.store.inventory();
@@ -50,7 +50,7 @@ impl Numbers {
     }
 }
 
-impl Source for Numbers {
+impl Source for MetricsSource {
     fn certificates(&self) -> Vec<Certificate> {
         self.pairs()
             .iter()

@@ -1,4 +1,4 @@
-//! The requests of all peers: each keeps its own, and the one that is asked collects them.
+//! Recent and live requests. Each peer keeps its own, and gathers those of the others on demand.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

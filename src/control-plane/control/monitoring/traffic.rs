@@ -1,4 +1,4 @@
-//! The traffic of all peers: each counts its own, and whoever is asked asks the others.
+//! Traffic statistics. Each peer counts its own, and gathers those of the others on demand.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const TOPIC: Topic<Query, Statistics> = Topic {
     response: Codec { encode: Statistics::to_bytes, decode: Statistics::from_bytes },
 };
 /// How long the order of the busiest stays as it is.
-const ORDER_KEPT: Duration = Duration::from_secs(2);
+const RANKING_TTL: Duration = Duration::from_secs(2);
 
 /// How often the last hour of each other peer is copied, which then outlives that peer.
 const COPY_INTERVAL: Duration = Duration::from_secs(10);
@@ -79,14 +79,14 @@ impl Copies {
 pub type Rates = HashMap<String, f64>;
 
 /// What passes all peers together.
-pub struct Everywhere {
+pub struct ClusterTraffic {
     own: Arc<Traffic>,
     cluster: Option<Cluster>,
     busiest: Mutex<HashMap<Kind, (Instant, Arc<Gathered<Rates>>)>>,
     copies: Mutex<Copies>,
 }
 
-impl Everywhere {
+impl ClusterTraffic {
     /// From now on the other peers hear of the traffic here.
     pub fn new(own: Arc<Traffic>, cluster: Option<Cluster>) -> Self {
         if let Some(cluster) = &cluster {
@@ -97,7 +97,7 @@ impl Everywhere {
     }
 
     /// Keeps a copy of the last hour of each other peer until `stop`.
-    pub async fn keep_others(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn copy_others(self: Arc<Self>, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(COPY_INTERVAL)).await.is_some() {
             self.by_peer(POINTS_MAX).await;
         }
@@ -137,7 +137,7 @@ impl Everywhere {
     /// of a list belong together.
     pub async fn busiest(&self, kind: Kind) -> Arc<Gathered<Rates>> {
         if let Some((made, rates)) = self.busiest.lock().get(&kind)
-            && made.elapsed() < ORDER_KEPT
+            && made.elapsed() < RANKING_TTL
         {
             return rates.clone();
         }

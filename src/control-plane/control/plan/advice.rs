@@ -12,8 +12,8 @@ use tracing::{error, warn};
 use super::follow::View;
 
 /// It looks at all objects, so it rests this many times as long as that took.
-const REST_FACTOR: u32 = 20;
-const REST_MIN: Duration = Duration::from_millis(50);
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Follows the plans until `stop`.
 pub async fn log(view: View, settings: Arc<Settings>, stop: CancellationToken) {
@@ -35,7 +35,7 @@ async fn follow(view: View, settings: Arc<Settings>) {
             let Ok(found) = tokio::task::spawn_blocking(advise).await else { return };
             found.difference(&logged).for_each(write);
             logged = found;
-            sleep(REST_MIN.max(REST_FACTOR * started.elapsed())).await;
+            sleep(PAUSE_MIN.max(PAUSE_FACTOR * started.elapsed())).await;
         } else {
             // It would keep a replaced plan in memory.
             drop(now);

@@ -1,4 +1,4 @@
-//! The log to the plan: compiles what is in force and swaps it in, on every peer alike.
+//! Compiles the committed documents and activates the plan, identically on every peer.
 
 mod documents;
 mod last_good;
@@ -26,21 +26,21 @@ use tracing::{error, info};
 
 use self::documents::{same, updated};
 use self::recovery::Recovery;
-use crate::tls::acme::Answers;
-use crate::documents::Store;
-use super::servers::Obeyed;
 use super::maintenance;
+use super::servers::AppliedOverrides;
+use crate::documents::Store;
 use crate::monitoring::record_limits;
+use crate::tls::acme::ChallengeResponses;
 
 pub use stale::Stale;
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);
-const RETIRE_LOOK: Duration = Duration::from_millis(100);
+const RETIRE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is in force on this peer.
 #[derive(Clone, Default)]
-pub struct InForce {
+pub struct ActivePlan {
     /// The newest revision that has been handled. The plan is that of this revision, unless it is `stale`.
     pub revision: Revision,
     pub stale: Option<Stale>,
@@ -55,12 +55,12 @@ pub struct InForce {
 /// Shows what is in force. Clones share it.
 #[derive(Clone)]
 pub struct View {
-    now: Arc<ArcSwap<InForce>>,
+    now: Arc<ArcSwap<ActivePlan>>,
     changed: watch::Receiver<Revision>,
 }
 
 impl View {
-    pub fn load(&self) -> Arc<InForce> {
+    pub fn load(&self) -> Arc<ActivePlan> {
         self.now.load_full()
     }
 
@@ -79,23 +79,23 @@ impl View {
 }
 
 /// Where what is in force is written: the other side of a [`View`].
-pub struct Shown {
-    now: Arc<ArcSwap<InForce>>,
+pub struct ViewWriter {
+    now: Arc<ArcSwap<ActivePlan>>,
     changed: watch::Sender<Revision>,
 }
 
 /// Both sides. Nothing is in force yet.
-pub fn view() -> (Shown, View) {
+pub fn view() -> (ViewWriter, View) {
     let (changed, receiver) = watch::channel(Revision(0));
-    let now = Arc::new(ArcSwap::from_pointee(InForce::default()));
-    (Shown { now: now.clone(), changed }, View { now, changed: receiver })
+    let now = Arc::new(ArcSwap::from_pointee(ActivePlan::default()));
+    (ViewWriter { now: now.clone(), changed }, View { now, changed: receiver })
 }
 
 /// Where what is in force is put: for requests, for the API, and for certificate authorities.
 pub struct Outputs {
     pub plan: plan::Handle,
-    pub shown: Shown,
-    pub answers: Answers,
+    pub shown: ViewWriter,
+    pub answers: ChallengeResponses,
 }
 
 /// Follows the store and puts plans in force.
@@ -103,11 +103,11 @@ pub struct Follower {
     store: Store,
     settings: Arc<Settings>,
     plan: plan::Handle,
-    shown: Shown,
-    answers: Answers,
+    shown: ViewWriter,
+    answers: ChallengeResponses,
     tasks: Group,
     documents: Arc<Documents>,
-    obeyed: Obeyed,
+    obeyed: AppliedOverrides,
     maintenance: maintenance::Applied,
     full_records: record_limits::Warnings,
     checkers: HashMap<usize, (Arc<Checker>, CancellationToken)>,
@@ -143,7 +143,7 @@ impl Follower {
             answers,
             tasks,
             documents: Arc::default(),
-            obeyed: Obeyed::default(),
+            obeyed: AppliedOverrides::default(),
             maintenance: maintenance::Applied::default(),
             full_records: record_limits::Warnings::default(),
             checkers: HashMap::new(),
@@ -168,7 +168,7 @@ impl Follower {
             let compiled = Arc::new(stale::placeholder(&self.settings));
             self.plan.store(compiled.plan.clone());
             let stale = self.unfinished.as_ref().map(|_| Stale::Compiling).or(now.stale);
-            self.publish(InForce { stale, compiled, ..InForce::default() });
+            self.publish(ActivePlan { stale, compiled, ..ActivePlan::default() });
         }
     }
 
@@ -246,7 +246,7 @@ impl Follower {
         }
         let revision = stored.revision.max(before.revision);
         if (revision, stale) != (before.revision, before.stale) {
-            self.publish(InForce { revision, stale, ..InForce::clone(&before) });
+            self.publish(ActivePlan { revision, stale, ..ActivePlan::clone(&before) });
         }
     }
 
@@ -286,17 +286,17 @@ impl Follower {
         self.plan.store(compiled.plan.clone());
         self.tasks.spawn(retire(before.compiled.plan.clone()));
         self.watch_health(&compiled.checkers);
-        self.tell(&compiled, documents.revision, took);
+        self.log_activation(&compiled, documents.revision, took);
         if let Some(recovery) = &mut self.recovery {
             recovery.mark_good(&documents);
         }
         self.documents = documents;
         let (revision, plans) = (stored.revision, before.plans + 1);
-        self.publish(InForce { revision, stale, compiled, sources, took, plans });
+        self.publish(ActivePlan { revision, stale, compiled, sources, took, plans });
     }
 
     /// Shows it here, and tells the other peers: revision and digest are always told together.
-    fn publish(&self, mut now: InForce) {
+    fn publish(&self, mut now: ActivePlan) {
         // A peer is ready once it has handled the newest revision, which one with nothing to serve must not be.
         if now.stale.is_some() && now.sources.is_empty() {
             now.revision = self.documents.revision;
@@ -343,7 +343,7 @@ impl Follower {
     }
 
     /// One line a plan, and one for each mistake that is new.
-    fn tell(&mut self, compiled: &Compiled, revision: Revision, took: Duration) {
+    fn log_activation(&mut self, compiled: &Compiled, revision: Revision, took: Duration) {
         let report = &compiled.report;
         info!(
             revision = revision.0,
@@ -380,7 +380,7 @@ async fn retire(plan: Arc<Plan>) {
     let end = Instant::now() + RETIRE_MAX;
     // The report of what is in force held it, too, until a moment ago.
     while Arc::strong_count(&plan) > 1 && Instant::now() < end {
-        tokio::time::sleep(RETIRE_LOOK).await;
+        tokio::time::sleep(RETIRE_POLL_INTERVAL).await;
     }
     drop(tokio::task::spawn_blocking(move || drop(plan)).await);
 }

@@ -41,9 +41,9 @@ pub fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str, Decis
 
 /// What a plan was last made to obey.
 #[derive(Default)]
-pub struct Obeyed(Option<Arc<Document>>);
+pub struct AppliedOverrides(Option<Arc<Document>>);
 
-impl Obeyed {
+impl AppliedOverrides {
     /// True if `documents` decide something else.
     pub(crate) fn differs(&self, documents: &Documents) -> bool {
         let revision = |document: &Arc<Document>| document.revision;

@@ -18,7 +18,7 @@ const HIGHEST: i64 = i64::MAX;
 
 /// What the startup configuration asks for.
 #[derive(Debug, Default)]
-pub struct Wanted {
+pub struct InternalRoutes {
     /// `api.insecure`: the API on the entry point `traefik`, below this base path.
     pub insecure_api: Option<String>,
     /// `api.dashboard`: the dashboard beside that API.
@@ -35,7 +35,7 @@ pub struct Wanted {
 
 /// Makes the objects. `services` are the names of what is there.
 pub fn source<'a>(
-    wanted: &Wanted,
+    wanted: &InternalRoutes,
     services: impl Iterator<Item = &'a str>,
     entry_points: &BTreeMap<String, entrypoint::Options>,
 ) -> Source {
@@ -203,7 +203,7 @@ mod tests {
 
     fn made(text: &str) -> Source {
         let entry_points = serde_json::from_str(text).unwrap();
-        source(&Wanted::default(), ["noop"].into_iter(), &entry_points)
+        source(&InternalRoutes::default(), ["noop"].into_iter(), &entry_points)
     }
 
     /// `<ep>-to-<target>`.
@@ -245,7 +245,7 @@ mod tests {
         )
         .unwrap();
         let acme = ["web".to_owned(), "own".to_owned()].into();
-        let wanted = Wanted { acme, ..Wanted::default() };
+        let wanted = InternalRoutes { acme, ..InternalRoutes::default() };
         let made = source(&wanted, ["acme-http"].into_iter(), &entry_points);
         let router = |name: &str| serde_json::to_value(&**made.routers.get(name).unwrap()).unwrap();
         assert_eq!(
@@ -266,7 +266,7 @@ mod tests {
     fn the_dashboard_has_traefiks_router_and_middlewares() {
         let made = |base: &str, dashboard| {
             let insecure_api = Some(base.to_owned());
-            let wanted = Wanted { insecure_api, dashboard, ..Wanted::default() };
+            let wanted = InternalRoutes { insecure_api, dashboard, ..InternalRoutes::default() };
             source(&wanted, ["noop"].into_iter(), &BTreeMap::new())
         };
         let plain = made("", true);

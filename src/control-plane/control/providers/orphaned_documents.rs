@@ -1,5 +1,4 @@
-//! Documents that nobody writes any more. What a peer saw of a source of its own goes with it, and what a provider said goes
-//! once no peer has that provider in its configuration.
+//! Deletes orphaned documents: those of a removed peer's local providers, and of providers that no peer has configured.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,25 +15,25 @@ use crate::documents::Store;
 use crate::leadership::leader::Duty;
 
 /// Between two looks.
-const EVERY: Duration = Duration::from_mins(1);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Whose documents the API writes, at every peer.
 const WRITTEN_BY_API: [&str; 2] = ["cluster", "rest"];
 
 /// Empties documents whose peer is no member any more, or whose provider no peer runs.
-pub struct Leftovers {
+pub struct OrphanCollector {
     store: Store,
     /// Providers that run on each peer.
     providers: Vec<&'static str>,
 }
 
-impl Leftovers {
+impl OrphanCollector {
     pub fn new(store: Store, providers: impl Iterator<Item = &'static str>) -> Self {
         Self { store, providers: providers.collect() }
     }
 
     /// `unwritten`: documents that no provider was left for at the last look.
-    async fn look(&self, unwritten: &mut BTreeSet<String>) {
+    async fn sweep(&self, unwritten: &mut BTreeSet<String>) {
         let Some(cluster) = self.store.cluster() else { return };
         let peers = cluster.status().peers;
         let members: Vec<String> = peers.iter().map(|peer| peer.name.clone()).collect();
@@ -66,7 +65,7 @@ impl Leftovers {
 }
 
 /// What a peer with these providers tells the others. Never nothing: that is what comes from a peer that does not tell.
-pub fn told(providers: &[Arc<dyn Provider>]) -> BTreeSet<String> {
+pub fn reported_names(providers: &[Arc<dyn Provider>]) -> BTreeSet<String> {
     let names = providers.iter().filter_map(|provider| provider_of(provider.name()));
     names.chain(WRITTEN_BY_API).map(str::to_owned).collect()
 }
@@ -93,8 +92,8 @@ fn providers_of(peer: &PeerStatus) -> Option<BTreeSet<String>> {
 /// True for the document of a provider that no peer has. One that has not told may have it.
 fn is_unwritten(document: &str, peers: &[Option<BTreeSet<String>>]) -> bool {
     let Some(provider) = provider_of(document) else { return false };
-    let has_not = |told: &Option<BTreeSet<String>>| {
-        told.as_ref().is_some_and(|providers| !providers.contains(provider))
+    let has_not = |reported_names: &Option<BTreeSet<String>>| {
+        reported_names.as_ref().is_some_and(|providers| !providers.contains(provider))
     };
     !peers.is_empty() && peers.iter().all(has_not)
 }
@@ -108,15 +107,15 @@ fn has_left(document: &str, providers: &[&str], members: &[String]) -> bool {
 }
 
 #[async_trait]
-impl Duty for Leftovers {
+impl Duty for OrphanCollector {
     fn name(&self) -> &'static str {
         "cleanup of orphaned documents"
     }
 
     async fn run(&self, _term: u64, stop: CancellationToken) {
         let mut unwritten = BTreeSet::new();
-        while stop.run_until_cancelled(tokio::time::sleep(EVERY)).await.is_some() {
-            self.look(&mut unwritten).await;
+        while stop.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some() {
+            self.sweep(&mut unwritten).await;
         }
     }
 }
@@ -128,9 +127,10 @@ mod tests {
     /// Routes of a provider that was taken out of the configuration answered for ever.
     #[test]
     fn a_provider_is_gone_once_no_peer_has_it_and_all_have_said_so() {
-        let told = |names: &[&str]| Some(names.iter().map(ToString::to_string).collect());
-        let without: Option<BTreeSet<String>> = told(&["cluster", "rest", "http", "docker"]);
-        let with = told(&["cluster", "rest", "file"]);
+        let reported_names = |names: &[&str]| Some(names.iter().map(ToString::to_string).collect());
+        let without: Option<BTreeSet<String>> =
+            reported_names(&["cluster", "rest", "http", "docker"]);
+        let with = reported_names(&["cluster", "rest", "file"]);
         assert!(is_unwritten("file", &[without.clone(), without.clone()]));
         assert!(!is_unwritten("file", &[without.clone(), with]), "its restart is still to come");
         assert!(!is_unwritten("file", &[without.clone(), None]), "it may come back with it");

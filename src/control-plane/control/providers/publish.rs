@@ -1,4 +1,4 @@
-//! Reconciles one provider's document with the log: throttled, compared with what is in force, and only what differs proposed.
+//! Publishes a provider's document: throttles it, compares it with the stored one, and proposes the difference.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::brake::Brake;
 use crate::documents::{Edits, PublishError, Store};
 
 /// Between two tries to publish while there is no quorum.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Where and how a provider publishes.
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ pub(crate) async fn publish(
         if let Err(error) = writes.await {
             warn!(%error, provider, "configuration not published; retrying");
             updates.mark_changed();
-            if stop.run_until_cancelled(tokio::time::sleep(AGAIN)).await.is_none() {
+            if stop.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await.is_none() {
                 return;
             }
             continue;

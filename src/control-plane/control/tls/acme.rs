@@ -1,4 +1,4 @@
-//! Certificates from resolvers, wired to the store: the leader's duty, what it stores, and the file where it is alone.
+//! Runs the certificate resolvers on the leader and stores their results; without a cluster, also in `acme.json`.
 
 mod answers;
 pub(crate) mod index;
@@ -26,16 +26,16 @@ use pontoon_tls::issued::Issued;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-pub use self::answers::{Answers, txt_records};
+pub use self::answers::{ChallengeResponses, txt_records};
 use self::shelf::Shelf;
 pub use self::shelf::propose;
 use crate::documents::Store;
-use crate::plan::follow::View;
 use crate::leadership::handover::{Ability, Dependencies};
 use crate::leadership::leader::Duty;
+use crate::plan::follow::View;
 
 /// Between two tries to write the file.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Where handshakes find the stored certificates. They are served even if no resolver is configured.
 pub fn served(store: &Store, resolvers: Option<&Resolvers>) -> Arc<dyn Issued> {
@@ -153,7 +153,7 @@ impl Resolvers {
             }
             let changed = async {
                 if failed {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 } else if watch.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -246,7 +246,7 @@ impl Duty for Resolvers {
         let shelf = Arc::new(Shelf::new(&self.store, &self.view, Some(term)));
         if self.store.cluster().is_some() {
             let ready = async {
-                shelf.take_office().await;
+                shelf.begin_term().await;
                 self.load(&shelf).await;
             };
             if stop.run_until_cancelled(ready).await.is_none() {

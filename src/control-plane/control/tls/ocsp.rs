@@ -1,7 +1,7 @@
-//! Staples OCSP responses to the certificates in force. Every peer does so for itself.
+//! Staples OCSP responses to the active certificates. Every peer does so for itself.
 //!
-//! Traefik v3: `ocsp`. Handshakes never wait: they present what is there. A response is asked for again half-way to
-//! its end; the last good one stays until its end or until the responder says that the certificate is revoked.
+//! Traefik v3: `ocsp`. Handshakes never wait for a responder. A response is refreshed halfway to its expiry; the last good one
+//! stays until it expires or the certificate is revoked.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::documents::Store;
 use crate::plan::follow::View;
 
 /// Responders that are asked at the same time.
-const ASKED_AT_ONCE: usize = 8;
+const CONCURRENT_MAX: usize = 8;
 /// Questions of a round: certificates that are new wait for no more than these.
 const ROUND_MAX: usize = 64;
 /// Longest wait for an answer, with up to ten redirects.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of an answer that are read: one with the signer's certificate has some 2 kB.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Exponential backoff after failures: the first wait, up to [`WAIT_MAX`].
 const WAIT_MIN: Duration = Duration::from_mins(1);
 /// Longest time between two questions about a certificate without a response, as Traefik's timer.
@@ -41,7 +41,7 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 type Key = [u8; 32];
 
 /// A certificate that is asked about.
-struct Known {
+struct CachedResponse {
     /// Those that present the leaf: there may be a pair of the default store beside one of `tls.certificates`.
     pairs: Vec<Arc<Pair>>,
     question: Arc<Question>,
@@ -51,7 +51,7 @@ struct Known {
     staple: Option<(Bytes, Duration)>,
 }
 
-impl Known {
+impl CachedResponse {
     fn present(&self) {
         for pair in &self.pairs {
             pair.staple(self.staple.as_ref().map(|(response, _)| response.to_vec()));
@@ -72,7 +72,7 @@ enum Outcome {
 pub struct Stapler {
     /// Other responders, by that in the certificate.
     overrides: BTreeMap<String, String>,
-    known: HashMap<Key, Known>,
+    known: HashMap<Key, CachedResponse>,
     /// Leaf certificates that nothing can be asked about: each is told once.
     told: HashMap<Key, Error>,
 }
@@ -100,10 +100,10 @@ impl Stapler {
             self.forget_expired(clock::now());
             let round = self.round(Instant::now());
             if !round.is_empty() {
-                let answers = self.ask(round);
+                let answers = self.fetch_all(round);
                 let Some(answers) = stop.run_until_cancelled(answers).await else { return };
                 for (key, outcome) in answers {
-                    self.learn(key, outcome, Instant::now(), clock::now());
+                    self.record(key, outcome, Instant::now(), clock::now());
                 }
                 continue;
             }
@@ -128,14 +128,15 @@ impl Stapler {
                 continue;
             }
             if let Some(known) = before.remove(&key) {
-                self.known.insert(key, Known { pairs: vec![pair.clone()], ..known });
+                self.known.insert(key, CachedResponse { pairs: vec![pair.clone()], ..known });
                 continue;
             }
             match Question::about(pair) {
                 Ok(None) => {}
                 Ok(Some(question)) => {
                     let (pairs, question) = (vec![pair.clone()], Arc::new(question));
-                    let known = Known { pairs, question, due: now, failures: 0, staple: None };
+                    let known =
+                        CachedResponse { pairs, question, due: now, failures: 0, staple: None };
                     self.known.insert(key, known);
                 }
                 Err(error) => {
@@ -147,10 +148,10 @@ impl Stapler {
             }
         }
         // A pair that was made anew has nothing stapled.
-        let unstapled = |known: &&Known| {
+        let unstapled = |known: &&CachedResponse| {
             known.staple.is_some() && known.pairs.iter().any(|pair| pair.key().ocsp.is_none())
         };
-        self.known.values().filter(unstapled).for_each(Known::present);
+        self.known.values().filter(unstapled).for_each(CachedResponse::present);
     }
 
     /// Takes responses off that have ended.
@@ -174,19 +175,19 @@ impl Stapler {
     }
 
     /// Asks several at once.
-    fn ask(
+    fn fetch_all(
         &self,
         round: Vec<(Key, Arc<Question>, String)>,
     ) -> impl Future<Output = Vec<(Key, Outcome)>> + use<> {
         futures_util::stream::iter(round)
             .map(move |(key, question, responder)| async move {
-                (key, ask(&question, &responder).await)
+                (key, fetch_all(&question, &responder).await)
             })
-            .buffer_unordered(ASKED_AT_ONCE)
+            .buffer_unordered(CONCURRENT_MAX)
             .collect()
     }
 
-    fn learn(&mut self, key: Key, outcome: Outcome, now: Instant, clock: Duration) {
+    fn record(&mut self, key: Key, outcome: Outcome, now: Instant, clock: Duration) {
         let Some(known) = self.known.get_mut(&key) else { return };
         match outcome {
             Outcome::Good(response, good) => {
@@ -219,7 +220,7 @@ impl Stapler {
 }
 
 /// Asks one responder, and judges its answer.
-async fn ask(question: &Question, responder: &str) -> Outcome {
+async fn fetch_all(question: &Question, responder: &str) -> Outcome {
     let response = match fetch(question, responder).await {
         Ok(response) => response,
         Err(error) => {
@@ -249,7 +250,8 @@ async fn fetch(question: &Question, responder: &str) -> Result<Bytes, String> {
         client.request(Method::POST, HeaderMap::new(), question.request.clone().into());
     let kind = HeaderValue::from_static("application/ocsp-request");
     request.headers_mut().insert(CONTENT_TYPE, kind);
-    let answer = client.following_redirects().fetch(request, ANSWER_MAX, ANSWER_BYTES_MAX).await;
+    let answer =
+        client.following_redirects().fetch(request, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if !answer.status().is_success() {
         return Err(format!("it returned status {}", answer.status().as_u16()));
@@ -313,12 +315,12 @@ mod tests {
         let (start, clock) = (Instant::now(), Duration::from_hours(500_000));
         stapler.follow(std::slice::from_ref(&pair), start);
         let key = stapler.round(start)[0].0;
-        stapler.learn(key, good(clock), start, clock);
+        stapler.record(key, good(clock), start, clock);
         assert!(pair.key().ocsp.is_some());
         assert!(stapler.round(start + Duration::from_mins(119)).is_empty());
         let later = start + Duration::from_hours(2);
         assert_eq!(stapler.round(later).len(), 1);
-        stapler.learn(key, Outcome::Failed, later, clock + Duration::from_hours(2));
+        stapler.record(key, Outcome::Failed, later, clock + Duration::from_hours(2));
         assert!(pair.key().ocsp.is_some(), "the last good one stays");
         assert!(stapler.round(later).is_empty(), "there is a wait after a failure");
         assert_eq!(stapler.round(later + WAIT_MIN).len(), 1);
@@ -335,8 +337,8 @@ mod tests {
         let (now, clock) = (Instant::now(), Duration::from_hours(500_000));
         stapler.follow(std::slice::from_ref(&pair), now);
         let key = stapler.round(now)[0].0;
-        stapler.learn(key, good(clock), now, clock);
-        stapler.learn(key, Outcome::Revoked, now, clock);
+        stapler.record(key, good(clock), now, clock);
+        stapler.record(key, Outcome::Revoked, now, clock);
         assert!(pair.key().ocsp.is_none());
         assert_eq!(stapler.wait(now, clock), WAIT_MAX);
     }
@@ -349,7 +351,7 @@ mod tests {
         let key = stapler.round(now)[0].0;
         let mut waits = Vec::new();
         for _ in 0..8 {
-            stapler.learn(key, Outcome::Failed, now, Duration::ZERO);
+            stapler.record(key, Outcome::Failed, now, Duration::ZERO);
             waits.push(stapler.wait(now, Duration::ZERO).as_secs() / 60);
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);

@@ -27,7 +27,7 @@ const KEYS: usize = 3;
 /// Longest sleep between two looks at the clock, which may jump.
 const SLEEP_MAX: Duration = Duration::from_mins(10);
 /// After a new key could not be stored.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A key as it is stored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub struct Rotation(pub Store);
 
 impl Rotation {
     /// Puts a new key before those that are there; false if that was not possible.
-    async fn turn(&self, keys: Vec<Stored>, revision: Revision, term: u64) -> bool {
+    async fn rotate(&self, keys: Vec<Stored>, revision: Revision, term: u64) -> bool {
         let Some(key) = Key::random() else { return false };
         let key = BASE64_STANDARD.encode(key.as_bytes()).into();
         let new = Stored { key, since: clock::now().as_secs() };
@@ -97,8 +97,8 @@ impl Duty for Rotation {
                 let (keys, revision) = stored(&self.0);
                 let sleep = match rest(&keys, clock::now().as_secs()) {
                     Some(rest) => rest.min(SLEEP_MAX),
-                    None if self.turn(keys, revision, term).await => SLEEP_MAX,
-                    None => AGAIN,
+                    None if self.rotate(keys, revision, term).await => SLEEP_MAX,
+                    None => RETRY_DELAY,
                 };
                 tokio::time::sleep(sleep).await;
             }
@@ -148,11 +148,11 @@ mod tests {
         let mut newest = Vec::new();
         for _ in 0..4 {
             let (keys, revision) = stored(&rotation.0);
-            assert!(rotation.turn(keys, revision, 0).await);
+            assert!(rotation.rotate(keys, revision, 0).await);
             newest.push(stored(&rotation.0).0[0].clone());
         }
         newest.reverse();
         assert_eq!(stored(&rotation.0).0, newest[..KEYS]);
-        assert!(!rotation.turn(Vec::new(), Revision(1), 0).await, "somebody else was first");
+        assert!(!rotation.rotate(Vec::new(), Revision(1), 0).await, "somebody else was first");
     }
 }

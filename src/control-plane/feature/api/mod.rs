@@ -144,5 +144,5 @@ pub async fn await_consistency(replica: &Replica, query: &Query) -> Result<(), P
 
 /// Runs a handler that reads a file, or looks at many objects.
 pub async fn blocking(work: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
-    tokio::task::spawn_blocking(work).await.map_err(|_error| problem::broken())?
+    tokio::task::spawn_blocking(work).await.map_err(|_error| problem::interrupted())?
 }

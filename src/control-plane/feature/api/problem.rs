@@ -27,7 +27,7 @@ struct Content {
 
 /// One mistake in what was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Mistake {
+pub struct FieldError {
     /// Keys from the root, with dots between; empty for the whole.
     pub path: String,
     pub message: String,
@@ -40,18 +40,18 @@ pub struct Mistake {
     pub column: Option<usize>,
 }
 
-impl Mistake {
+impl FieldError {
     pub fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
         Self { path: path.into(), message: message.into(), hint: None, line: None, column: None }
     }
 
     #[must_use]
-    pub fn hinting(self, hint: Option<String>) -> Self {
+    pub fn with_hint(self, hint: Option<String>) -> Self {
         Self { hint, ..self }
     }
 }
 
-impl From<decode::Error> for Mistake {
+impl From<decode::Error> for FieldError {
     fn from(error: decode::Error) -> Self {
         let hint = error.hint.map(|known| format!("did you mean `{known}`?"));
         let known = |number: usize| (number > 0).then_some(number);
@@ -84,7 +84,7 @@ impl Problem {
     }
 
     /// 422 with all that is wrong.
-    pub fn invalid(mistakes: &[Mistake]) -> Self {
+    pub fn invalid(mistakes: &[FieldError]) -> Self {
         let count = mistakes.len();
         let noun = if count == 1 { "error" } else { "errors" };
         let detail = format!("the document has {count} {noun}; nothing was stored");
@@ -235,7 +235,7 @@ impl From<pontoon_artifacts::Error> for Problem {
 }
 
 /// The control plane has ended, or a call has died there.
-pub fn broken() -> Problem {
+pub fn interrupted() -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not completed")
         .with("outcome", json!("unknown"))
 }
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn mistakes_leave_out_what_is_not_known() {
-        let mistake = Mistake::new("http.routers.a", "no rule");
+        let mistake = FieldError::new("http.routers.a", "no rule");
         let value = serde_json::to_value(mistake).unwrap();
         assert_eq!(value, json!({ "path": "http.routers.a", "message": "no rule" }));
     }

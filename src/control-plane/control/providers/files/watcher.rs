@@ -19,7 +19,7 @@ use crate::providers::publish::edits;
 const FOLLOWER_DELAY: Duration = Duration::from_millis(300);
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// How often peers that do not respond are asked for their files.
-const QUESTIONS_MAX: u32 = 40;
+const POLLS_MAX: u32 = 40;
 
 /// This peer's files.
 struct Own {
@@ -155,7 +155,7 @@ impl<'a> Watcher<'a> {
                 .await
             {
                 Agreement::Unanimous => return self.publish(own).await,
-                Agreement::Unknown if self.questions < QUESTIONS_MAX => {
+                Agreement::Unknown if self.questions < POLLS_MAX => {
                     self.questions += 1;
                     return Some(Instant::now() + RETRY_DELAY);
                 }

@@ -11,13 +11,13 @@ use crate::documents::Store;
 
 /// Hands the replicated answers to the entry points.
 #[derive(Default)]
-pub struct Answers {
+pub struct ChallengeResponses {
     pub challenges: Arc<Challenges>,
     /// What it was read from.
     read: Arc<State>,
 }
 
-impl Answers {
+impl ChallengeResponses {
     pub fn new(challenges: Arc<Challenges>) -> Self {
         Self { challenges, read: Arc::default() }
     }

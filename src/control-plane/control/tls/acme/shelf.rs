@@ -18,7 +18,7 @@ use crate::documents::Store;
 use crate::plan::follow::View;
 
 /// Longest wait for all peers to have the answer to a challenge.
-const EVERYWHERE_MAX: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries of a new leader. The maximum is low, because all orders wait.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 /// Appears in the history of the documents.
@@ -62,14 +62,14 @@ impl Shelf {
     }
 
     /// From now on no earlier leader can store anything about orders, and all that they have stored is known here.
-    pub(super) async fn take_office(&self) {
+    pub(super) async fn begin_term(&self) {
         retry(|| self.store_term()).await;
     }
 
     /// Returns whether the term is stored, and applied on this peer.
     async fn store_term(&self) -> bool {
         match self.commit(Batch::of_entry(Key::Term, Some(encoded(&self.term)))).await {
-            Ok(revision) => self.view.reached(revision, EVERYWHERE_MAX).await,
+            Ok(revision) => self.view.reached(revision, PROPAGATION_TIMEOUT).await,
             Err(error) => {
                 warn!(%error, "certificate orders are delayed");
                 false
@@ -131,10 +131,10 @@ impl Book for Shelf {
 
     async fn everywhere(&self, revision: Revision) -> Result<(), BookError> {
         let Some(cluster) = self.store.cluster() else {
-            let reached = self.view.reached(revision, EVERYWHERE_MAX).await;
+            let reached = self.view.reached(revision, PROPAGATION_TIMEOUT).await;
             return if reached { Ok(()) } else { Err(BookError("this peer is too slow".into())) };
         };
-        let peers = cluster.wait_serving(revision, EVERYWHERE_MAX).await;
+        let peers = cluster.wait_serving(revision, PROPAGATION_TIMEOUT).await;
         let late: Vec<String> =
             peers.into_iter().filter(|(_, applied)| !applied).map(|(name, _)| name).collect();
         if late.is_empty() {
