@@ -9,8 +9,8 @@ use pontoon_ai::usage::{COLUMNS, csv};
 use pontoon_ai_formats::json::{items, printed, text};
 use serde_json::{Value, json};
 
+use super::call::Call;
 use super::client::{Api, Read, escape};
-use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "\

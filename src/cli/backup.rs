@@ -11,8 +11,8 @@ use pontoon_backup::{Preview, Summary};
 use serde::Deserialize as _;
 use serde_json::json;
 
+use super::call::Call;
 use super::client::{Api, print};
-use super::http::Call;
 use super::output;
 use super::secret::SecretSource;
 
@@ -65,8 +65,10 @@ impl Backup {
         } else {
             let response = self.api.call(&Call::new("GET", "/api/cluster/backup"))?;
             // Earlier releases send none.
-            let summary =
-                response.backup.as_deref().and_then(|text| serde_json::from_str(text).ok());
+            let summary = response
+                .headers
+                .get("pontoon-backup")
+                .and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
             let written = storage::replace_from(&self.file, response.reader());
             (summary, written.with_context(|| format!("writing {}", self.file.display()))?)
         };

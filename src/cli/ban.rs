@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use pontoon_http::networks;
 use serde_json::json;
 
+use super::call::Call;
 use super::client::{Api, Read, escape};
-use super::http::Call;
 use super::{list_file, output};
 
 /// Addresses in one request.

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::call::Call;
 use super::client::{Api, Read};
-use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "\

@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use pontoon_acme::storage;
 use serde_json::Value;
 
+use super::call::Call;
 use super::client::{Api, escape, print};
-use super::http::Call;
 use super::output;
 
 const REASONS: [&str; 4] = ["unspecified", "keyCompromise", "superseded", "cessationOfOperation"];

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use super::call::Call;
 use super::client::{Api, escape, print};
-use super::http::Call;
 use super::recover::Recover;
 use super::{backup, members, output, recover, secret, setup};
 

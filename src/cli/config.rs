@@ -10,8 +10,8 @@ use pontoon_config::decode::nearest;
 use pontoon_config::encoding::read_text;
 use serde_json::Value;
 
+use super::call::{Answer, Call};
 use super::client::{Api, escape, parsed, print};
-use super::http::{Answer, Call};
 use super::output;
 
 const EXAMPLES: &str = "Examples:

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, Subcommand};
 
+use super::call::Call;
 use super::client::{Api, Read, escape};
-use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "\

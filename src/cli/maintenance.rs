@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::call::Call;
 use super::client::{Api, Read, escape};
-use super::http::Call;
 use super::output;
 
 const HINT: &str =

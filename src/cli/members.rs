@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
+use super::call::Call;
 use super::client::{Api, escape};
-use super::http::Call;
 use super::output;
 
 /// Asks a peer for a change, and says what has become of it.

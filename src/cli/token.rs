@@ -7,8 +7,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use pontoon_api::tokens::{generate, is_name};
 use serde_json::{Value, json};
 
+use super::call::Call;
 use super::client::{Api, Read, escape};
-use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "Examples:

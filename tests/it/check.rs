@@ -51,7 +51,7 @@ fn a_file_with_both_configurations_may_name_itself_by_its_whole_path() {
 #[test]
 fn a_dns_provider_on_a_system_without_authorities_is_an_error() {
     let (folder, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let startup = "certificatesResolvers: {le: {acme: {dnsChallenge: {provider: cloudflare}}}}\n";
+    let startup = "certificatesResolvers: {le: {acme: {dnsChallenge: {provider: hetzner}}}}\n";
     std::fs::write(folder.path().join("pontoon.yml"), startup).unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
         .args(["check", "pontoon.yml"])

@@ -7,8 +7,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{show, text};
+use crate::cli::call::Call;
 use crate::cli::client::{Api, escape};
-use crate::cli::http::Call;
 use crate::cli::{list_file, output};
 
 /// Names in one request.

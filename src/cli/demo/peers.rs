@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::Instant;
 
-use crate::cli::http::{Call, Client};
+use crate::cli::call::{Call, Client};
 use crate::cli::run;
 
 /// Tries to start all peers.

@@ -9,7 +9,7 @@ use ::http::{Request, StatusCode, header};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::task::Group;
-use pontoon_upstream::{self as upstream, Server, Transport};
+use pontoon_upstream::outbound::{Client, Route};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::HOST;
@@ -47,12 +47,11 @@ impl Traffic {
     /// Sends requests through `peers`: names and addresses.
     pub(super) fn start(peers: &[(&'static str, String)], tasks: &Group) -> anyhow::Result<Self> {
         let traffic = Self::default();
-        let transport = Transport::build(&upstream::Options::default())?;
         for number in 0..CLIENTS {
             let mut servers = Vec::new();
             for (name, address) in peers {
                 let url = format!("http://{address}");
-                let server = Server::new(&url, false, true, transport.clone())?;
+                let server = Client::new(&url, Route::Direct)?;
                 servers.push(Peer { name, server, avoided_until: None });
             }
             let middle = number % servers.len().max(1);
@@ -97,7 +96,7 @@ impl Traffic {
 /// A peer as one client knows it.
 struct Peer {
     name: &'static str,
-    server: Server,
+    server: Client,
     avoided_until: Option<Instant>,
 }
 
@@ -113,7 +112,7 @@ async fn ask(peers: &mut [Peer]) -> (Option<(&'static str, String)>, usize) {
         tried += 1;
         let request = Request::get("/").header(header::HOST, HOST).body(Bytes::new());
         let Ok(request) = request else { break };
-        match peer.server.fetch(request, false, ANSWER_MAX, BODY_BYTES_MAX).await {
+        match peer.server.fetch(request, ANSWER_MAX, BODY_BYTES_MAX).await {
             Ok(answer) => {
                 peer.avoided_until = None;
                 let body = String::from_utf8_lossy(answer.body());

@@ -16,7 +16,9 @@ use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_config::value::FileOrContent;
 use pontoon_http::retry_after;
-use pontoon_upstream::{self as upstream, Server, Transport, system_authorities};
+use pontoon_http::url::without_secrets;
+use pontoon_upstream::outbound::{Client, Route};
+use pontoon_upstream::{self as upstream, Transport};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -46,7 +48,7 @@ pub(crate) struct Wire {
     directory: Uri,
     transport: Arc<Transport>,
     timeout: Duration,
-    servers: Mutex<HashMap<String, Arc<Server>>>,
+    servers: Mutex<HashMap<String, Arc<Client>>>,
     /// The directory itself, and since when it is known: every order begins with it.
     known: Mutex<Option<(Instant, Response<Bytes>)>>,
     nonces: Nonces,
@@ -64,10 +66,11 @@ pub(crate) struct Directory {
 
 impl Wire {
     pub(crate) fn new(directory: &str, options: &Acme) -> Result<Self, Error> {
-        let wrong = |reason| Error::Url { url: directory.to_owned(), reason };
+        let wrong = |reason| Error::Url { url: without_secrets(directory), reason };
         let completed = completed(options, |name| std::env::var(name).ok());
         let transport = connections(&completed).map_err(wrong)?;
-        let transport = Transport::build(&transport).map_err(|error| wrong(error.to_string()))?;
+        let transport = Transport::outbound(&transport, Route::Environment)
+            .map_err(|error| wrong(error.to_string()))?;
         let directory = directory.parse::<Uri>().map_err(|error| wrong(error.to_string()))?;
         Ok(Self {
             directory,
@@ -90,7 +93,7 @@ impl Wire {
 
     /// Sends a request, and gives an answer that says yes. One about a nonce counts as such: the crate tries again.
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        let url = request.uri().to_string();
+        let url = without_secrets(&request.uri().to_string());
         let is_directory = request.method() == Method::GET && *request.uri() == self.directory;
         if is_directory
             && let Some((since, answer)) = &*self.known()
@@ -128,7 +131,7 @@ impl Wire {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            let answer = server.fetch(request.clone(), false, self.timeout, ANSWER_BYTES_MAX).await;
+            let answer = server.fetch(request.clone(), self.timeout, ANSWER_BYTES_MAX).await;
             let mut answer =
                 answer.map_err(|source| Error::Fetch { url: url.to_owned(), source })?;
             let is_busy = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
@@ -193,7 +196,7 @@ impl Wire {
     }
 
     /// The server of a URL, whose connections are kept.
-    fn server(&self, uri: &Uri) -> Result<Arc<Server>, String> {
+    fn server(&self, uri: &Uri) -> Result<Arc<Client>, String> {
         let authority = uri.authority().ok_or("it has no host")?;
         if uri.scheme_str() != Some("https") {
             return Err("it must begin with https://".to_owned());
@@ -203,7 +206,7 @@ impl Wire {
         if let Some(server) = servers.get(&origin) {
             return Ok(server.clone());
         }
-        let server = Server::new(&origin, false, true, self.transport.clone());
+        let server = Client::with_transport(&origin, self.transport.clone());
         let server = Arc::new(server.map_err(|error| error.to_string())?);
         if servers.len() < ORIGINS_MAX {
             servers.insert(origin, server.clone());
@@ -299,16 +302,10 @@ fn connections(options: &Acme) -> Result<upstream::Options, String> {
         })?;
         root_cas.push(text);
     }
-    if options.ca_system_cert_pool && !root_cas.is_empty() {
-        root_cas.push(
-            system_authorities().ok_or(
-                "`caSystemCertPool`: this system has no CA certificates; set SSL_CERT_FILE",
-            )?,
-        );
-    }
     Ok(upstream::Options {
         server_name: options.ca_server_name.clone(),
         root_cas,
+        adds_system_cas: options.ca_system_cert_pool,
         forwarding_timeouts: Some(upstream::ForwardingTimeouts {
             response_header_timeout: options.client_response_header_timeout,
             ..upstream::ForwardingTimeouts::default()
@@ -382,10 +379,9 @@ mod tests {
         assert_eq!((made.server_name.as_str(), &made.root_cas[..]), ("ca.test", &[own][..]));
         let head = made.forwarding_timeouts.unwrap().response_header_timeout;
         assert_eq!(head, value::Duration::from_secs(3));
-        if system_authorities().is_some() {
-            let options = Acme { ca_system_cert_pool: true, ..options };
-            assert_eq!(connections(&options).unwrap().root_cas.len(), 2);
-        }
+        assert!(!made.adds_system_cas);
+        let options = Acme { ca_system_cert_pool: true, ..options };
+        assert!(connections(&options).unwrap().adds_system_cas);
         let options = Acme { client_timeout: value::Duration::from_secs(7), ..Acme::default() };
         let wire = Wire::new("https://ca.test/dir", &options).unwrap();
         assert_eq!(wire.timeout, Duration::from_secs(7));

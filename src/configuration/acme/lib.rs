@@ -39,5 +39,3 @@ pub mod shared;
 pub mod state;
 pub mod storage;
 pub mod worker;
-
-pub use dns::google::Identity as GoogleIdentity;

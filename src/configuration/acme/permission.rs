@@ -7,7 +7,8 @@ use http::{Request, StatusCode, Uri};
 use percent_encoding::utf8_percent_encode;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_state::records::Kind;
-use pontoon_upstream::{self as upstream, FetchError, Server, Transport};
+use pontoon_upstream::FetchError;
+use pontoon_upstream::outbound::{Client, Route};
 
 use super::inventory::Inventory;
 use super::options::OnDemand;
@@ -44,7 +45,7 @@ pub(crate) struct Permission {
     pub resolver: String,
     has_list: bool,
     /// The server, and the request target up to the name.
-    ask: Option<(Server, String)>,
+    ask: Option<(Client, String)>,
 }
 
 impl Permission {
@@ -78,24 +79,22 @@ impl Permission {
 
     /// False without an `ask` endpoint.
     pub(crate) async fn ask(&self, name: &str) -> Result<bool, AskError> {
-        let Some((server, target)) = &self.ask else { return Ok(false) };
+        let Some((client, target)) = &self.ask else { return Ok(false) };
         let target = format!("{target}{}", utf8_percent_encode(name, NOT_IN_QUERY_VALUE));
         let Ok(request) = Request::get(target).body(Bytes::new()) else { return Ok(false) };
-        match server.fetch(request, false, ASK_TIMEOUT, ASK_BYTES_MAX).await?.status() {
+        match client.fetch(request, ASK_TIMEOUT, ASK_BYTES_MAX).await?.status() {
             status if status.is_server_error() => Err(AskError::Status(status)),
             status => Ok(status.is_success()),
         }
     }
 }
 
-fn endpoint(url: &str) -> Result<(Server, String), String> {
+fn endpoint(url: &str) -> Result<(Client, String), String> {
     let uri: Uri = url.parse().map_err(|error| format!("{error}"))?;
-    let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority())
-    else {
+    if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return Err("it has no such scheme".to_owned());
-    };
-    let transport = Transport::build(&upstream::Options::default()).map_err(|it| it.to_string())?;
-    let server = Server::new(&format!("{scheme}://{authority}"), false, true, transport);
+    }
+    let client = Client::new(url, Route::Environment);
     let query = uri.query().map(|query| format!("{query}&")).unwrap_or_default();
-    Ok((server.map_err(|error| error.to_string())?, format!("{}?{query}domain=", uri.path())))
+    Ok((client.map_err(|error| error.to_string())?, format!("{}?{query}domain=", uri.path())))
 }

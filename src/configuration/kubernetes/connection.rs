@@ -1,6 +1,5 @@
 //! Sends requests to the API server with the current credentials and certificate authorities.
 
-use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,7 +9,8 @@ use bytes::Bytes;
 use pontoon_config::encoding::lines_of;
 use pontoon_config::value::FileOrContent;
 use pontoon_http::Body;
-use pontoon_upstream::{self as upstream, BuildError, Server, Transport};
+use pontoon_upstream::outbound::{Client, Route};
+use pontoon_upstream::{self as upstream, BuildError, Transport};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
@@ -36,6 +36,7 @@ pub(super) enum Error {
 pub(super) struct Config {
     /// Its path is a prefix of all requests.
     pub(super) url: Uri,
+    pub(super) route: Route,
     pub(super) tls: upstream::Options,
     /// Replaces the authorities of `tls`.
     pub(super) authorities_file: Option<PathBuf>,
@@ -48,7 +49,7 @@ pub(super) struct Connection(Mutex<State>);
 
 struct State {
     config: Config,
-    server: Server,
+    server: Client,
     authorities_read: Instant,
 }
 
@@ -61,7 +62,7 @@ impl Connection {
         if let Some(certificate) = config.credentials.refresh().await? {
             config.tls.certificates = vec![certificate];
         }
-        let server = server(&config.url, &config.tls)?;
+        let server = server(&config, &config.tls)?;
         Ok(Self(Mutex::new(State { config, server, authorities_read: Instant::now() })))
     }
 }
@@ -113,7 +114,7 @@ impl State {
 
     fn set_tls(&mut self, tls: upstream::Options) -> Result<(), Error> {
         if tls != self.config.tls {
-            self.server = server(&self.config.url, &tls)?;
+            self.server = server(&self.config, &tls)?;
             self.config.tls = tls;
         }
         Ok(())
@@ -128,12 +129,6 @@ impl Config {
             let pem = pem.map_err(|source| Error::Authorities { path: path.clone(), source })?;
             tls.root_cas = vec![pem_of(&pem)];
         }
-        if tls.root_cas.is_empty()
-            && let Some(directories) = std::env::var_os("SSL_CERT_DIR")
-        {
-            let file = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-            tls.root_cas = certificates_in(&directories, file);
-        }
         Ok(tls)
     }
 }
@@ -145,32 +140,6 @@ pub(super) fn pem_of(bytes: &[u8]) -> FileOrContent {
     )
 }
 
-/// The PEM certificates in `file` and in a list of directories, as OpenSSL's variables name them.
-fn certificates_in(directories: &OsStr, file: Option<PathBuf>) -> Vec<FileOrContent> {
-    let entries = std::env::split_paths(directories).flat_map(std::fs::read_dir).flatten();
-    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).chain(file).collect();
-    // A stable order, so that a reload finds no change.
-    paths.sort();
-    let texts = paths.iter().filter(|path| path.is_file()).flat_map(std::fs::read);
-    let texts = texts.flat_map(|bytes| lines_of(&bytes));
-    texts.filter(|text| text.contains("-----BEGIN CERTIFICATE-----")).map(FileOrContent).collect()
-}
-
-fn server(url: &Uri, tls: &upstream::Options) -> Result<Server, BuildError> {
-    Server::new(&url.to_string(), false, true, Transport::build(tls)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn certificate_directories_yield_their_certificates_and_nothing_else() {
-        let directory = tempfile::tempdir().unwrap();
-        let pem = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
-        std::fs::write(directory.path().join("ca.pem"), pem).unwrap();
-        std::fs::write(directory.path().join("README"), "text").unwrap();
-        let list = std::env::join_paths([directory.path(), "/absent".as_ref()]).unwrap();
-        assert_eq!(certificates_in(&list, None), [FileOrContent(pem.to_owned())]);
-    }
+fn server(config: &Config, tls: &upstream::Options) -> Result<Client, BuildError> {
+    Client::with_transport(&config.url.to_string(), Transport::outbound(tls, config.route.clone())?)
 }

@@ -11,6 +11,7 @@ use ::http::{HeaderMap, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pontoon_config::value::{FileOrContent, text_of};
+use pontoon_upstream::outbound::{Proxy, Route};
 use pontoon_upstream::{self as upstream, Certificate};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -46,8 +47,6 @@ pub(super) enum Error {
     Missing(&'static str),
     #[error("invalid name in `as` or `as-groups`: {0}")]
     Impersonation(#[from] InvalidHeaderValue),
-    #[error("a proxy to the API server is not supported: unset `proxy-url` and HTTPS_PROXY")]
-    Proxy,
     #[error(transparent)]
     Credentials(#[from] credentials::Error),
 }
@@ -114,21 +113,16 @@ struct AuthProvider {
 pub(super) fn load(path: &Path) -> Result<Config, Error> {
     let text = std::fs::read(path).and_then(|bytes| text_of(&bytes));
     let text = text.map_err(|source| Error::Read { path: path.to_owned(), source })?;
-    let config = parse(&text, path.parent().unwrap_or(path))?;
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    // Connecting directly would ignore what the operator has asked for.
-    if is_set("HTTPS_PROXY") || is_set("https_proxy") {
-        return Err(Error::Proxy);
-    }
-    Ok(config)
+    parse(&text, path.parent().unwrap_or(path))
 }
 
 /// Relative paths start at `directory`.
 fn parse(text: &str, directory: &Path) -> Result<Config, Error> {
     let (cluster, user) = current(text)?;
-    if cluster.proxy_url.as_ref().is_some_and(|url| !url.is_empty()) {
-        return Err(Error::Proxy);
-    }
+    let route = match cluster.proxy_url.as_deref() {
+        None | Some("") => Route::Environment,
+        Some(url) => Route::Via(Proxy::new("proxy-url", url).into()),
+    };
     let pem = |what, data: &Option<String>, file: &Option<String>| {
         read_pem(what, data.as_deref(), file.as_ref().map(|file| directory.join(file)))
     };
@@ -153,7 +147,7 @@ fn parse(text: &str, directory: &Path) -> Result<Config, Error> {
     };
     let headers = user.impersonation()?;
     let credentials = user.credentials(directory, cluster.describe(authorities.as_ref()))?;
-    Ok(Config { url, tls, authorities_file: None, credentials, headers })
+    Ok(Config { url, route, tls, authorities_file: None, credentials, headers })
 }
 
 /// Of several YAML documents, the first that sets a value wins. As in client-go, the user may be missing.
@@ -307,7 +301,6 @@ users:
 
     #[test]
     fn what_cannot_work_is_refused() {
-        assert!(matches!(config("proxy-url: 'http://proxy.test'", ""), Err(Error::Proxy)));
         assert!(matches!(config("", "client-key-data: a2V5"), Err(Error::Missing(_))));
         assert!(matches!(parse("", Path::new("")), Err(Error::NoCurrentContext)));
     }

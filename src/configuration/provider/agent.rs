@@ -2,7 +2,6 @@
 //! answered once something has changed.
 
 use std::fmt::Write as _;
-use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -11,8 +10,10 @@ use bytes::Bytes;
 use futures_util::future::select_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_base::waits::capped;
 use pontoon_config::value::{ClientTls, Secret};
-use pontoon_upstream::{FetchError, Server, Transport};
+use pontoon_upstream::FetchError;
+use pontoon_upstream::outbound::Client;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::heartbeat;
@@ -41,7 +42,7 @@ pub(crate) enum Error {
 
 /// How an agent is reached.
 pub(super) struct Agent {
-    server: Server,
+    client: Client,
     headers: HeaderMap,
     /// Parameters of all queries, each with `&` before it.
     query: String,
@@ -94,20 +95,14 @@ impl Continuity {
 impl Agent {
     /// The agent at a URL, or at `unix:///PATH`. It does not connect yet; files of `tls` are read.
     pub(super) fn new(url: &str, tls: Option<&ClientTls>) -> Result<Self, String> {
-        let read = tls.cloned().unwrap_or_default().read();
-        let read = read.map_err(|error| format!("tls: {error}"))?;
-        let transport = Transport::of_client(&read, 8).map_err(|error| format!("tls: {error}"))?;
-        let server = match url.strip_prefix("unix://") {
-            Some(path) => Server::at_socket(Path::new(path), transport),
-            None => Server::new(url, false, true, transport).map_err(|error| error.to_string())?,
-        };
-        Ok(Self { server, headers: HeaderMap::new(), query: String::new(), wait: WAIT })
+        let client = Client::with_tls(url, tls, 8).map_err(|error| error.to_string())?;
+        Ok(Self { client, headers: HeaderMap::new(), query: String::new(), wait: WAIT })
     }
 
     /// Where it answers.
     #[cfg(test)]
     pub(super) fn url(&self) -> &str {
-        self.server.url()
+        self.client.server().url()
     }
 
     /// Adds a secret header, if there is a secret.
@@ -156,7 +151,7 @@ impl Agent {
 
     /// What there is at `path`, which has no query but may end with `?` and parameters.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Answer<T>, Error> {
-        self.ask(path, "", TIMEOUT).await
+        self.ask(path, "", capped(TIMEOUT)).await
     }
 
     /// Asks for what is newer than `index`, and gets an answer after a while in any case.
@@ -169,7 +164,7 @@ impl Agent {
         // Agents add up to a sixteenth, so that not all clients come back at once.
         let timeout = self.wait + self.wait / 16 + TIMEOUT;
         let query = format!("&index={index}&wait={wait}ms");
-        let silence = heartbeat::failure(&self.server, self.request("/v1/status/leader"));
+        let silence = heartbeat::failure(&self.client, self.request("/v1/status/leader"));
         let mut answer = tokio::select! {
             answer = self.ask(path, &query, timeout) => answer?,
             error = silence => return Err(error.into()),
@@ -219,8 +214,8 @@ impl Agent {
         timeout: Duration,
     ) -> Result<Answer<T>, Error> {
         let request = self.request(&target(path, &self.query, more));
-        let answer = self.server.fetch(request, false, timeout, ANSWER_BYTES_MAX).await;
-        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
+        let answer = self.client.fetch(request, timeout, ANSWER_BYTES_MAX).await;
+        let answer = answer.inspect_err(|_| self.client.discard_connections())?;
         let index = ["x-consul-index", "x-nomad-index"]
             .iter()
             .find_map(|name| answer.headers().get(*name)?.to_str().ok()?.parse().ok());

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use pontoon_config::decode::Error;
 use pontoon_config::node::{Document, Format, SIZE_MAX};
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, text_of};
 use pontoon_dynamic::Configuration;
 use pontoon_options::options;
-use pontoon_upstream::{Server, Transport};
+use pontoon_upstream::outbound::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -37,6 +37,7 @@ const PROBE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250
 #[schemars(rename = "HttpProvider")]
 pub struct Http {
     /// URL to poll with GET. Required.
+    #[schemars(transform = Mark::Url)]
     pub endpoint: String,
     /// Polling interval. Default: 5 s.
     #[default(Duration::from_secs(5))]
@@ -45,6 +46,7 @@ pub struct Http {
     #[default(Duration::from_secs(5))]
     pub(crate) poll_timeout: Duration,
     /// Headers to send. Default: none.
+    #[schemars(transform = Mark::Headers)]
     pub headers: BTreeMap<String, String>,
     /// TLS settings for the endpoint.
     pub tls: Option<ClientTls>,
@@ -55,8 +57,7 @@ pub struct Http {
 
 /// Polls one endpoint.
 pub struct HttpProvider {
-    server: Server,
-    target: PathAndQuery,
+    client: Client,
     headers: HeaderMap,
     interval: std::time::Duration,
     timeout: std::time::Duration,
@@ -72,11 +73,8 @@ impl HttpProvider {
 
     fn build(options: &Http) -> Result<Self, String> {
         let endpoint = &options.endpoint;
-        let bad = |error: String| format!("endpoint: `{endpoint}`: {error}");
-        let tls = options.tls.clone().unwrap_or_default().read();
-        let tls = tls.map_err(|error| format!("tls: {error}"))?;
-        let transport = Transport::of_client(&tls, 1).map_err(|error| format!("tls: {error}"))?;
-        let uri: Uri = endpoint.parse().map_err(|_error| bad("is not a URL".to_owned()))?;
+        let client = Client::with_tls(endpoint, options.tls.as_ref(), 1)
+            .map_err(|error| format!("endpoint: {error}"))?;
         let mut headers = HeaderMap::new();
         for (name, value) in &options.headers {
             let pair = (HeaderName::try_from(name), HeaderValue::from_str(value));
@@ -86,9 +84,7 @@ impl HttpProvider {
             headers.insert(header, value);
         }
         Ok(Self {
-            server: Server::new(endpoint, false, true, transport)
-                .map_err(|error| bad(error.to_string()))?,
-            target: uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
+            client: client.following_redirects(),
             headers,
             interval: options.poll_interval.positive().ok_or("pollInterval: must be above 0")?,
             timeout: options.poll_timeout.positive().ok_or("pollTimeout: must be above 0")?,
@@ -109,7 +105,7 @@ impl HttpProvider {
         polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !sent.has_ended() {
             polls.tick().await;
-            let opened = self.server.connections_opened();
+            let opened = self.client.server().connections_opened();
             let body = match self.poll().await {
                 Ok(body) => body,
                 Err(error) => {
@@ -117,8 +113,10 @@ impl HttpProvider {
                     continue;
                 }
             };
-            let was_reused =
-                std::mem::replace(&mut is_reused, opened == self.server.connections_opened());
+            let was_reused = std::mem::replace(
+                &mut is_reused,
+                opened == self.client.server().connections_opened(),
+            );
             let digest = Some(Sha256::digest(&body));
             if last != digest {
                 last = digest;
@@ -139,11 +137,9 @@ impl HttpProvider {
     }
 
     async fn poll(&self) -> Result<Bytes, String> {
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = Uri::from(self.target.clone());
-        *request.headers_mut() = self.headers.clone();
-        let answer = self.server.fetch(request, true, self.timeout, self.body_bytes_max).await;
-        let answer = answer.inspect_err(|_| self.server.discard_connections());
+        let request = self.client.request(Method::GET, self.headers.clone(), Bytes::new());
+        let answer = self.client.fetch(request, self.timeout, self.body_bytes_max).await;
+        let answer = answer.inspect_err(|_| self.client.discard_connections());
         let answer = answer.map_err(|error| error.to_string())?;
         match answer.status() {
             StatusCode::OK => Ok(answer.into_body()),

@@ -7,7 +7,8 @@ use http::header::{CONTENT_LENGTH, EXPECT, HOST, TE, TRAILER, TRANSFER_ENCODING,
 use http::{HeaderMap, Method, StatusCode, Uri};
 use pontoon_config::value::ClientTls;
 use pontoon_middleware::BuildError;
-use pontoon_upstream::{FetchError, Server, Transport};
+use pontoon_upstream::outbound::Client;
+use pontoon_upstream::{FetchError, Transport};
 use serde::de::DeserializeOwned;
 
 const IDLE_CONNECTIONS: i64 = 200;
@@ -26,14 +27,11 @@ pub(crate) enum Error {
 }
 
 pub(crate) struct Endpoint {
-    server: Server,
-    /// Scheme, host and port, for messages.
-    origin: String,
-    /// What follows them in the URL.
+    client: Client,
+    /// The path and query of the URL.
     pub(crate) base: String,
-    pub(crate) timeout: Duration,
+    timeout: Duration,
     pub(crate) body_bytes_max: usize,
-    pub(crate) follows_redirects: bool,
 }
 
 impl Endpoint {
@@ -57,23 +55,21 @@ impl Endpoint {
         let (scheme, rest) = parts
             .ok_or_else(|| invalid("must be a URL that begins with `http://` or `https://`"))?;
         let (authority, base) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        if authority.contains('@') {
-            return Err(invalid("a user name in the URL is not supported"));
-        }
         let origin = format!("{scheme}://{authority}");
         let transport = Transport::of_client(tls, IDLE_CONNECTIONS)
             .map_err(|error| invalid(&error.to_string()))?;
-        let server = Server::new(&origin, false, true, transport)
+        let client = Client::with_transport(&origin, transport)
             .map_err(|error| invalid(&error.to_string()))?;
         let base = if base.starts_with('/') { base.to_owned() } else { format!("/{base}") };
-        Ok(Self {
-            server,
-            origin,
-            base,
-            timeout,
-            body_bytes_max: BODY_BYTES_MAX,
-            follows_redirects: false,
-        })
+        Ok(Self { client, base, timeout, body_bytes_max: BODY_BYTES_MAX })
+    }
+
+    pub(crate) fn following_redirects(self) -> Self {
+        Self { client: self.client.following_redirects(), ..self }
+    }
+
+    fn origin(&self) -> String {
+        self.client.server().url().to_string()
     }
 
     /// `path`, which begins with a slash, below the URL.
@@ -88,19 +84,12 @@ impl Endpoint {
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<Answer, Error> {
-        let mut request = http::Request::new(body);
+        let mut request = self.client.request(method, headers, body);
         let uri = pontoon_http::path::target(target.to_owned().into())
             .map_err(|_error| self.invalid("the URL is invalid"))?;
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
-            (method, Uri::from(uri), headers);
-        let answer = Box::pin(self.server.fetch(
-            request,
-            self.follows_redirects,
-            self.timeout,
-            self.body_bytes_max,
-        ))
-        .await;
-        answer.map_err(|source| Error::Fetch { server: self.origin.clone(), source })
+        *request.uri_mut() = Uri::from(uri);
+        let answer = self.client.fetch(request, self.timeout, self.body_bytes_max).await;
+        answer.map_err(|source| Error::Fetch { server: self.origin(), source })
     }
 
     pub(crate) async fn get(&self, target: &str, headers: HeaderMap) -> Result<Answer, Error> {
@@ -124,11 +113,11 @@ impl Endpoint {
     }
 
     pub(crate) fn failed(&self, answer: &Answer) -> Error {
-        Error::Status { server: self.origin.clone(), status: answer.status() }
+        Error::Status { server: self.origin(), status: answer.status() }
     }
 
     pub(crate) fn invalid(&self, problem: &str) -> Error {
-        Error::Invalid { server: self.origin.clone(), problem: problem.to_owned() }
+        Error::Invalid { server: self.origin(), problem: problem.to_owned() }
     }
 }
 

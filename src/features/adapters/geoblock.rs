@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use percent_encoding::percent_decode_str;
 use pontoon_bans::Bans;
 use pontoon_base::lookups::Lookups;
+use pontoon_config::secret::Mark;
 use pontoon_http::geo::{self, Country};
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response, client_address};
@@ -19,10 +20,11 @@ use pontoon_middleware::{
 use pontoon_options::options;
 use pontoon_upstream::FetchError;
 use regex::Regex;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::endpoint::{Endpoint, Error};
-use crate::{Context, real_ip, respond};
+use crate::{Adapter, Context, real_ip, respond};
 
 /// Each may cost a call to the web service.
 const ADDRESSES_MAX: usize = 16;
@@ -35,9 +37,10 @@ const UNKNOWN: &str = "AA";
 const COUNTRY_HEADER: HeaderName = HeaderName::from_static("x-ipcountry");
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
+    #[schemars(transform = Mark::Url)]
     api: String,
     #[default(750)]
     api_timeout_ms: u32,
@@ -60,7 +63,9 @@ struct Options {
     http_status_code_denied_request: u16,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "silentstartup", "ipdatabasecachepath"])?;
     if options.countries.is_empty() {
         return Err(BuildError::option("countries", "must list a country"));
@@ -82,10 +87,7 @@ pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
         .map(|pattern| rewrite::compile("excludedPathPatterns", pattern.trim()));
     Ok(Arc::new(Geoblock {
         name: context.core.name.to_owned(),
-        api: api.map(|mut api| {
-            api.follows_redirects = true;
-            api
-        }),
+        api: api.map(Endpoint::following_redirects),
         countries: listed_countries(context, "countries", &options.countries)?,
         allowed: source::networks("allowedIPAddresses", &options.allowed_ip_addresses)?,
         excluded: patterns.collect::<Result<_, _>>()?,

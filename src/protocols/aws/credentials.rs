@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_base::clock;
 use pontoon_base::hex;
 use pontoon_config::encoding::{lines_of, read_text};
-use pontoon_config::value::{ClientTls, Secret};
-use pontoon_upstream::{Server, Transport};
+use pontoon_config::value::Secret;
+use pontoon_upstream::outbound::{Client, Route};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
 use time::OffsetDateTime;
@@ -283,7 +282,8 @@ async fn of_sso(sso: &Sso) -> Result<Known, Error> {
     let base = endpoint("sso", &sso.region);
     let (account, role) = (part(&sso.account), part(&sso.role));
     let url = format!("{base}/federation/credentials?account_id={account}&role_name={role}");
-    let text = ask(&url, &[("x-amz-sso_bearer_token", &token.access_token)]).await?;
+    let text =
+        ask(&url, Route::Environment, &[("x-amz-sso_bearer_token", &token.access_token)]).await?;
     let Answer { role_credentials: lent } =
         serde_json::from_str(&text).map_err(|error| Error::at(base, error))?;
     let known =
@@ -306,7 +306,7 @@ async fn of_container() -> Result<Option<Known>, Error> {
     };
     let token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").or_else(of_file);
     let headers = token.as_deref().map(|token| ("authorization", token));
-    let text = ask(&url, headers.as_slice()).await?;
+    let text = ask(&url, Route::Direct, headers.as_slice()).await?;
     let lent: Lent = serde_json::from_str(&text).map_err(|error| Error::at(url, error))?;
     Ok(Some(lent.into()))
 }
@@ -344,8 +344,8 @@ impl Machine {
         header: &'static str,
         value: &str,
     ) -> Result<String, Error> {
-        let (server, request) = prepared(method, url, &[(header, value)])?;
-        let answer = server.fetch(request, false, MACHINE_TIMEOUT, ANSWER_BYTES_MAX).await;
+        let (client, request) = prepared(method, url, Route::Direct, &[(header, value)])?;
+        let answer = client.fetch(request, MACHINE_TIMEOUT, ANSWER_BYTES_MAX).await;
         text(url, &answer.map_err(|error| Error::at(url, error))?)
     }
 }
@@ -367,7 +367,7 @@ async fn of_web_identity(role: &Role, file: &str, region: &str) -> Result<Known,
     let query =
         format!("{}&WebIdentityToken={}", asked("WithWebIdentity", role), part(token.trim()));
     let base = endpoint("sts", region);
-    lent(&base, &ask(&format!("{base}/?{query}"), &[]).await?)
+    lent(&base, &ask(&format!("{base}/?{query}"), Route::Environment, &[]).await?)
 }
 
 /// Keys for a role that `keys` may take.
@@ -418,9 +418,9 @@ fn part(text: &str) -> String {
 }
 
 /// Asks a server that is named by its URL.
-async fn ask(url: &str, headers: &[(&'static str, &str)]) -> Result<String, Error> {
-    let (server, request) = prepared(Method::GET, url, headers)?;
-    let answer = patiently(&server, request).await;
+async fn ask(url: &str, route: Route, headers: &[(&'static str, &str)]) -> Result<String, Error> {
+    let (client, request) = prepared(Method::GET, url, route, headers)?;
+    let answer = patiently(&client, request).await;
     text(url, &answer.map_err(|error| Error::at(shown(url), error))?)
 }
 
@@ -432,24 +432,19 @@ fn shown(url: &str) -> &str {
 fn prepared(
     method: Method,
     url: &str,
+    route: Route,
     headers: &[(&'static str, &str)],
-) -> Result<(Server, Request<Bytes>), Error> {
+) -> Result<(Client, Request<Bytes>), Error> {
     let failed = |problem: String| Error::at(shown(url), problem);
-    let transport = Transport::of_client(&ClientTls::default(), 1);
-    let server = transport.and_then(|transport| Server::new(url, false, true, transport));
-    let server = server.map_err(|error| failed(error.to_string().replace(url, shown(url))))?;
-    let uri: Uri = url.parse().map_err(|_error| failed("is not a URL".to_owned()))?;
-    let target = uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
-    let mut request = Request::new(Bytes::new());
-    *request.method_mut() = method;
-    *request.uri_mut() = Uri::from(target);
+    let client = Client::new(url, route).map_err(|error| failed(error.to_string()))?;
+    let mut request = client.request(method, HeaderMap::new(), Bytes::new());
     for (name, value) in headers {
         let mut value = HeaderValue::from_str(value)
             .map_err(|_error| failed(format!("the value for `{name}` cannot be sent")))?;
         value.set_sensitive(true);
         request.headers_mut().insert(HeaderName::from_static(name), value);
     }
-    Ok((server, request))
+    Ok((client, request))
 }
 
 fn text(url: &str, answer: &Response<Bytes>) -> Result<String, Error> {

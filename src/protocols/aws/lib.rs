@@ -11,8 +11,8 @@ use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use pontoon_base::backoff::{Backoff, Jitter};
 use pontoon_base::clock;
-use pontoon_config::value::ClientTls;
-use pontoon_upstream::{FetchError, Server, Transport};
+use pontoon_upstream::FetchError;
+use pontoon_upstream::outbound::{Client, Route};
 use time::OffsetDateTime;
 
 pub use credentials::{Credentials, region};
@@ -87,7 +87,7 @@ pub fn usual_endpoint(service: &str, region: &str) -> String {
 pub struct Service {
     name: &'static str,
     region: String,
-    server: Server,
+    client: Client,
     host: HeaderValue,
 }
 
@@ -121,10 +121,9 @@ impl Service {
         let host = url.split("://").nth(1).unwrap_or_default().split('/').next();
         let host = HeaderValue::try_from(host.unwrap_or_default())
             .map_err(|_error| Error::at("region", format!("`{region}` is invalid")))?;
-        let transport = Transport::of_client(&ClientTls::default(), 1);
-        let server = transport.and_then(|transport| Server::new(url, false, true, transport));
-        let server = server.map_err(|error| Error::at("region", error))?;
-        Ok(Self { name, region: region.to_owned(), server, host })
+        let client =
+            Client::new(url, Route::Environment).map_err(|error| Error::at("region", error))?;
+        Ok(Self { name, region: region.to_owned(), client, host })
     }
 
     /// Sends what a call says, signed, and sends it again where AWS wants that.
@@ -149,7 +148,7 @@ impl Service {
         *request.uri_mut() =
             target.parse::<http::Uri>().map_err(|error| Error::at(format!("`{target}`"), error))?;
         *request.headers_mut() = headers;
-        Ok(patiently(&self.server, request).await?)
+        Ok(patiently(&self.client, request).await?)
     }
 }
 
@@ -163,12 +162,12 @@ pub fn sign(call: &mut Call<'_>, keys: &Keys, service: &str, region: &str) -> Re
 
 /// Asks up to three times where the server is busy or does not answer.
 async fn patiently(
-    server: &Server,
+    client: &Client,
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, FetchError> {
     let mut tried = 0;
     loop {
-        let answer = server.fetch(request.clone(), false, TIMEOUT, ANSWER_BYTES_MAX).await;
+        let answer = client.fetch(request.clone(), TIMEOUT, ANSWER_BYTES_MAX).await;
         tried += 1;
         let may_pass = match &answer {
             Ok(answer) => is_busy(answer.status(), answer.body()),

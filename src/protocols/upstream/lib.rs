@@ -12,6 +12,7 @@ pub mod hedged_connect;
 mod io_timeout;
 mod lookup;
 mod options;
+pub mod outbound;
 mod outgoing;
 mod outlet;
 mod pinned;
@@ -25,6 +26,7 @@ mod tests;
 mod tls;
 mod tls_records;
 mod transport;
+mod trust_store;
 mod tunnel;
 mod write_coalescing;
 
@@ -49,8 +51,6 @@ pub use spiffe::Identity;
 pub use connector::stage_of;
 
 pub use stream::{StreamServer, StreamTransport, host_and_port};
-
-pub use tls::{system_authorities, verifier_of_commands};
 
 pub use transport::{BuildError, Transport};
 

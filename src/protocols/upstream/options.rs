@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: `ServersTransport`. Same options, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, FileOrContent};
 use pontoon_options::options;
 use pontoon_tls::options::Spiffe;
@@ -23,6 +24,9 @@ pub struct Options {
     /// CA certificates that verify servers, each a path or PEM. Default: the system CAs.
     #[serde(rename = "rootCAs")]
     pub root_cas: Vec<FileOrContent>,
+    /// Trusts the system CAs in addition to `root_cas`. Not an option.
+    #[serde(skip)]
+    pub adds_system_cas: bool,
     /// Client certificates for mutual TLS; the first that the server accepts is used.
     pub certificates: Vec<Certificate>,
     /// TLS 1.2 cipher suites, by Go's names. Default: all that rustls supports.
@@ -80,6 +84,7 @@ pub struct Certificate {
     /// The certificate chain, leaf first: a path or PEM.
     pub cert_file: FileOrContent,
     /// The leaf's private key: a path or PEM.
+    #[schemars(transform = Mark::PrivateFile)]
     pub key_file: FileOrContent,
 }
 

@@ -9,29 +9,23 @@ use bytes::Bytes;
 use pontoon_config::value::ClientTls;
 use pontoon_observe::{Outlet, Reply};
 
-use super::{Server, Trailers, Transport};
+use super::Trailers;
+use super::outbound::Client;
 
 /// Longest time for one message and its answer.
 const TIME_MAX: Duration = Duration::from_secs(10);
 /// More of an answer is not read: nothing in it is needed.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-struct Collector {
-    server: Server,
-}
-
 /// An outlet to the server at `url`, whose scheme is `http`, `https` or `h2c`. It does not connect yet.
 pub fn outlet(url: &str, tls: Option<&ClientTls>) -> Result<Arc<dyn Outlet>, String> {
-    let tls = tls.cloned().unwrap_or_default().read().map_err(|error| format!("tls: {error}"))?;
-    let transport = Transport::of_client(&tls, 1).map_err(|error| format!("tls: {error}"))?;
-    let server = Server::new(url, false, true, transport).map_err(|error| error.to_string())?;
-    Ok(Arc::new(Collector { server }))
+    Ok(Arc::new(Client::with_tls(url, tls, 1).map_err(|error| error.to_string())?))
 }
 
 #[async_trait]
-impl Outlet for Collector {
+impl Outlet for Client {
     async fn post(&self, request: Request<Bytes>) -> Result<Reply, String> {
-        let fetched = self.server.fetch(request, false, TIME_MAX, ANSWER_BYTES_MAX).await;
+        let fetched = self.fetch(request, TIME_MAX, ANSWER_BYTES_MAX).await;
         let (mut head, body) = fetched.map_err(|error| error.to_string())?.into_parts();
         let trailers = head.extensions.remove::<Trailers>().map(|Trailers(trailers)| trailers);
         Ok(Reply {

@@ -1,4 +1,4 @@
-//! Connections to servers of TCP services: bytes both ways, with or without TLS.
+//! Connects to the upstreams of TCP services, with or without TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub struct StreamTransport {
 }
 
 impl StreamTransport {
-    /// Of `tls`, what belongs to TLS counts. It does no I/O but for reading the system's authorities, once per process.
+    /// Of `tls`, what belongs to TLS counts.
     pub fn build(
         dial_timeout: Option<Duration>,
         keep_alive: Option<Duration>,

@@ -12,9 +12,11 @@ use rustls_pki_types::ServerName;
 use tracing::error;
 
 use super::connector::{Scheme, Target};
+use super::outbound::Route;
 use super::pool::{Pool, Settings};
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
+use super::trust_store::TrustStore;
 use super::{Certificate, Options, h2, io_timeout};
 
 /// Why a transport or a server cannot be built.
@@ -23,6 +25,9 @@ pub enum BuildError {
     /// An option has a value that cannot work.
     #[error("option `{option}`: {problem}")]
     Option { option: &'static str, problem: String },
+    /// The `tls` option of a client cannot be used.
+    #[error("tls: {0}")]
+    Tls(String),
     /// The address of a TCP server cannot be used.
     #[error("{0}")]
     Address(&'static str),
@@ -32,7 +37,7 @@ pub enum BuildError {
 }
 
 impl BuildError {
-    pub(super) fn option(option: &'static str, problem: impl Into<String>) -> Self {
+    pub fn option(option: &'static str, problem: impl Into<String>) -> Self {
         Self::Option { option, problem: problem.into() }
     }
 }
@@ -40,6 +45,7 @@ impl BuildError {
 /// A transport, built. Servers at the same address share a pool in it, whatever service they belong to.
 pub struct Transport {
     settings: Settings,
+    route: Route,
     /// For SNI and certificates, in place of the server's host.
     server_name: Option<ServerName<'static>>,
     response_header_timeout: Option<Duration>,
@@ -48,16 +54,31 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Builds a transport without SPIFFE. It does no I/O but for reading the system's authorities, once per process.
+    /// Builds a transport that connects directly, without SPIFFE.
     pub fn build(options: &Options) -> Result<Arc<Self>, BuildError> {
-        check_files(options)?;
-        Self::build_with(options, None)
+        Self::outbound(options, Route::Direct)
     }
 
-    /// Builds it for servers that SPIFFE tells apart: `identity` is ours.
+    /// Builds the transport of an outbound client.
+    pub fn outbound(options: &Options, route: Route) -> Result<Arc<Self>, BuildError> {
+        check_files(options)?;
+        Self::new(options, None, route)
+    }
+
+    /// Builds a transport to upstreams. `identity` is ours, for SPIFFE.
     pub fn build_with(
         options: &Options,
         identity: Option<&Identity>,
+    ) -> Result<Arc<Self>, BuildError> {
+        // Loaded now, so that no request waits for the files.
+        TrustStore::system();
+        Self::new(options, identity, Route::Direct)
+    }
+
+    fn new(
+        options: &Options,
+        identity: Option<&Identity>,
+        route: Route,
     ) -> Result<Arc<Self>, BuildError> {
         let server_name = match options.server_name.as_str() {
             "" => None,
@@ -84,6 +105,7 @@ impl Transport {
         };
         Ok(Arc::new(Self {
             settings,
+            route,
             server_name,
             response_header_timeout: timeouts.response_header_timeout.positive(),
             pools: Mutex::default(),
@@ -103,12 +125,13 @@ impl Transport {
         })
     }
 
-    /// Builds a transport to a server that is no service, with so many idle connections.
+    /// Builds the transport of an outbound client from its `tls` option, which must hold contents instead of paths.
     pub fn of_client(
         tls: &ClientTls,
         max_idle_conns_per_host: i64,
     ) -> Result<Arc<Self>, BuildError> {
-        Self::build(&Options { max_idle_conns_per_host, ..Self::client_options(tls)? })
+        let options = Options { max_idle_conns_per_host, ..Self::client_options(tls)? };
+        Self::outbound(&options, Route::Environment)
     }
 
     /// The TLS settings of such a transport, for a protocol other than HTTP.
@@ -164,7 +187,8 @@ impl Transport {
                     .map_err(|_error| "the host is not a valid certificate name: set serverName")?,
             ),
         };
-        let target = Target::new(scheme, host, port, server_name);
+        let proxy = self.route.proxy(scheme, host, port);
+        let target = Target { proxy, ..Target::new(scheme, host, port, server_name) };
         let pool = Arc::new(Pool::new(target, self.settings.clone()));
         if cores::is_sweep_due(pools.len()) {
             pools.retain(|_, pool| pool.strong_count() > 0);

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::header::{CONTENT_TYPE, USER_AGENT};
-use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use ::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use bytes::Bytes;
 use pontoon_config::value::{ClientTls, Secret};
-use pontoon_upstream::{FetchError, Server, Transport};
+use pontoon_upstream::{FetchError, Transport, outbound};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const IDLE_CONNECTIONS: i64 = 64;
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Options {
     /// Extra request headers. Default: none.
@@ -68,26 +69,22 @@ impl Options {
     /// The answer as JSON, or else as a text.
     pub async fn fetch(
         &self,
-        server: &Server,
+        client: &outbound::Client,
         request: ::http::Request<Bytes>,
     ) -> Result<Value, Error> {
         let (timeout, mut tries) = (self.timeout(), 0);
         loop {
-            let error =
-                match Box::pin(server.fetch(request.clone(), false, timeout, ANSWER_BYTES_MAX))
-                    .await
-                {
-                    Ok(answer) if answer.status().is_success() => {
-                        return Ok(serde_json::from_slice(answer.body()).unwrap_or_else(|_text| {
-                            String::from_utf8_lossy(answer.body()).into()
-                        }));
-                    }
-                    Ok(answer) if !answer.status().is_server_error() && answer.status() != 429 => {
-                        return Err(Error::Status(answer.status()));
-                    }
-                    Ok(answer) => Error::Status(answer.status()),
-                    Err(error) => error.into(),
-                };
+            let error = match client.fetch(request.clone(), timeout, ANSWER_BYTES_MAX).await {
+                Ok(answer) if answer.status().is_success() => {
+                    return Ok(serde_json::from_slice(answer.body())
+                        .unwrap_or_else(|_text| String::from_utf8_lossy(answer.body()).into()));
+                }
+                Ok(answer) if !answer.status().is_server_error() && answer.status() != 429 => {
+                    return Err(Error::Status(answer.status()));
+                }
+                Ok(answer) => Error::Status(answer.status()),
+                Err(error) => error.into(),
+            };
             if tries == self.max_retries {
                 return Err(error);
             }
@@ -98,8 +95,7 @@ impl Options {
 }
 
 pub struct Client {
-    server: Server,
-    target: Uri,
+    http: outbound::Client,
     headers: HeaderMap,
     options: Options,
 }
@@ -107,11 +103,9 @@ pub struct Client {
 impl Client {
     pub fn new(option: &str, url: &str, options: Options) -> Result<Self, String> {
         let wrong = || format!("`{option}` must be a URL that begins with `http://` or `https://`");
-        let uri: Uri = url.trim().parse().map_err(|_invalid| wrong())?;
-        let server = Server::new(url.trim(), false, false, options.transport()?)
+        let http = outbound::Client::with_transport(url.trim(), options.transport()?)
             .map_err(|_invalid| wrong())?;
-        let target = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        Ok(Self { server, target, headers: headers(&options.headers)?, options })
+        Ok(Self { http, headers: headers(&options.headers)?, options })
     }
 
     pub async fn ask(&self, method: Method, body: Bytes) -> Result<Value, Error> {
@@ -125,7 +119,7 @@ impl Client {
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<Value, Error> {
-        self.options.fetch(&self.server, self.request(method, headers, body)).await
+        self.options.fetch(&self.http, self.request(method, headers, body)).await
     }
 
     /// Posts what must not be sent twice, and returns the response whatever its status.
@@ -135,13 +129,11 @@ impl Client {
         body: Bytes,
     ) -> Result<::http::Response<Bytes>, FetchError> {
         let request = self.request(Method::POST, headers, body);
-        Box::pin(self.server.fetch(request, false, self.options.timeout(), ANSWER_BYTES_MAX)).await
+        self.http.fetch(request, self.options.timeout(), ANSWER_BYTES_MAX).await
     }
 
     fn request(&self, method: Method, headers: HeaderMap, body: Bytes) -> ::http::Request<Bytes> {
-        let mut request = ::http::Request::new(body);
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
-            (method, self.target.clone(), self.headers.clone());
+        let mut request = self.http.request(method, self.headers.clone(), body);
         request.headers_mut().extend(headers);
         request
     }

@@ -17,17 +17,15 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use ::http::{HeaderName, Method, StatusCode};
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
-use http_body::Body as _;
-use http_body_util::{BodyExt, Full};
+use bytes::Bytes;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::ClientTls;
+use pontoon_http::held::{self, Lease, Purpose};
 use pontoon_http::outcomes::{Outcomes, Subject};
 use pontoon_http::url::without_secrets;
-use pontoon_http::{
-    Body, BodyError, Failure, FailureKind, ProxyError, Request, Response, Template,
-};
+use pontoon_http::{Body, Failure, FailureKind, ProxyError, Request, Response, Template};
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::{RequestHead, Span};
 use pontoon_options::options;
@@ -54,6 +52,7 @@ const IDLE_CONNECTIONS_MAX: i64 = 200;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ForwardAuth {
     /// URL of the authentication server, with `http` or `https`. Credentials in it are sent if the client sends none.
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// TLS settings for the authentication server.
     pub tls: Option<ClientTls>,
@@ -83,6 +82,7 @@ pub struct ForwardAuth {
     pub(crate) preserve_request_method: bool,
     /// URL to redirect to if the authentication server responds with 401. Default: none.
     #[serde(rename = "authSigninURL")]
+    #[schemars(transform = Mark::Url)]
     pub(crate) auth_signin_url: String,
     /// Method of the question. Default: empty, as `preserveRequestMethod` says. The provider of ingress-nginx's annotations
     /// sets it; there is nothing to set.
@@ -263,7 +263,7 @@ impl Gate {
         next: Next<'_>,
     ) -> Result<Response, ProxyError> {
         request.exchange().record().authenticators += 1;
-        let Authenticator { server, shown, base, .. } = authenticator;
+        let Authenticator { client, shown, base, .. } = authenticator;
         let body = match self.body_bytes_max {
             None => Bytes::new(),
             Some(limit) => match keep_body(&mut request, limit).await? {
@@ -272,8 +272,8 @@ impl Gate {
             },
         };
         let mut question = self.question(authenticator, &request, body);
-        let span = span(server, &request, &mut question);
-        let fetched = server.fetch(question, false, TIMEOUT, self.answer_bytes_max).await;
+        let span = span(client.server(), &request, &mut question);
+        let fetched = client.fetch(question, TIMEOUT, self.answer_bytes_max).await;
         if let Some(mut span) = span {
             match &fetched {
                 Ok(answer) => {
@@ -338,16 +338,9 @@ impl Gate {
         request: &Request,
         body: Bytes,
     ) -> ::http::Request<Bytes> {
-        let mut question = ::http::Request::new(body);
         let method = self.method.as_ref().unwrap_or(request.method());
-        if *method != Method::CONNECT {
-            question.method_mut().clone_from(method);
-        }
-        question.uri_mut().clone_from(&authenticator.target);
-        *question.headers_mut() = self.told.headers(request);
-        if let Some(credentials) = &authenticator.credentials {
-            question.headers_mut().entry(header::AUTHORIZATION).or_insert(credentials.clone());
-        }
+        let method = if *method == Method::CONNECT { Method::GET } else { method.clone() };
+        let mut question = authenticator.client.request(method, self.told.headers(request), body);
         // With NTLM, the authenticator knows the client by the connection.
         question.extensions_mut().insert(request.exchange().connection.clone());
         question
@@ -362,36 +355,15 @@ fn span(
 ) -> Option<Box<Span>> {
     let head =
         RequestHead { method: question.method(), uri: question.uri(), headers: question.headers() };
-    let span = server.asked("AuthRequest", request.span()?, head);
+    let span = server.client_span("AuthRequest", request.span()?, head);
     span.context().write(question.headers_mut());
     Some(Box::new(span))
 }
 
 /// Reads the body of `request` and leaves it a copy; `None` where it is larger than `limit`.
 async fn keep_body(request: &mut Request, limit: usize) -> Result<Option<Bytes>, ProxyError> {
-    let mut body = request.take_body();
-    if body.size_hint().lower() > u64::try_from(limit).unwrap_or(u64::MAX) {
-        return Ok(None);
-    }
-    let mut kept = BytesMut::new();
-    let mut trailers = None;
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ProxyError::ClientBody(error.to_string()))?;
-        match frame.into_data() {
-            Ok(data) if kept.len().saturating_add(data.len()) > limit => return Ok(None),
-            Ok(data) => kept.extend_from_slice(&data),
-            Err(frame) => trailers = frame.into_trailers().ok(),
-        }
-    }
-    let kept = kept.freeze();
-    request.replace_body(with_trailers(kept.clone(), trailers));
-    Ok(Some(kept))
-}
-
-fn with_trailers(data: Bytes, trailers: Option<HeaderMap>) -> Body {
-    let Some(trailers) = trailers else { return Body::from(data) };
-    let body = Full::new(data).with_trailers(async move { Some(Ok(trailers)) });
-    Body::stream(body.map_err(|never| -> BodyError { match never {} }))
+    let lease = Lease::new(request.exchange(), Purpose::Required);
+    held::read_all(request.parts_mut().1, limit, lease).await.map_err(held::Error::of_client)
 }
 
 /// An answer of our own, without a body.

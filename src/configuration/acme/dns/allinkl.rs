@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::Method;
+use pontoon_upstream::outbound::TokenCache;
 use quick_xml::escape::escape;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::api::{Api, Lent, within};
+use super::api::{Api, within};
 use super::variables::{Terms, Variables};
 use super::xml::Element;
 use super::{Records, Txt};
@@ -26,7 +27,7 @@ struct AllInkl {
     api: Api,
     login: String,
     password: String,
-    session: Lent,
+    session: TokenCache,
     /// Until when it wants to be left alone.
     next: Mutex<Instant>,
     /// Records that were added here, by their values.
@@ -42,7 +43,7 @@ fn at(server: &str, v: &Variables, terms: &Terms) -> AllInkl {
         api: Api::new(server, terms.limit, &[]),
         login: v.need("ALL_INKL_LOGIN"),
         password: v.need("ALL_INKL_PASSWORD"),
-        session: Lent::default(),
+        session: TokenCache::default(),
         next: Mutex::new(Instant::now()),
         ids: Mutex::default(),
     }

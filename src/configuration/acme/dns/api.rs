@@ -1,41 +1,53 @@
 //! Calls of providers' own APIs: JSON, forms and texts over HTTP.
 
-use std::future::Future;
 use std::time::Duration;
 
-use dns_update::Error;
-use dns_update::http::{HttpClient, HttpClientBuilder};
-use http::Method;
-use percent_encoding::utf8_percent_encode;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pontoon_base::backoff::Backoff;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
+use pontoon_http::retry_after;
+use pontoon_upstream::outbound::{Client, Route};
+use pontoon_upstream::{BuildError, FetchError};
 use serde_json::Value;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
 
-/// Tries after one that the provider was too busy for.
-const TRIES: u32 = 3;
-/// A token is not used in the last minutes of its life.
-const EARLY: Duration = Duration::from_mins(5);
-/// Longest time that a token is believed to last.
-const LASTS_MAX: Duration = Duration::from_hours(12);
+/// Retries while the provider is overloaded.
+const RETRIES: u32 = 3;
+const DELAY_MAX: Duration = Duration::from_mins(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), DELAY_MAX);
+/// Some providers list a whole zone in one response.
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// Characters of a response that an error quotes.
+const EXCERPT_MAX: usize = 512;
+const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+const JSON: &str = "application/json";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
 /// One server, with what each request to it says.
 pub(super) struct Api {
-    client: HttpClient,
     base: String,
+    timeout: Duration,
+    headers: Vec<(&'static str, String)>,
+    route: Route,
 }
 
 /// Headers, by name.
 pub(super) type Headers<'a> = &'a [(&'static str, &'a str)];
 
 impl Api {
-    pub(super) fn new(base: &str, limit: Duration, headers: Headers<'_>) -> Self {
-        let client = HttpClientBuilder::new().with_timeout(Some(limit));
-        let client = client.set_header("accept", "application/json");
-        let client =
-            headers.iter().fold(client, |client, (name, value)| client.set_header(name, value));
-        Self { client: client.build(), base: base.trim_end_matches('/').to_owned() }
+    pub(super) fn new(base: &str, timeout: Duration, headers: Headers<'_>) -> Self {
+        let headers = [("accept", JSON), ("content-type", JSON)].iter().chain(headers);
+        Self {
+            base: base.trim().trim_end_matches('/').to_owned(),
+            timeout,
+            headers: headers.map(|&(name, value)| (name, value.to_owned())).collect(),
+            route: Route::Environment,
+        }
+    }
+
+    /// For cloud metadata, which only this machine can reach.
+    pub(super) fn without_proxy(self) -> Self {
+        Self { route: Route::Direct, ..self }
     }
 
     pub(super) fn base(&self) -> &str {
@@ -50,12 +62,19 @@ impl Api {
         headers: Headers<'_>,
         body: &Value,
     ) -> Result<Value, Refused> {
-        let request = self.client.request(method, format!("{}{path}", self.base));
-        let request =
-            headers.iter().fold(request, |request, (name, value)| request.set_header(name, value));
-        let request =
-            if body.is_null() { request } else { request.with_raw_body(body.to_string()) };
-        request.send_with_retry(TRIES).await.map_err(Refused)
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let mut retries = 0..RETRIES;
+        let text = loop {
+            match (self.send(method.clone(), path, headers, body.clone()).await, retries.next()) {
+                (Err(Refused::Status { status: 429 | 503, retry_after, .. }), Some(retry)) => {
+                    let delay = retry_after.unwrap_or_else(|| BACKOFF.delay(retry));
+                    tokio::time::sleep(delay.min(DELAY_MAX)).await;
+                }
+                (result, _) => break result?.into_body(),
+            }
+        };
+        serde_json::from_str(if text.trim().is_empty() { "{}" } else { &text })
+            .map_err(|_error| format!("the response is not JSON: {}", excerpt(&text)).into())
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value, Refused> {
@@ -74,66 +93,85 @@ impl Api {
         kind: &str,
         body: String,
     ) -> Result<String, Refused> {
-        let request = self.client.request(method, format!("{}{path}", self.base));
-        let request = if body.is_empty() {
-            request
-        } else {
-            request.set_header("content-type", kind).with_raw_body(body)
-        };
-        request.send_raw().await.map_err(Refused)
+        let content_type = (!body.is_empty()).then_some(("content-type", kind));
+        Ok(self.send(method, path, content_type.as_slice(), body).await?.into_body())
+    }
+
+    /// Sends one request. A status other than 2xx is an error.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        headers: Headers<'_>,
+        body: String,
+    ) -> Result<Response<String>, Refused> {
+        let url = utf8_percent_encode(&format!("{}{path}", self.base), NOT_IN_URL).to_string();
+        let client = Client::new(&url, self.route.clone())?;
+        let request = client.request(method, self.header_map(headers)?, body.into());
+        let response = client.fetch(request, self.timeout, RESPONSE_BYTES_MAX).await?;
+        let response = response.map(|body| String::from_utf8_lossy(&body).into_owned());
+        match response.status() {
+            status if status.is_success() => Ok(response),
+            StatusCode::UNAUTHORIZED => Err(Refused::Credentials),
+            status => Err(Refused::Status {
+                status: status.as_u16(),
+                retry_after: retry_after(response.headers()),
+                body: excerpt(response.body()),
+            }),
+        }
+    }
+
+    fn header_map(&self, more: Headers<'_>) -> Result<HeaderMap, String> {
+        let common = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let mut headers = HeaderMap::new();
+        for (name, value) in common.chain(more.iter().copied()) {
+            let invalid = |_error| format!("the value for the header `{name}` is invalid");
+            headers.insert(name, HeaderValue::from_str(value).map_err(invalid)?);
+        }
+        Ok(headers)
     }
 }
 
+fn excerpt(body: &str) -> String {
+    body.trim().chars().take(EXCERPT_MAX).collect()
+}
+
 /// Why a call has failed.
-#[derive(Debug)]
-pub(super) struct Refused(Error);
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refused {
+    #[error(transparent)]
+    Url(#[from] BuildError),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("the provider does not accept the credentials")]
+    Credentials,
+    #[error("HTTP {status}: {body}")]
+    Status { status: u16, retry_after: Option<Duration>, body: String },
+    #[error("{0}")]
+    Other(String),
+}
 
 impl Refused {
     /// There is no such thing.
     pub(super) fn is_missing(&self) -> bool {
-        matches!(self.0, Error::NotFound)
+        matches!(self, Self::Status { status: 404, .. })
     }
 
     /// Whether the provider's answer has this text.
     pub(super) fn says(&self, text: &str) -> bool {
-        matches!(&self.0, Error::Api(told) if told.contains(text))
+        matches!(self, Self::Status { body, .. } if body.contains(text))
     }
 }
 
 impl From<String> for Refused {
     fn from(reason: String) -> Self {
-        Self(Error::Api(reason))
+        Self::Other(reason)
     }
 }
 
 impl From<Refused> for String {
-    fn from(Refused(error): Refused) -> Self {
-        match error {
-            Error::Unauthorized => "the provider does not accept the credentials".to_owned(),
-            error => error.to_string(),
-        }
-    }
-}
-
-/// A token that does not last: it is asked for again before it ends.
-#[derive(Default)]
-pub(super) struct Lent(Mutex<Option<(String, Instant)>>);
-
-impl Lent {
-    /// `ask` gives a token and how long that lasts.
-    pub(super) async fn token(
-        &self,
-        ask: impl Future<Output = Result<(String, Duration), String>>,
-    ) -> Result<String, String> {
-        let mut known = self.0.lock().await;
-        if let Some((token, end)) = &*known
-            && Instant::now() + EARLY < *end
-        {
-            return Ok(token.clone());
-        }
-        let (token, lasts) = ask.await?;
-        *known = Some((token.clone(), Instant::now() + lasts.min(LASTS_MAX)));
-        Ok(token)
+    fn from(error: Refused) -> Self {
+        error.to_string()
     }
 }
 

@@ -10,11 +10,12 @@ use dns_update::jwt::{JwtSignAlgorithm, sign_jwt};
 use http::Method;
 use pontoon_base::clock;
 use pontoon_config::encoding::text_of;
+use pontoon_upstream::outbound::TokenCache;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use super::api::{Api, FORM, Lent, escaped, form, granted, list_at, text_at, within};
+use super::api::{Api, FORM, escaped, form, granted, list_at, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
@@ -101,7 +102,7 @@ struct Azure {
     api: Api,
     authority: String,
     who: Who,
-    token: Lent,
+    token: TokenCache,
     limit: Duration,
     subscription: Option<String>,
     group: Option<String>,
@@ -128,7 +129,7 @@ fn at(server: &str, authority: &str, v: &Variables, terms: &Terms) -> Result<Azu
         api: Api::new(server, terms.limit, &[]),
         authority: authority.trim_end_matches('/').to_owned(),
         who: Who::new(v)?,
-        token: Lent::default(),
+        token: TokenCache::default(),
         limit: terms.limit,
         subscription: v.public("AZURE_SUBSCRIPTION_ID"),
         group: v.public("AZURE_RESOURCE_GROUP"),
@@ -171,7 +172,8 @@ impl Azure {
                     url.push_str("&client_id=");
                     url.push_str(&escaped(client));
                 }
-                let said = Api::new(&url, MACHINE_MAX, &[(name, value)]).get("").await;
+                let said =
+                    Api::new(&url, MACHINE_MAX, &[(name, value)]).without_proxy().get("").await;
                 granted(&said.map_err(|refused| {
                     let why = String::from(refused);
                     format!("no credentials: set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET, or give the machine an identity ({why})")

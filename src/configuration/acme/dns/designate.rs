@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dns_update::http::HttpClientBuilder;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -96,14 +95,12 @@ impl Designate {
         {
             return Ok(api.clone());
         }
-        let client = HttpClientBuilder::new().with_timeout(Some(self.limit)).build();
-        let request = client.post(&self.identity).with_raw_body(self.who.to_string());
-        let answer = request.send_raw_with_headers().await;
-        let (answer, headers) =
-            answer.map_err(|error| format!("signing in at OS_AUTH_URL: {error}"))?;
-        let token = headers.get("x-subject-token").and_then(|token| token.to_str().ok());
+        let identity = Api::new(&self.identity, self.limit, &[]);
+        let response = identity.send(Method::POST, "", &[], self.who.to_string()).await;
+        let response = response.map_err(|error| format!("signing in at OS_AUTH_URL: {error}"))?;
+        let token = response.headers().get("x-subject-token").and_then(|token| token.to_str().ok());
         let token = token.ok_or("signing in at OS_AUTH_URL: no token was given")?;
-        let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
+        let answer: Value = serde_json::from_str(response.body()).unwrap_or_default();
         let services = list_at(&answer, "/token/catalog");
         let dns = services.filter(|one| text_at(one, "/type") == "dns");
         let mut endpoints = dns.flat_map(|one| list_at(one, "/endpoints")).filter(|one| {

@@ -2,10 +2,10 @@
 
 use async_trait::async_trait;
 use http::Method;
+use pontoon_google::Identity;
 use serde_json::{Value, json};
 
 use super::api::{Api, escaped, list_at, text_at};
-use super::google::Identity;
 use super::sets::{Change, Sets};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
@@ -27,13 +27,15 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
     // As Google's command line has it, for a private way to the API.
     let server = v.public("CLOUDSDK_API_ENDPOINT_OVERRIDES_DNS");
     let server = server.unwrap_or_else(|| SERVER.to_owned());
+    let variable =
+        |name: &str| if name == "GCE_SERVICE_ACCOUNT" { v.optional(name) } else { v.public(name) };
     Ok(Box::new(GoogleCloud {
         api: Api::new(
             &format!("{}/dns/v1/projects", server.trim_end_matches('/')),
             terms.limit,
             &[],
         ),
-        identity: Identity::new(v, terms.limit)?,
+        identity: Identity::new(&variable, terms.limit).map_err(|error| error.to_string())?,
         zone: v.public("GCE_ZONE_ID"),
         private: v.is_true("GCE_ALLOW_PRIVATE_ZONE"),
         ttl: terms.ttl,
@@ -42,13 +44,15 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
 
 impl GoogleCloud {
     async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, String> {
-        let bearer = format!("Bearer {}", self.identity.token().await?);
+        let token = self.identity.token().await.map_err(|error| error.to_string())?;
+        let bearer = format!("Bearer {token}");
         Ok(self.api.json(method, path, &[("authorization", &bearer)], body).await?)
     }
 
     /// The path of the zone.
     async fn place(&self, txt: &Txt<'_>) -> Result<String, String> {
-        let zones = format!("/{}/managedZones", escaped(&self.identity.project().await?));
+        let project = self.identity.project().await.map_err(|error| error.to_string())?;
+        let zones = format!("/{}/managedZones", escaped(&project));
         if let Some(zone) = &self.zone {
             return Ok(format!("{zones}/{}", escaped(zone)));
         }

@@ -16,7 +16,6 @@ mod described;
 mod designate;
 mod duckdns;
 mod gcloud;
-pub(crate) mod google;
 mod library;
 mod loopia;
 mod ovh;

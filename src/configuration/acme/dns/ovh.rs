@@ -9,9 +9,10 @@ use aws_lc_rs::digest;
 use http::Method;
 use parking_lot::Mutex;
 use pontoon_base::hex;
+use pontoon_upstream::outbound::TokenCache;
 use serde_json::{Value, json};
 
-use super::api::{Api, FORM, Lent, Refused, escaped, form, granted, text_at, within};
+use super::api::{Api, FORM, Refused, escaped, form, granted, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
@@ -28,7 +29,7 @@ const ENDPOINTS: &[(&str, &str, &str)] = &[
 
 enum Who {
     Keys { application: String, secret: String, consumer: String },
-    Client { api: Api, id: String, secret: String, token: Lent },
+    Client { api: Api, id: String, secret: String, token: TokenCache },
     Token(String),
 }
 
@@ -60,7 +61,12 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
         if tokens.is_empty() {
             return Err("OVH_CLIENT_ID: this endpoint does not support OAuth2 clients".to_owned());
         }
-        Who::Client { api: Api::new(&tokens, terms.limit, &[]), id, secret, token: Lent::default() }
+        Who::Client {
+            api: Api::new(&tokens, terms.limit, &[]),
+            id,
+            secret,
+            token: TokenCache::default(),
+        }
     } else if let Some(token) = v.optional("OVH_ACCESS_TOKEN") {
         Who::Token(token)
     } else if names.iter().all(|name| v.optional(name).is_none()) {

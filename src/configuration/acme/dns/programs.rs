@@ -6,13 +6,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use dns_update::http::{HttpClient, HttpClientBuilder};
+use http::Method;
+use pontoon_upstream::outbound::basic_auth;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::variables::{Secrets, Variables};
+use super::api::Api;
+use super::variables::Variables;
 use super::{Records, Txt};
 
 /// `EXEC_MODE` and `HTTPREQ_MODE`: whoever is asked makes name and value of the record himself.
@@ -60,24 +60,19 @@ impl Records for Program {
 
 /// `httpreq`.
 pub(super) struct Server {
-    client: HttpClient,
-    endpoint: String,
+    api: Api,
     raw: bool,
-    secrets: Secrets,
 }
 
 impl Server {
     pub(super) fn new(variables: &Variables, timeout: Duration) -> Self {
-        let endpoint = variables.need("HTTPREQ_ENDPOINT").trim_end_matches('/').to_owned();
+        let endpoint = variables.need("HTTPREQ_ENDPOINT");
         let user = variables.optional("HTTPREQ_USERNAME");
         let password = variables.optional("HTTPREQ_PASSWORD");
-        let mut client = HttpClientBuilder::new().with_timeout(Some(timeout));
-        if let (Some(user), Some(password)) = (user, password) {
-            let credentials = BASE64_STANDARD.encode(format!("{user}:{password}"));
-            client = client.with_header("authorization", format!("Basic {credentials}"));
-        }
+        let login = user.zip(password).map(|(user, password)| basic_auth(user, password));
+        let header = login.as_ref().and_then(|value| Some(("authorization", value.to_str().ok()?)));
         let raw = variables.optional("HTTPREQ_MODE").as_deref() == Some(RAW);
-        Self { client: client.build(), endpoint, raw, secrets: variables.secrets() }
+        Self { api: Api::new(&endpoint, timeout, header.as_slice()), raw }
     }
 
     async fn call(&self, action: &str, txt: &Txt<'_>) -> Result<(), String> {
@@ -91,9 +86,8 @@ impl Server {
         } else {
             json!({"fqdn": txt.name, "value": txt.value})
         };
-        let request = self.client.post(format!("{}/{action}", self.endpoint));
-        let answer = request.with_raw_body(body.to_string()).send_raw().await;
-        answer.map(drop).map_err(|error| self.secrets.hide(&error.to_string()))
+        self.api.send(Method::POST, &format!("/{action}"), &[], body.to_string()).await?;
+        Ok(())
     }
 }
 

@@ -24,8 +24,8 @@ const TIME_MAX: Duration = Duration::from_hours(2);
 /// Whether the library can make an HTTP client. It panics where the system has no authorities, and has no call that fails instead.
 static HAS_HTTP_CLIENT: LazyLock<bool> =
     LazyLock::new(|| catch_unwind(|| HttpClientBuilder::new().build()).is_ok());
-/// Providers that do without that client.
-const WITHOUT_HTTP_CLIENT: [&str; 3] = ["exec", "rfc2136", "route53"];
+/// Providers that use that client although they are not a [`Client::Library`].
+const WRAP_LIBRARY: [&str; 4] = ["dnsimple", "joker", "lightsail", "namecheap"];
 
 /// One provider, as configured.
 pub(super) struct Provider {
@@ -333,7 +333,9 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
     let name = of_alias.map_or(code, |(_, name)| name);
     let known = KNOWN.iter().find(|known| known.code == name);
     let known = known.ok_or_else(|| unknown(code))?;
-    if !WITHOUT_HTTP_CLIENT.contains(&known.code) && !*HAS_HTTP_CLIENT {
+    let uses_library =
+        matches!(known.client, Client::Library(_)) || WRAP_LIBRARY.contains(&known.code);
+    if uses_library && !*HAS_HTTP_CLIENT {
         return Err(Error::NoAuthorities { code: code.to_owned() });
     }
     let prefixed = |name: &str| -> Vec<String> {

@@ -4,19 +4,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_base::waits::capped;
 use pontoon_config::value::{ClientTls, FileOrContent, Secret};
 use pontoon_http::Body;
-use pontoon_upstream::{FetchError, Server, Transport};
+use pontoon_upstream::FetchError;
+use pontoon_upstream::outbound::{self, basic_auth};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -63,7 +62,7 @@ pub type Filters<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
 /// How an engine is reached.
 pub struct Client {
-    server: Server,
+    engine: outbound::Client,
     timeout: Duration,
     authorization: Option<HeaderValue>,
 }
@@ -78,16 +77,10 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Self, String> {
         let (endpoint, tls) = completed(endpoint, tls, &Environment::OWN);
-        let server =
+        let engine =
             server(&endpoint, tls.as_ref()).map_err(|error| format!("endpoint: {error}"))?;
-        let authorization = (!username.is_empty()).then(|| {
-            let pair = STANDARD.encode(format!("{username}:{}", password.expose()));
-            let mut value = HeaderValue::try_from(format!("Basic {pair}"))
-                .expect("base64 has only characters that a header may have");
-            value.set_sensitive(true);
-            value
-        });
-        Ok(Self { server, timeout: timeout.unwrap_or(TIMEOUT), authorization })
+        let authorization = (!username.is_empty()).then(|| basic_auth(username, password.expose()));
+        Ok(Self { engine, timeout: timeout.unwrap_or(capped(TIMEOUT)), authorization })
     }
 
     fn request(&self, path: &str, filters: &Filters<'_>) -> Request<Bytes> {
@@ -112,8 +105,8 @@ impl Client {
         filters: &Filters<'_>,
     ) -> Result<T, Error> {
         let request = self.request(path, filters);
-        let answer = self.server.fetch(request, false, self.timeout, ANSWER_BYTES_MAX).await;
-        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
+        let answer = self.engine.fetch(request, self.timeout, ANSWER_BYTES_MAX).await;
+        let answer = answer.inspect_err(|_| self.engine.discard_connections())?;
         if !answer.status().is_success() {
             return Err(refused(path, answer.status(), answer.body()));
         }
@@ -128,7 +121,7 @@ impl Client {
         &self,
         watch: impl Future<Output = Result<(), Error>>,
     ) -> Result<(), Error> {
-        let silence = heartbeat::failure(&self.server, self.request("/_ping", &Filters::new()));
+        let silence = heartbeat::failure(&self.engine, self.request("/_ping", &Filters::new()));
         tokio::select! {
             result = watch => result,
             error = silence => Err(error.into()),
@@ -138,7 +131,7 @@ impl Client {
     /// What happens from now on.
     pub(crate) async fn events(&self, filters: &Filters<'_>) -> Result<Events, Error> {
         let path = "/events";
-        let answer = self.server.open(self.request(path, filters), self.timeout).await?;
+        let answer = self.engine.open(self.request(path, filters), self.timeout).await?;
         if !answer.status().is_success() {
             return Err(refused(path, answer.status(), b""));
         }
@@ -175,14 +168,12 @@ fn completed(
 }
 
 /// `unix:///PATH`, `tcp://HOST:PORT`, which is TLS where `tls` is there, `http://…`, `https://…`.
-fn server(endpoint: &str, tls: Option<&ClientTls>) -> Result<Server, String> {
+fn server(endpoint: &str, tls: Option<&ClientTls>) -> Result<outbound::Client, String> {
     let (scheme, rest) = endpoint.split_once("://").ok_or_else(|| {
         format!("`{endpoint}` has no scheme: write `unix:///PATH` or `tcp://HOST:PORT`")
     })?;
-    let read = tls.cloned().unwrap_or_default().read().map_err(|error| format!("tls: {error}"))?;
-    let transport = Transport::of_client(&read, 1).map_err(|error| format!("tls: {error}"))?;
     let url = match scheme.to_ascii_lowercase().as_str() {
-        "unix" => return Ok(Server::at_socket(Path::new(rest), transport)),
+        "unix" => format!("unix://{rest}"),
         "tcp" | "http" if tls.is_some() => format!("https://{rest}"),
         "tcp" | "http" => format!("http://{rest}"),
         "https" => endpoint.to_owned(),
@@ -195,7 +186,7 @@ fn server(endpoint: &str, tls: Option<&ClientTls>) -> Result<Server, String> {
         }
         _ => return Err(format!("`{endpoint}`: use `unix://`, `tcp://`, `http://` or `https://`")),
     };
-    Server::new(&url, false, true, transport).map_err(|error| error.to_string())
+    outbound::Client::with_tls(&url, tls, 1).map_err(|error| error.to_string())
 }
 
 fn refused(path: &str, status: StatusCode, body: &[u8]) -> Error {
@@ -296,7 +287,7 @@ mod tests {
             ("tcp://10.0.0.1:2376", Some(&tls), "https://10.0.0.1:2376"),
             ("https://docker.test", None, "https://docker.test"),
         ] {
-            assert_eq!(&**client(endpoint, tls).unwrap().server.url(), expected);
+            assert_eq!(&**client(endpoint, tls).unwrap().engine.server().url(), expected);
         }
         for (endpoint, part) in [
             ("ssh://me@host", "ssh is not supported"),

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::HeaderValue;
+use pontoon_base::waits::capped;
 use pontoon_config::value::Secret;
-use pontoon_upstream::{Server, Transport};
+use pontoon_upstream::Transport;
+use pontoon_upstream::outbound::Client;
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
@@ -135,7 +137,7 @@ type Credentials = (String, Secret);
 
 /// The store.
 pub(super) struct EtcdStore {
-    servers: Turns<Arc<Server>>,
+    servers: Turns<Arc<Client>>,
     credentials: Option<Credentials>,
     /// With a slash at its end.
     root: String,
@@ -152,7 +154,7 @@ impl EtcdStore {
             if pontoon_upstream::host_and_port(host).is_none() {
                 return Err(format!("`{endpoint}` is not `host:port`"));
             }
-            let server = Server::new(&format!("{scheme}://{host}"), false, true, transport.clone());
+            let server = Client::with_transport(&format!("{scheme}://{host}"), transport.clone());
             server.map(Arc::new).map_err(|error| format!("`{endpoint}`: {error}"))
         };
         let named = !options.username.is_empty();
@@ -166,7 +168,7 @@ impl EtcdStore {
 
 /// What must be shown with each call.
 async fn token(
-    server: &Server,
+    server: &Client,
     credentials: Option<&Credentials>,
 ) -> Result<Option<HeaderValue>, GrpcError> {
     let Some((name, password)) = credentials else { return Ok(None) };
@@ -212,7 +214,7 @@ impl Store for EtcdStore {
 }
 
 struct Watched {
-    server: Arc<Server>,
+    server: Arc<Client>,
     credentials: Option<Credentials>,
     token: Option<HeaderValue>,
     changes: Stream,
@@ -301,7 +303,7 @@ impl Watch for Watched {
         let mut changed = usize::from(std::mem::take(&mut self.is_first));
         let mut compared = Instant::now();
         while changed < TOGETHER_MAX {
-            let patience = if changed == 0 { heartbeat::INTERVAL } else { SETTLE };
+            let patience = if changed == 0 { capped(heartbeat::INTERVAL) } else { SETTLE };
             match timeout(patience, self.changes.next()).await {
                 Ok(answer) => changed += self.known.apply(answer?)?,
                 Err(_elapsed) if changed > 0 => break,

@@ -6,8 +6,10 @@ use bytes::{Bytes, BytesMut};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
+use pontoon_base::waits::capped;
 use pontoon_http::{Body, grpc};
-use pontoon_upstream::{FetchError, Server, Trailers};
+use pontoon_upstream::outbound::Client;
+use pontoon_upstream::{FetchError, Trailers};
 use prost::Message;
 
 use super::BYTES_MAX;
@@ -33,7 +35,7 @@ pub(crate) enum Error {
 
 /// A server that speaks gRPC, as who asks it.
 pub(super) struct Caller<'a> {
-    pub(super) server: &'a Server,
+    pub(super) server: &'a Client,
     /// Sent with each call.
     pub(super) token: Option<HeaderValue>,
 }
@@ -46,7 +48,7 @@ impl Caller<'_> {
         message: &impl Message,
     ) -> Result<A, Error> {
         let request = self.request(call, message);
-        let answer = self.server.fetch(request, false, TIMEOUT, BYTES_MAX).await;
+        let answer = self.server.fetch(request, capped(TIMEOUT), BYTES_MAX).await;
         let answer = answer.inspect_err(|_| self.server.discard_connections())?;
         check(call, answer.status(), answer.headers())?;
         if let Some(Trailers(trailers)) = answer.extensions().get() {
@@ -65,7 +67,7 @@ impl Caller<'_> {
         let mut request = self.request(call, message);
         // Otherwise an etcd member that is cut off from its cluster keeps the stream open, and never sends anything.
         request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
-        let answer = self.server.open(request, TIMEOUT).await?;
+        let answer = self.server.open(request, capped(TIMEOUT)).await?;
         check(call, answer.status(), answer.headers())?;
         Ok(Stream { call, body: answer.into_body(), received: BytesMut::new() })
     }

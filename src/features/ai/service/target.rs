@@ -155,7 +155,7 @@ impl Target {
                 .parse()
                 .map_err(|_invalid| "the name is not a valid header value")?,
             signer: Signer::new(&options.region, &url).filter(|_| signs),
-            login: gateway.google.filter(|_| logs_in).map(Login::new),
+            login: logs_in.then(Login::default),
             secrets: secrets(&options),
             profile,
             options,

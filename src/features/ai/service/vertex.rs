@@ -1,17 +1,20 @@
 //! Google Vertex AI: its URLs and credentials, and the envelopes around the formats of its models.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use ::http::header::AUTHORIZATION;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pontoon_ai_formats::Failure;
 use pontoon_ai_formats::json::{self, Members};
 use pontoon_base::log_throttle;
+use pontoon_google::Identity;
 use pontoon_service::ai;
 use serde_json::{Value, json};
 use tracing::error;
 
-use crate::gateway::{FindCredentials, TokenSource};
-
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION: &str = "vertex-2023-10-16";
 
 /// The URL of the target's project and region. Only a file may send the peer's own access token elsewhere than to Google.
@@ -46,16 +49,12 @@ pub(super) fn base_url(
 }
 
 /// Logs in with the credentials that Google's own clients would find on this machine.
+#[derive(Default)]
 pub(super) struct Login {
-    find: FindCredentials,
-    source: Mutex<Option<TokenSource>>,
+    source: Mutex<Option<Arc<Identity>>>,
 }
 
 impl Login {
-    pub(super) fn new(find: FindCredentials) -> Self {
-        Self { find, source: Mutex::default() }
-    }
-
     pub(super) async fn authorize(
         &self,
         request: &mut ::http::Request<Bytes>,
@@ -80,11 +79,13 @@ impl Login {
         let source = if let Some(source) = known {
             source
         } else {
-            let found = tokio::task::spawn_blocking(self.find).await;
-            let source = found.map_err(|error| error.to_string())??;
+            let find = || Identity::new(&|name| std::env::var(name).ok(), TOKEN_TIMEOUT);
+            let found =
+                tokio::task::spawn_blocking(find).await.map_err(|error| error.to_string())?;
+            let source = Arc::new(found.map_err(|error| error.to_string())?);
             self.source.lock().get_or_insert(source).clone()
         };
-        source().await
+        source.token().await.map_err(|error| error.to_string())
     }
 
     /// Has the credentials read again, after Google has rejected them.
@@ -115,6 +116,7 @@ pub(super) fn embedding_request(bytes: &Bytes) -> Result<Bytes, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_google::Identity;
     use pontoon_service::ai;
 
     fn url(region: &str, project: &str, base: &str, service: &str) -> Result<String, String> {

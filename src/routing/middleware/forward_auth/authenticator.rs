@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use ::http::{HeaderValue, Uri};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use pontoon_upstream::{Server, Transport};
+use ::http::Uri;
+use pontoon_upstream::Transport;
+use pontoon_upstream::outbound::Client;
 
 use super::location::Base;
 use crate::BuildError;
@@ -14,12 +13,9 @@ use crate::BuildError;
 pub(super) const ADDRESS: &str = "address";
 
 pub(super) struct Authenticator {
-    pub(super) server: Server,
-    /// Path and query of the address.
-    pub(super) target: Uri,
+    pub(super) client: Client,
     /// The whole address, without name and password.
     pub(super) shown: String,
-    pub(super) credentials: Option<HeaderValue>,
     pub(super) base: Base,
 }
 
@@ -36,26 +32,9 @@ impl Authenticator {
         let host = pontoon_http::url::host_of(authority);
         Ok(Self {
             shown: format!("{}://{host}{target}", uri.scheme_str().unwrap_or_default()),
-            server: Server::new(address, false, true, transport)
+            client: Client::with_transport(address, transport)
                 .map_err(|error| wrong(error.to_string()))?,
-            target: target.parse().map_err(|_error| wrong("has no usable path".to_owned()))?,
-            credentials: credentials(authority)?,
             base,
         })
     }
-}
-
-/// Name and password of the address, for `Authorization`.
-fn credentials(authority: &str) -> Result<Option<HeaderValue>, BuildError> {
-    let Some((user, _host)) = authority.rsplit_once('@') else { return Ok(None) };
-    let (name, password) = user.split_once(':').unwrap_or((user, ""));
-    let mut pair: Vec<u8> = percent_encoding::percent_decode_str(name).collect();
-    pair.push(b':');
-    pair.extend(percent_encoding::percent_decode_str(password));
-    HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair)))
-        .map(|mut value| {
-            value.set_sensitive(true);
-            Some(value)
-        })
-        .map_err(|error| BuildError::option(ADDRESS, error.to_string()))
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pontoon_http::{ProxyError, Request, Response, Template};
-use pontoon_upstream::{Server, Transport};
+use pontoon_upstream::Transport;
+use pontoon_upstream::outbound::Client;
 
 use super::authenticator::Authenticator;
 use super::{Closed, ForwardAuth, Gate};
@@ -16,7 +17,7 @@ pub(super) struct Elsewhere {
     address: Template,
     transport: Arc<Transport>,
     /// Keeps the connections from one request to the next, where the address has a host.
-    _server: Option<Server>,
+    _client: Option<Client>,
 }
 
 impl Elsewhere {
@@ -25,7 +26,7 @@ impl Elsewhere {
         Ok(Self {
             gate: options.gate(name)?,
             address: Template::new(&options.address),
-            _server: Server::new(&options.address, false, true, transport.clone()).ok(),
+            _client: Client::with_transport(&options.address, transport.clone()).ok(),
             transport,
         })
     }
@@ -34,7 +35,7 @@ impl Elsewhere {
 #[async_trait]
 impl Middleware for Elsewhere {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        match Authenticator::new(&self.address.of(&request), self.transport.clone()) {
+        match Authenticator::new(&self.address.expand(&request), self.transport.clone()) {
             Ok(authenticator) => self.gate.ask(&authenticator, request, next).await,
             Err(error) => Closed { reason: error.to_string() }.handle(request, next).await,
         }

@@ -1,8 +1,9 @@
 //! What the authenticator is told, and what comes of its answer.
 
-use ::http::HeaderValue;
+use ::http::{HeaderMap, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -330,7 +331,7 @@ async fn a_body_that_is_sent_along_reaches_the_server_too() {
     asked.replace_body(Body::from("12345"));
     assert_eq!(keep_body(&mut asked, 5).await.unwrap().unwrap(), "12345");
     assert_eq!(text(asked.take_body()).await, "12345");
-    asked.replace_body(with_trailers(Bytes::from_static(b"12"), Some(map(&[("x-sum", "3")]))));
+    asked.replace_body(Body::Empty.behind(Bytes::from_static(b"12"), Some(map(&[("x-sum", "3")]))));
     assert_eq!(keep_body(&mut asked, 5).await.unwrap().unwrap(), "12");
     let whole = asked.take_body().collect().await.unwrap();
     assert_eq!(whole.trailers(), Some(&map(&[("x-sum", "3")])));

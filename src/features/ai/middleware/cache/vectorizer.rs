@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use pontoon_ai_formats::{Call, Failure, Format, Model, json, translate};
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_service::ai::Provider;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -14,10 +16,11 @@ use pontoon_identity::client::{self, Error};
 
 const DIMENSIONS_MAX: usize = 8192;
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// URL of the provider. Default: its public URL.
+    #[schemars(transform = Mark::CredentialUrl)]
     base_url: String,
     /// Embedding model.
     model: String,
@@ -27,8 +30,10 @@ pub(super) struct Options {
     #[serde(alias = "apiKey")]
     token: Secret,
     /// File that contains the API key; only in configuration files.
+    #[schemars(transform = Mark::Reference)]
     token_file: String,
     /// Environment variable that contains the API key; only in configuration files.
+    #[schemars(transform = Mark::Reference)]
     token_env: String,
     /// HTTP client settings.
     client_config: client::Options,
@@ -97,7 +102,8 @@ impl Vectorizer {
 
     pub(super) async fn vector(&self, text: &str) -> Result<Vec<f32>, Error> {
         let request = self.request(text).map_err(|failure| Error::Unusable(failure.message))?;
-        let answer = self.options.client_config.fetch(&self.endpoint.server, request).await?;
+        let client = self.endpoint.server.clone().into();
+        let answer = self.options.client_config.fetch(&client, request).await?;
         let numbers =
             answer.pointer("/data/0/embedding").or(answer.pointer("/embeddings/0/values"));
         let vector = numbers.and_then(|numbers| Vec::deserialize(numbers).ok());
