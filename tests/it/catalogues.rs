@@ -493,15 +493,18 @@ async fn agents_are_reached_over_tls() {
         ("localhost", own.clone(), false),
     ] {
         let address = format!("{host}:{port}");
-        for provider in [
+        let providers = [
             format!("consul: {{endpoints: ['{address}'], tls: {{{tls}}}}}"),
             format!("consulCatalog: {{endpoint: {{address: '{address}', tls: {{{tls}}}}}}}"),
             format!("nomad: {{endpoint: {{address: 'https://{address}', tls: {{{tls}}}}}}}"),
-        ] {
+        ];
+        // Side by side, since a start waits two seconds for a source that fails.
+        futures_util::future::join_all(providers.map(|provider| async move {
             let running = running(&provider).await;
             let told = if works { "configuration published" } else { "cannot watch the source" };
             eventually(&provider, || async { running.output().contains(told).then_some(()) }).await;
-        }
+        }))
+        .await;
     }
     let provider =
         format!("consulCatalog: {{endpoint: {{address: 'localhost:{port}', scheme: https}}}}");

@@ -103,67 +103,74 @@ async fn is_served(client: &Client) {
     assert!(echo.collect().await.unwrap().to_bytes() == pattern(LENGTH));
 }
 
-async fn nobody_else_suffers(protocol: Protocol, scheme: &str) {
-    for noise in [
-        Noise::SlowDownloads,
-        Noise::PausedDownloads,
-        Noise::PausedOnSmallMessages,
-        Noise::NotReading,
-        Noise::StalledUploads,
-        Noise::Canceling,
-    ] {
-        let produced = Produced::default();
-        let running = proxy(&format!("{scheme}://{}", upstream::start(&produced))).await;
-        let noisy = Client::connect(protocol, &running).await;
-        let other = Client::connect(protocol, &running).await;
-        let mut streams = [noisy.get("/ticks").await.unwrap(), other.get("/ticks").await.unwrap()];
-        let mut requests = JoinSet::new();
-        for _ in 0..noise.requests() {
-            requests.spawn(noise.make(noisy.clone(), produced.clone()));
-        }
-        noise.settle(&produced).await;
-        for (who, client) in [("another client", &other), ("the same client", &noisy)] {
-            let served = timeout(LIMIT, is_served(client)).await;
-            assert!(served.is_ok(), "{who} is not served beside {noise:?}");
-        }
-        // Streams that began before the noise still get new data, behind what has piled up.
-        for ticks in &mut streams {
-            while let Ok(tick) = timeout(Duration::from_millis(10), ticks.frame()).await {
-                tick.unwrap().unwrap();
-            }
-            timeout(LIMIT, ticks.frame()).await.unwrap().unwrap().unwrap();
-        }
-        let ended = requests.try_join_next();
-        assert!(ended.is_none(), "{noise:?} was cut off: {ended:?}");
+async fn nobody_else_suffers(protocol: Protocol, scheme: &str, noise: Noise) {
+    let produced = Produced::default();
+    let running = proxy(&format!("{scheme}://{}", upstream::start(&produced))).await;
+    let noisy = Client::connect(protocol, &running).await;
+    let other = Client::connect(protocol, &running).await;
+    let mut streams = [noisy.get("/ticks").await.unwrap(), other.get("/ticks").await.unwrap()];
+    let mut requests = JoinSet::new();
+    for _ in 0..noise.requests() {
+        requests.spawn(noise.make(noisy.clone(), produced.clone()));
     }
+    noise.settle(&produced).await;
+    for (who, client) in [("another client", &other), ("the same client", &noisy)] {
+        let served = timeout(LIMIT, is_served(client)).await;
+        assert!(served.is_ok(), "{who} is not served beside {noise:?}");
+    }
+    // Streams that began before the noise still get new data, behind what has piled up.
+    for ticks in &mut streams {
+        while let Ok(tick) = timeout(Duration::from_millis(10), ticks.frame()).await {
+            tick.unwrap().unwrap();
+        }
+        timeout(LIMIT, ticks.frame()).await.unwrap().unwrap().unwrap();
+    }
+    let ended = requests.try_join_next();
+    assert!(ended.is_none(), "{noise:?} was cut off: {ended:?}");
 }
 
-#[tokio::test]
-async fn http1_to_http1() {
-    nobody_else_suffers(Protocol::Http1, "http").await;
+/// A module with a test of this noise for each pair of protocols.
+macro_rules! beside {
+    ($module:ident, $noise:ident) => {
+        mod $module {
+            use super::{Noise, Protocol, nobody_else_suffers};
+
+            #[tokio::test]
+            async fn http1_to_http1() {
+                nobody_else_suffers(Protocol::Http1, "http", Noise::$noise).await;
+            }
+
+            #[tokio::test]
+            async fn http1_to_http2() {
+                nobody_else_suffers(Protocol::Http1, "h2c", Noise::$noise).await;
+            }
+
+            #[tokio::test]
+            async fn http2_to_http1() {
+                nobody_else_suffers(Protocol::Http2, "http", Noise::$noise).await;
+            }
+
+            #[tokio::test]
+            async fn http2_to_http2() {
+                nobody_else_suffers(Protocol::Http2, "h2c", Noise::$noise).await;
+            }
+
+            #[tokio::test]
+            async fn http3_to_http1() {
+                nobody_else_suffers(Protocol::Http3, "http", Noise::$noise).await;
+            }
+
+            #[tokio::test]
+            async fn http3_to_http2() {
+                nobody_else_suffers(Protocol::Http3, "h2c", Noise::$noise).await;
+            }
+        }
+    };
 }
 
-#[tokio::test]
-async fn http1_to_http2() {
-    nobody_else_suffers(Protocol::Http1, "h2c").await;
-}
-
-#[tokio::test]
-async fn http2_to_http1() {
-    nobody_else_suffers(Protocol::Http2, "http").await;
-}
-
-#[tokio::test]
-async fn http2_to_http2() {
-    nobody_else_suffers(Protocol::Http2, "h2c").await;
-}
-
-#[tokio::test]
-async fn http3_to_http1() {
-    nobody_else_suffers(Protocol::Http3, "http").await;
-}
-
-#[tokio::test]
-async fn http3_to_http2() {
-    nobody_else_suffers(Protocol::Http3, "h2c").await;
-}
+beside!(slow_downloads, SlowDownloads);
+beside!(paused_downloads, PausedDownloads);
+beside!(paused_on_small_messages, PausedOnSmallMessages);
+beside!(not_reading, NotReading);
+beside!(stalled_uploads, StalledUploads);
+beside!(canceling, Canceling);

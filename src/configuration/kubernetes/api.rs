@@ -2,9 +2,12 @@
 //!
 //! See <https://kubernetes.io/docs/reference/using-api/api-concepts/>.
 
+use std::time::Duration;
+
 use ::http::Method;
 use percent_encoding::utf8_percent_encode;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
+use pontoon_base::waits::capped;
 use pontoon_http::Body;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -15,9 +18,13 @@ use super::objects::Kind;
 /// The page size of client-go.
 const PAGE_SIZE: &str = "500";
 /// The server ends a watch after this time, which proves that the connection works.
-const WATCH_SECONDS: &str = "20";
+const WATCH_DURATION: Duration = Duration::from_secs(20);
+const WATCH_MARGIN: Duration = Duration::from_secs(5);
+
 /// A watch that is silent for this long is broken.
-pub(super) const WATCH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(25);
+pub(super) fn watch_timeout() -> Duration {
+    capped(WATCH_DURATION) + capped(WATCH_MARGIN)
+}
 
 /// The objects of one kind, in one namespace or in all.
 pub(super) struct Api {
@@ -79,9 +86,10 @@ impl Api {
         selector: &str,
         resource_version: &str,
     ) -> Result<Body, Error> {
+        let seconds = capped(WATCH_DURATION).as_secs().to_string();
         let query = [
             ("watch", "true"),
-            ("timeoutSeconds", WATCH_SECONDS),
+            ("timeoutSeconds", seconds.as_str()),
             ("labelSelector", selector),
             ("allowWatchBookmarks", "true"),
             ("resourceVersion", resource_version),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::api::{Api, DynamicObject, WATCH_TIMEOUT};
+use super::api::{Api, DynamicObject, watch_timeout};
 use super::client::{self, ApiStatus, next_chunk};
 
 /// Far more than the largest object that the API server accepts.
@@ -115,7 +115,7 @@ impl Watcher {
                 }
                 State::Listed => return self.watch().await.map(|()| Event::Watching),
                 State::Watching(lines) => {
-                    let Ok(line) = timeout(WATCH_TIMEOUT, lines.next()).await else {
+                    let Ok(line) = timeout(watch_timeout(), lines.next()).await else {
                         return Err(self.timed_out().await);
                     };
                     let Some(line) = line else {
@@ -150,7 +150,7 @@ impl Watcher {
         sleep_until(self.next_watch).await;
         self.next_watch = Instant::now() + WATCH_INTERVAL_MIN;
         let opening = self.api.watch(&self.selector, &self.resource_version);
-        let Ok(opened) = timeout(WATCH_TIMEOUT, opening).await else {
+        let Ok(opened) = timeout(watch_timeout(), opening).await else {
             return Err(self.timed_out().await);
         };
         match opened {
@@ -179,7 +179,7 @@ impl Watcher {
     async fn timed_out(&mut self) -> Error {
         self.state = State::Listed;
         self.api.discard_connections().await;
-        Error::Watch(client::Error::transport(format!("no response within {WATCH_TIMEOUT:?}")))
+        Error::Watch(client::Error::transport(format!("no response within {:?}", watch_timeout())))
     }
 
     /// `None` for a line that changes no object.

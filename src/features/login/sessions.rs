@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::backoff::Backoff;
+use pontoon_base::waits::capped;
 use pontoon_base::{clock, hex};
 use pontoon_cluster::records::{Kind, Record, Table, Write};
 use pontoon_cluster::{Expected, ProposeError, ReadError, Replica, Revision, WriteError};
@@ -149,7 +150,7 @@ pub async fn end(
         let writes: Vec<_> = keys.iter().map(|key| Write::delete(Kind::Logins, &**key)).collect();
         Ok((replica.write_records(&writes, None).await?.max(known), keys.len()))
     };
-    let (revision, count) = persist(PATIENCE, attempt).await?;
+    let (revision, count) = persist(capped(PATIENCE), attempt).await?;
     let peers = match replica.cluster() {
         Some(cluster) => cluster.wait_serving(revision, PATIENCE).await,
         None => Vec::new(),

@@ -124,30 +124,37 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
 }
 
 /// A refused connection does not prove that a process has exited, so the leader must not lend its share at once.
+async fn check_rate_with_a_rejected_peer(mode: &str, least: f64) {
+    let (peers, relays) = Relays::start("").await;
+    limited(&peers, "limited", &rate_limit(mode), "ping@internal").await;
+    let leader = peers.wait_leader(&ALL).await;
+    let apart = (leader + 1) % 3;
+    relays.reject(&peers, apart);
+    let end = Instant::now() + Duration::from_secs(9);
+    let (near, far) = tokio::join!(
+        drive(peers.web(leader), "/limited", 4, end),
+        drive(peers.web(apart), "/limited", 2, end)
+    );
+    let most = most_at_once(&[near.as_slice(), &far].concat());
+    assert!(most <= BURST + 3.5, "{mode}: {most} at once");
+    // By then a peer with `deny` has given up its share, and the leader has it.
+    let late = |passed: &[Passed]| {
+        // On a busy machine, requests queue on the connection for seconds before the limit sees them.
+        let late = passed.iter().filter(|one| one.answered + Duration::from_secs(2) >= end);
+        late.count() as f64 / (2.0 * AVERAGE)
+    };
+    assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
+    assert_eq!(late(&far) > 0.2, mode == "share", "{mode}: {} apart", late(&far));
+}
+
 #[tokio::test]
 async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
-    for (mode, least) in [("share", 0.5), ("deny", 0.75)] {
-        let (peers, relays) = Relays::start("").await;
-        limited(&peers, "limited", &rate_limit(mode), "ping@internal").await;
-        let leader = peers.wait_leader(&ALL).await;
-        let apart = (leader + 1) % 3;
-        relays.reject(&peers, apart);
-        let end = Instant::now() + Duration::from_secs(9);
-        let (near, far) = tokio::join!(
-            drive(peers.web(leader), "/limited", 4, end),
-            drive(peers.web(apart), "/limited", 2, end)
-        );
-        let most = most_at_once(&[near.as_slice(), &far].concat());
-        assert!(most <= BURST + 3.5, "{mode}: {most} at once");
-        // By then a peer with `deny` has given up its share, and the leader has it.
-        let late = |passed: &[Passed]| {
-            // On a busy machine, requests queue on the connection for seconds before the limit sees them.
-            let late = passed.iter().filter(|one| one.answered + Duration::from_secs(2) >= end);
-            late.count() as f64 / (2.0 * AVERAGE)
-        };
-        assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
-        assert_eq!(late(&far) > 0.2, mode == "share", "{mode}: {} apart", late(&far));
-    }
+    check_rate_with_a_rejected_peer("share", 0.5).await;
+}
+
+#[tokio::test]
+async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_denies() {
+    check_rate_with_a_rejected_peer("deny", 0.75).await;
 }
 
 #[tokio::test]

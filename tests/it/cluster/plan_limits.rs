@@ -45,7 +45,9 @@ cluster:
         running.signal("KILL");
         running.ended().await;
         fs::remove_file(running.path("ready")).unwrap();
-        Self { running: Running::start_in(running.folder).await, token }
+        // Shortens the backoff, during which a test has to see the last good plan.
+        let environment = [("PONTOON_TEST_WAIT_SECONDS_MAX", "5")];
+        Self { running: Running::start_with(running.folder, &environment).await, token }
     }
 
     /// Acts as a memory limit that the next large compilation reaches.

@@ -1,5 +1,6 @@
 //! AI quotas that hold over all peers, seen by clients.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::json as value;
@@ -99,28 +100,40 @@ async fn a_peer_that_stops_gives_its_lease_back() {
     assert_eq!(tokens + spend(&peers, (follower + 1) % 3, LIMIT).await, LIMIT);
 }
 
-#[tokio::test]
-async fn an_isolated_peer_adds_what_its_mode_says_to_a_quota() {
-    for (mode, added) in [("deny", 0..=0), ("share", 1600..=1700), ("allow", LIMIT..=LIMIT)] {
-        let (peers, relays) = Relays::start("").await;
-        let _provider = quota(&peers, mode).await;
-        let leader = peers.wait_leader(&ALL).await;
-        let apart = (leader + 1) % 3;
-        wait_ready(&peers, apart).await;
-        relays.reject(&peers, apart);
-        eventually("the peer is cut off", async || {
-            let status = peers.status(apart).await;
-            let reachable = status["peers"].as_array()?.iter().filter(|it| it["reachable"] == true);
-            (reachable.count() == 1).then_some(())
-        })
-        .await;
-        assert_eq!(spend(&peers, leader, 2 * LIMIT).await, LIMIT, "{mode}");
-        let mut tokens = 0;
-        while tokens <= LIMIT && ask(&peers, apart).await == 200 {
-            tokens += TOKENS;
-        }
-        assert!(added.contains(&tokens), "{mode}: {tokens}");
+async fn check_isolated_peer_adds(mode: &str, added: RangeInclusive<u64>) {
+    let (peers, relays) = Relays::start("").await;
+    let _provider = quota(&peers, mode).await;
+    let leader = peers.wait_leader(&ALL).await;
+    let apart = (leader + 1) % 3;
+    wait_ready(&peers, apart).await;
+    relays.reject(&peers, apart);
+    eventually("the peer is cut off", async || {
+        let status = peers.status(apart).await;
+        let reachable = status["peers"].as_array()?.iter().filter(|it| it["reachable"] == true);
+        (reachable.count() == 1).then_some(())
+    })
+    .await;
+    assert_eq!(spend(&peers, leader, 2 * LIMIT).await, LIMIT, "{mode}");
+    let mut tokens = 0;
+    while tokens <= LIMIT && ask(&peers, apart).await == 200 {
+        tokens += TOKENS;
     }
+    assert!(added.contains(&tokens), "{mode}: {tokens}");
+}
+
+#[tokio::test]
+async fn an_isolated_peer_that_denies_adds_nothing_to_a_quota() {
+    check_isolated_peer_adds("deny", 0..=0).await;
+}
+
+#[tokio::test]
+async fn an_isolated_peer_that_shares_adds_a_third_of_a_quota() {
+    check_isolated_peer_adds("share", 1600..=1700).await;
+}
+
+#[tokio::test]
+async fn an_isolated_peer_that_allows_adds_a_whole_quota() {
+    check_isolated_peer_adds("allow", LIMIT..=LIMIT).await;
 }
 
 #[tokio::test]

@@ -35,7 +35,8 @@ const END: &str = r"
 export DOCKER_HOST=unix://$3
 docker ps -aq | xargs -r docker rm -f
 kill $2
-for i in $(seq 200); do kill -0 $2 2>&- || break; sleep 0.05; done
+# It stays a zombie until this script has ended, so `kill -0` would still find it.
+for i in $(seq 200); do grep -qs '^State:.[^Z]' /proc/$2/status || break; sleep 0.05; done
 kill -9 $2
 ip link del pontoon-$1
 ip netns del pontoon-$1

@@ -404,6 +404,12 @@ async fn sentinel(patience_ms: u32) -> (Redis, Redis, String, [Child; 3]) {
         .stdout(log)
         .spawn()
         .unwrap();
+    // By default it asks the servers for their state every ten seconds.
+    eventually("the sentinel to ask every second", || async {
+        let arguments = ["-a", "own-secret", "sentinel", "debug", "info-period", "1000"];
+        cli(&address, &arguments).output().await.ok()?.stdout.starts_with(b"OK").then_some(())
+    })
+    .await;
     eventually("the sentinel to know the replica", || async {
         let asked =
             cli(&address, &["-a", "own-secret", "sentinel", "replicas", "main"]).output().await;
@@ -474,7 +480,6 @@ async fn a_replica_without_its_master_may_be_read() {
     master.put("traefik/http/routers/r/rule", "Path(`/left`)").await;
     replica.replicates("traefik/http/routers/r/rule").await;
     first.kill().await.unwrap();
-    // The sentinel asks the replica every ten seconds.
     within(Duration::from_secs(30), "the sentinel to see the loss", || async {
         let asked =
             cli(&address, &["-a", "own-secret", "sentinel", "replicas", "main"]).output().await;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use pontoon_aws::{self as aws, Credentials, Keys, Service};
+use pontoon_base::waits::capped;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -171,7 +172,8 @@ impl Client {
         let target = target.map(|target| (HeaderName::from_static("x-amz-target"), target));
         let headers = HeaderMap::from_iter(target);
         let answer =
-            tokio::time::timeout(TIMEOUT, service.call(&keys, content_type, headers, body)).await;
+            tokio::time::timeout(capped(TIMEOUT), service.call(&keys, content_type, headers, body))
+                .await;
         let answer = answer.map_err(|_elapsed| Error::Timeout { call })?;
         let answer = answer.map_err(|source| Error::Call { call, source })?;
         let text = String::from_utf8_lossy(answer.body()).into_owned();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::select_ok;
+use pontoon_base::waits::capped;
 use pontoon_config::value::ClientTls;
 use pontoon_redis::{Line, RedisOptions, Reply};
 use pontoon_upstream::{Certificate, Options, host_and_port};
@@ -82,9 +83,9 @@ impl RedisStore {
             pool_size: 1,
             idle_min: 0,
             active_max: 1,
-            read_timeout: TIMEOUT,
-            write_timeout: TIMEOUT,
-            dial_timeout: TIMEOUT,
+            read_timeout: capped(TIMEOUT),
+            write_timeout: capped(TIMEOUT),
+            dial_timeout: capped(TIMEOUT),
         }
     }
 
@@ -328,7 +329,7 @@ impl Watch for Watched {
                 tokio::time::sleep_until(until).await;
                 break;
             };
-            let ping_at = Instant::now() + heartbeat::INTERVAL;
+            let ping_at = Instant::now() + capped(heartbeat::INTERVAL);
             match timeout_at(until.min(ping_at), notices.next()).await {
                 Ok(message) => changed.extend(self.key(message?)),
                 Err(_elapsed) if ping_at < until => drop(self.reader.ask(&[b"PING"]).await?),

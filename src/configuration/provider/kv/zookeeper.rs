@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use pontoon_base::waits::capped;
 use pontoon_config::value::Secret;
 use pontoon_upstream::{Options, ServerStream, StreamServer, StreamTransport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -137,7 +138,7 @@ impl Session {
     /// Has the server agree to a session.
     async fn begin(&mut self) -> Result<(), Error> {
         self.send(jute::connect(SESSION_MS, self.seen.load(Ordering::Relaxed))).await?;
-        let greeting = timeout(TIMEOUT, self.message()).await;
+        let greeting = timeout(capped(TIMEOUT), self.message()).await;
         let greeting = greeting.map_err(|_elapsed| self.error("it does not respond"))??;
         let agreed = jute::agreed_timeout(greeting).and_then(|time| u64::try_from(time).ok());
         let agreed = agreed.filter(|time| *time > 0);
@@ -158,7 +159,7 @@ impl Session {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
         };
-        match timeout(TIMEOUT, sending).await {
+        match timeout(capped(TIMEOUT), sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(self.error(error.to_string())),
             Err(_elapsed) => Err(self.error("it does not accept requests")),
@@ -215,7 +216,7 @@ impl Session {
     }
 
     async fn answer_to(&mut self, number: i32) -> Result<Answer, Error> {
-        let answer = timeout(TIMEOUT, self.answer()).await;
+        let answer = timeout(capped(TIMEOUT), self.answer()).await;
         let answer = answer.map_err(|_elapsed| self.error("it does not respond"))??;
         match answer.error {
             jute::AUTHENTICATION_FAILED => {

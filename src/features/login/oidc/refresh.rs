@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_base::waits::capped;
 use pontoon_base::{clock, log_throttle};
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_cluster::{Expected, WriteError};
@@ -131,7 +132,7 @@ impl Oidc {
 
     /// The call to the token endpoint, those for keys and userinfo, and the write of the result.
     fn claim_time(&self) -> Duration {
-        2 * self.options.client_config.timeout() + PATIENCE / 2
+        2 * self.options.client_config.timeout() + capped(PATIENCE) / 2
     }
 
     /// In a task that outlives the request, and that a shutdown waits for.

@@ -2,7 +2,6 @@
 import http.client, unittest
 from concurrent.futures import ThreadPoolExecutor
 
-import openai
 from harness import CHAT, Case, ai, begin, eventually, plain, said
 from provider import Provider
 
@@ -69,6 +68,7 @@ class Budgets(Case):
         self.assertEqual(self.ask({"text": "Hi"}, "/own").headers["x-ratelimit-remaining-tokens"], "988")
 
     def test_refusals_tell_sdks_whether_to_wait(self):
+        import openai
         provider = Provider(output=500)
         self.serve(ai(provider.target()), quota(500, sourceCriterion={"requestHeaderName": "X-Team"}))
         self.assertIn(b"prompt alone", self.ask(said("word " * 500)).raw)

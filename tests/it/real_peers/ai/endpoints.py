@@ -7,12 +7,9 @@ import unittest
 from urllib.parse import parse_qs
 
 import jwt
-import openai
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from harness import Case, ai, eventually
-from strict import Strict
-
 from provider import Provider
 
 AUDIO = bytes(range(256)) * 4000 + b"\r\n--\r\n"
@@ -36,6 +33,8 @@ class PassThrough(Case):
         return [it["used"] for it in self.api("GET", "ai").json["budgets"] if f"m{Case.serial}-" in it["owner"]]
 
     def test_images_fall_back_and_are_charged(self):
+        import openai
+
         usage = {"input_tokens": 100, "output_tokens": 4000}
         provider = replying({"created": 1, "data": [{"b64_json": "QUJD" * 100_000}], "usage": usage})
         targets = [Provider(status=500).target(), Provider().target("gemini")]
@@ -57,6 +56,8 @@ class PassThrough(Case):
         self.assertTrue(1024 < self.used()[0] < 1100, self.used())
 
     def test_an_upload_is_routed_limited_and_charged_by_its_model(self):
+        import openai
+
         provider = replying({"text": "Hello", "usage": {"input_tokens": 70, "output_tokens": 7}})
         target = provider.target(model="listen*", providerModel="whisper")
         self.serve(ai(target), {"api-key": {}})
@@ -78,6 +79,8 @@ class PassThrough(Case):
         self.assertEqual(self.ask({"model": "other"}, "/v1/rerank").json["error"]["code"], "model_not_found")
 
     def test_files_and_batches_reach_the_account_that_has_them(self):
+        import openai
+
         without, provider = Provider(status=404), replying({"id": "file-1", "data": []})
         self.serve(ai(without.target(), provider.target("openai")))
         client = self.openai()
@@ -124,6 +127,8 @@ class Files(Case):
             eventually(lambda: self.api("GET", "http/routers/all@file").status == 404)
 
     def test_vertex_gets_the_token_of_the_service_account(self):
+        from strict import Strict
+
         key = rsa.generate_private_key(65537, 2048)
         pem = key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()

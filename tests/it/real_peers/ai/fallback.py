@@ -14,15 +14,24 @@ class Fallback(Case):
     def both(self, **options):
         self.serve(ai(self.first.target("anthropic"), self.second.target(name="spare"), **options))
 
-    def test_the_next_target_answers_alone_after_any_failure_before_the_first_output(self):
-        for plan in [{"status": 500}, {"status": 429}, {"status": 401}, {"status": 404}, {"status": 400, "message": "prompt is too long"},
-                     {"status": 400, "code": "content_filter"}, {"stop": "refusal", "text": ""}, {"reply": lambda _: ({}, b"<html>")},
-                     {"fault": "error", "after": 3}, {"fault": "close", "after": 3}, {"fault": "silence", "after": 3}, {"delay": 60}]:
+    def falls_back(self, *plans):
+        for plan in plans:
             for streams in [True] if "fault" in plan else [False, True]:
                 self.first.does(**plan)
                 self.both(timeout="3s")
                 answer = self.ask(said(stream=streams))
                 self.assertEqual((answer.text, answer.headers["x-ai-target"], len(self.first.requests)), ("the second", "spare", 1), plan)
+
+    def test_the_next_target_answers_alone_after_any_failure_before_the_first_output(self):
+        self.falls_back({"status": 500}, {"status": 429}, {"status": 401}, {"status": 404}, {"status": 400, "message": "prompt is too long"},
+                        {"status": 400, "code": "content_filter"}, {"stop": "refusal", "text": ""}, {"reply": lambda _: ({}, b"<html>")},
+                        {"fault": "error", "after": 3}, {"fault": "close", "after": 3})
+
+    def test_the_next_target_answers_alone_after_a_stream_goes_silent(self):
+        self.falls_back({"fault": "silence", "after": 3})
+
+    def test_the_next_target_answers_alone_after_a_timeout(self):
+        self.falls_back({"delay": 60})
 
     def test_a_wrong_request_and_what_is_not_listed_go_to_the_client(self):
         self.both(fallbackOn=["status"])

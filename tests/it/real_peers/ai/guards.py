@@ -1,7 +1,6 @@
 """What guards find in prompts and answers."""
 import json, threading, unittest
 
-import anthropic, openai
 from harness import CHAT, Case, ai, begin, plain, said
 from provider import Provider, pieces
 
@@ -12,6 +11,7 @@ guard = lambda side, *rules, **more: {"content-guard": {side: {"rules": rules, *
 
 class Guards(Case):
     def test_prompts_are_masked_or_blocked(self):
+        import anthropic
         mask = {"entities": ["CREDIT_CARD", r"ticket-\d+"], "mask": {"char": "#", "unmaskFromRight": 4}}
         block = {"entities": ["EMAIL_ADDRESS"], "jsonQueries": [".messages[].content"], "block": True, "reason": "mail"}
         self.serve(plain(provider := Provider()), guard("request", mask, block))
@@ -25,6 +25,8 @@ class Guards(Case):
         self.refused("CREDIT_CARD", plain(provider), guard("request", {"entities": ["PERSON"]}))
 
     def test_answers_are_guarded_alike_whole_and_in_pieces(self):
+        import anthropic
+        import openai
         words = "Schöne Grüße. " * 10 + "{} and " + "so on, " * 20 + "{}"
         provider = Provider(reasoning=CARD, text=words.format(CARD, "ann@example.com"), calls=[("pay", {"card": CARD})] * 2, odd=True)
         self.serve(ai(provider.target()), guard("response", {"mask": {}}))

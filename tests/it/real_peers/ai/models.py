@@ -5,8 +5,6 @@ import json
 import unittest
 
 from harness import CHAT, Case, ai, begin, call, eventually, said
-from strict import Strict
-
 from provider import Provider
 
 RESPONSES = "/v1/responses"
@@ -31,14 +29,19 @@ def thinks(pings):
 class Models(Case):
     PEERS = 3
 
-    def test_a_stream_that_thinks_is_kept_alive_and_outlasts_the_timeout(self):
+    def kept_alive(self, path, ping):
         self.serve(ai(thinks(20)().target("anthropic"), timeout="3s", keepAlive="300ms"))
-        for path, ping in [(CHAT, b": keep-alive\n"), ("/v1/messages", b"event: ping\n")]:
-            with begin(self.peers[0].web, "POST", path, said(stream=True, max_tokens=9)) as response:
-                self.assertEqual((response.status, response.readline()), (200, ping))
-                rest = response.read()
-            self.assertGreater(rest.count(ping), 3)
-            self.assertIn(b'"Hi"', rest)
+        with begin(self.peers[0].web, "POST", path, said(stream=True, max_tokens=9)) as response:
+            self.assertEqual((response.status, response.readline()), (200, ping))
+            rest = response.read()
+        self.assertGreater(rest.count(ping), 3)
+        self.assertIn(b'"Hi"', rest)
+
+    def test_a_stream_that_thinks_is_kept_alive_and_outlasts_the_timeout(self):
+        self.kept_alive(CHAT, b": keep-alive\n")
+
+    def test_a_stream_that_thinks_is_kept_alive_in_the_messages_format(self):
+        self.kept_alive("/v1/messages", b"event: ping\n")
 
     def test_fallback_goes_on_behind_a_keep_alive_and_the_last_failure_is_an_event(self):
         first, second = thinks(5)(fault="error", after=1), Provider(text="the second")
@@ -57,6 +60,8 @@ class Models(Case):
             self.assertEqual(asked, ["second", "second", expected])
 
     def test_a_conversation_stays_on_its_account_at_any_peer(self):
+        from strict import Strict
+
         self.serve(ai(*(Strict("openai").target("gpt-5-mini", weight=1) for _ in range(2))))
         for _ in range(12):
             first = self.ask({"model": "m", "input": "Hi", "stream": True}, RESPONSES).events[-1]["response"]["id"]

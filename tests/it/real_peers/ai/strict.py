@@ -17,7 +17,6 @@ from types import SimpleNamespace
 from anthropic.types.message_create_params import MessageCreateParamsStreaming
 from openai.types.chat.completion_create_params import CompletionCreateParamsStreaming
 from openai.types.responses.response_create_params import ResponseCreateParamsStreaming
-
 from provider import USUAL, chat, gemini, messages, responses
 
 THOUGHT = "I should add."

@@ -13,7 +13,7 @@ from support import APP, ENTRY_POINTS, Case, declare, eventually
 ROLES = {"middleware": "sso@file", "admin": "Equals(`sub`, `root`)", "read": "Contains(`groups`, `staff`)"}
 
 
-class Logins(Case):
+class Three(Case):
     PEERS = 3
     ENVIRONMENT = {"WIKI_SECRET": SECRET}
     STARTUP = {
@@ -33,6 +33,8 @@ class Logins(Case):
         self.assertEqual(user.log_in().status, 302)
         return user
 
+
+class Logins(Three):
     def test_a_login_works_at_every_peer_at_once_and_the_upstream_learns_only_the_truth(self):
         self.guard(forwardHeaders={"X-User": "sub", "X-Groups": "groups", "X-Mail": "email", "X-None": "none"})
         self.provider.claims = {"groups": ["a", "b\r\nX-Evil: 1"]}
@@ -151,18 +153,6 @@ class Logins(Case):
         self.provider.grants.clear()
         self.assertEqual(bob.statuses(), [401] * 3)
 
-    def test_a_refresh_whose_peer_dies_is_not_repeated(self):
-        self.guard(clientConfig={"timeoutSeconds": 2})
-        self.provider.lifetime = 1
-        ann, self.provider.delay = self.user(), 1
-        time.sleep(1.2)
-        self.addCleanup(self.start, self.peers[0])
-        with ThreadPoolExecutor() as pool:
-            pool.submit(ann.get, peer=self.peers[0])
-            eventually(self.provider.refreshes)
-            self.peers[0].kill()
-        self.assertEqual((ann.statuses(), len(self.provider.refreshes())), ([401] * 2, 1))
-
     def test_a_logout_holds_everywhere_when_it_is_acknowledged_and_closes_websockets(self):
         self.guard(postLogoutRedirectUrl="/bye")
         for _ in range(10):
@@ -216,21 +206,6 @@ class Logins(Case):
                 self.assertEqual(ann.statuses(), [401] * 3, offset)
         self.assertFalse(self.provider.refreshes())
 
-    def test_a_valid_login_needs_no_quorum_and_a_logout_does(self):
-        self.guard()
-        ann = self.user()
-        self.assertEqual(ann.statuses(), [200] * 3)
-        self.addCleanup(self.start, *self.peers[1:])
-        for peer in self.peers[1:]:
-            peer.kill()
-        with ThreadPoolExecutor() as pool:
-            logout = pool.submit(ann.get, "/logout", method="DELETE")
-            while not logout.done():
-                started = time.monotonic()
-                self.assertEqual(ann.get().status, 200)
-                time.sleep(max(0, started + 0.2 - time.monotonic()))
-        self.assertEqual(logout.result().status, 503)
-
     def test_the_provider_and_operators_end_logins(self):
         name = self.guard(backchannelLogoutUrl="/ended", usernameClaim="name")
         self.provider.claims = {"name": "Ann \x1b[31m"}
@@ -255,14 +230,19 @@ class Logins(Case):
         self.command("logins", "end", "--user", "Bob", "--middleware", name)
         self.assertEqual(bob.statuses(), [401] * 3)
 
-    def test_a_session_slides_only_if_asked(self):
-        for slides in [True, False]:
-            self.guard(session={"expiry": 3, "sliding": slides})
-            ann, end = self.user(), time.monotonic() + 4
-            while time.monotonic() < end:
-                status = ann.get().status
-                time.sleep(0.2)
-            self.assertEqual(status, 200 if slides else 401)
+    def use_beyond_expiry(self, slides):
+        self.guard(session={"expiry": 3, "sliding": slides})
+        ann, end = self.user(), time.monotonic() + 4
+        while time.monotonic() < end:
+            status = ann.get().status
+            time.sleep(0.2)
+        self.assertEqual(status, 200 if slides else 401)
+
+    def test_a_session_slides_if_asked(self):
+        self.use_beyond_expiry(slides=True)
+
+    def test_a_session_does_not_slide_unless_asked(self):
+        self.use_beyond_expiry(slides=False)
 
     def test_cookie_attributes_csrf_and_the_login_url(self):
         self.guard(csrf={"headerName": "X-Csrf"}, loginUrl="/login", postLoginRedirectUrl="/home")
@@ -362,6 +342,37 @@ class Logins(Case):
         eventually(lambda: get("good").status == 503)
         self.provider.status, self.provider.introspected = None, {}
         self.assertEqual(get("good").status, 401)
+
+
+class LostPeers(Three):
+    ENVIRONMENT = {"PONTOON_TEST_WAIT_SECONDS_MAX": "3"}
+
+    def test_a_refresh_whose_peer_dies_is_not_repeated(self):
+        self.guard(clientConfig={"timeoutSeconds": 2})
+        self.provider.lifetime = 1
+        ann, self.provider.delay = self.user(), 1
+        time.sleep(1.2)
+        self.addCleanup(self.start, self.peers[0])
+        with ThreadPoolExecutor() as pool:
+            pool.submit(ann.get, peer=self.peers[0])
+            eventually(self.provider.refreshes)
+            self.peers[0].kill()
+        self.assertEqual((ann.statuses(), len(self.provider.refreshes())), ([401] * 2, 1))
+
+    def test_a_valid_login_needs_no_quorum_and_a_logout_does(self):
+        self.guard()
+        ann = self.user()
+        self.assertEqual(ann.statuses(), [200] * 3)
+        self.addCleanup(self.start, *self.peers[1:])
+        for peer in self.peers[1:]:
+            peer.kill()
+        with ThreadPoolExecutor() as pool:
+            logout = pool.submit(ann.get, "/logout", method="DELETE")
+            while not logout.done():
+                started = time.monotonic()
+                self.assertEqual(ann.get().status, 200)
+                time.sleep(max(0, started + 0.2 - time.monotonic()))
+        self.assertEqual(logout.result().status, 503)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,12 @@ class Case(unittest.TestCase):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.network = f"127.{random.randrange(128, 255)}.{random.randrange(255)}"
         self.peers: list[Any] = []
+        self.environment: dict[str, str] = {}
         (self.root / "secret").write_text(os.urandom(32).hex())
+
+    def cap_waits(self, seconds: int) -> None:
+        """Shortens the built-in timeouts of the peers that are added afterwards."""
+        self.environment["PONTOON_TEST_WAIT_SECONDS_MAX"] = str(seconds)
 
     def add_peer(self, *sources: Source, clustered: bool = True, providers: Json | None = None, **more: object) -> None:
         number = len(self.peers)
@@ -52,7 +57,7 @@ class Case(unittest.TestCase):
         # Providers must find nothing but the mocks.
         environment = {"KUBERNETES_SERVICE_HOST": "", "KUBECONFIG": "", "AWS_EC2_METADATA_DISABLED": "true"}
         environment.update(("AWS_ENDPOINT_URL", it.url) for it in sources if isinstance(it, Ecs))
-        self.peers.append(harness.Peer(self.root / name, startup, environment))
+        self.peers.append(harness.Peer(self.root / name, startup, environment | self.environment))
 
     def start(self, *peers: Any) -> None:
         for peer in peers or self.peers:

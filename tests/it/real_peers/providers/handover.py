@@ -2,6 +2,7 @@
 
 import time
 import unittest
+from datetime import datetime
 
 from case import Case
 from server import Fault, Source
@@ -81,6 +82,7 @@ class BrokenAtTheLeader(Three):
         self.hand_over(Knative)
 
     def test_a_silent_source_hands_over(self) -> None:
+        self.cap_waits(3)
         self.hand_over(Docker, Fault.SILENT)
 
 
@@ -145,17 +147,23 @@ class Elections(Three):
         self.until(self.leader, third)
 
     def test_a_peer_that_has_handed_over_cools_down(self) -> None:
+        # Without a cooldown, leadership would return after two or three checks, which are 2 s apart.
+        cooldown = 6
+        self.cap_waits(cooldown)
         (sources,) = self.serve(Http)
-        first, start = self.leader(), time.monotonic()
+        first = self.leader()
         sources[first].set_fault(Fault.DENIED)
         self.until(lambda: self.leader() != first)
         for peer, source in enumerate(sources):
             source.set_fault(Fault.NONE if peer == first else Fault.DENIED)
         self.until(self.leader, first)
-        self.assertGreater(time.monotonic() - start, 30)
+        self.until(lambda: self.handovers() >= 2)
+        lines = [line for peer in self.peers for line in peer.log().splitlines() if "handing over leadership" in line]
+        times = [datetime.fromisoformat(line.split()[0]).timestamp() for line in lines]
+        self.assertGreater(max(times) - min(times), cooldown, lines)
 
     def test_retained_routes_keep_their_guards_and_their_deadline_across_elections(self) -> None:
-        (sources,) = self.serve(Http, deletionGracePeriod="40s")
+        (sources,) = self.serve(Http, deletionGracePeriod="1h")
         for source in sources:
             source.set_sites("one", "two", "private")
         self.until(lambda: self.statuses(sources[0], "private"), {403})
@@ -173,6 +181,14 @@ class Elections(Three):
             self.until(lambda: "http" in self.problems("without most"))
             details.append(self.problems("without most"))
         self.assertEqual(details[0], details[1], "they name the deadline")
+        # A shorter period brings the inherited deadline forward.
+        for peer in self.peers:
+            peer.kill()
+            startup = peer.home / "pontoon.yml"
+            startup.write_text(startup.read_text().replace('"1h"', '"3s"'))
+        self.start()
+        self.until(lambda: any("the grace period has ended" in peer.log() for peer in self.peers))
+        self.until(lambda: self.statuses(sources[0], *sources[0].sites), {200})
         self.until(lambda: self.statuses(sources[0], "one", "private"), {404})
         self.until(self.problems, {})
 

@@ -66,6 +66,7 @@ class Outages(Case):
         self.survive(Fault.DENIED, ALL)
 
     def test_a_silent_connection_is_reported_and_replaced(self) -> None:
+        self.cap_waits(3)
         self.survive(Fault.SILENT, ALL)
 
     def test_a_source_that_restarts_empty_keeps_its_routes_but_a_deletion_applies(self) -> None:

@@ -75,11 +75,12 @@ def sized(data: bytes) -> bytes:
 
 class ZooKeeper(Store):
     OPTION = "zooKeeper"
+    SESSION_MS = 6000
     GET_DATA, PING, NO_NODE, NO_AUTH = 4, 11, -101, -102
 
     def converse(self, connection: Connection) -> None:
         connection.read(int.from_bytes(connection.read(4)))
-        connection.send(sized(struct.pack(">iiq", 0, 10000, 1) + sized(bytes(16))))
+        connection.send(sized(struct.pack(">iiq", 0, self.SESSION_MS, 1) + sized(bytes(16))))
         paths = [b"/traefik", b"/traefik/http/routers", b"/traefik/http/services"]
         notices = b"".join(sized(struct.pack(">iqiii", -1, -1, 0, 4, 3) + sized(path)) for path in paths)
         push(connection, (notices for _ in self.changes(self.version)))
