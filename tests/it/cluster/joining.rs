@@ -145,3 +145,16 @@ async fn a_machine_with_the_address_of_a_lost_peer_replaces_it() {
     assert!(String::from_utf8_lossy(&renamed.stderr).contains("--name edge-3"), "{renamed:?}");
     assert!(text(&run(&command).await).contains("It joins as edge-3,"));
 }
+
+#[tokio::test]
+async fn a_peer_that_has_only_just_gone_silent_is_replaced() {
+    let peers = Peers::serving("").await;
+    let token = token(&peers, &[]).await;
+    let victim = if peers.wait_leader(&ALL).await == 2 { 1 } else { 2 };
+    let name = format!("edge-{}", victim + 1);
+    let (_, rejected) = join(&peers, &name, &token).await;
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("a running peer"), "{rejected:?}");
+    peers.signal("STOP", &[victim]);
+    let (_, output) = join(&peers, &name, &token).await;
+    assert!(text(&output).contains(&format!("It joins as {name},")), "{output:?}");
+}

@@ -16,6 +16,7 @@ use pontoon_cluster::{
 use pontoon_config::value::read_text;
 use pontoon_startup::Startup;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 pub use self::dependencies::{Dependencies, Dependency};
@@ -28,6 +29,7 @@ pub const TTL_DEFAULT: Duration = Duration::from_hours(1);
 pub const USES_MAX: u32 = 100;
 /// Peers that a token names.
 const ADDRESSES_MAX: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TRIES_MAX: usize = 8;
 /// Most joins that can still be cancelled.
 const ATTEMPTS_MAX: usize = 128;
@@ -180,6 +182,7 @@ impl Admission {
         };
         let (startup, tokens, dependencies) =
             tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())??;
+        self.await_fresh_status(&application).await;
         let name = self.use_token(&terms, &application).await?;
         info!(name, %from, "a machine has received the setup for a join token");
         let status = self.cluster.status();
@@ -196,6 +199,25 @@ impl Admission {
             tokens,
         };
         serde_json::to_vec(&setup).map_err(|error| error.to_string())
+    }
+
+    /// Waits until each member with the machine's name or address has reported again, or counts as unreachable, which takes
+    /// a few seconds. One that has only just died must be replaced too, or the machine becomes a further voter beside it.
+    async fn await_fresh_status(&self, application: &Application) {
+        let started = Instant::now();
+        loop {
+            let (waited, status) = (started.elapsed(), self.cluster.status());
+            let is_uncertain = status.peers.iter().any(|peer| {
+                (peer.name == application.name || peer.address == application.advertise)
+                    && peer.name != status.name
+                    && peer.reachable
+                    && peer.last_contact_ms.is_some_and(|age| Duration::from_millis(age) > waited)
+            });
+            if !is_uncertain {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Counts one use, and returns the name that the machine gets.
