@@ -1,164 +1,230 @@
-//! Objects of the dynamic configuration without their secrets. A text is hidden unless its option is known to hold none.
-//!
-//! The support dump hides more: it goes to strangers, who are not to learn hosts and addresses either.
+//! Hides secrets in what the API shows. The marks in the schemas say where they are; what no schema describes is hidden too.
 
-use std::collections::HashSet;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use pontoon_cluster::PEOPLE;
 use pontoon_compile::source::split;
+use pontoon_config::secret::{Mark, Shape, is_reference};
+use pontoon_dynamic::Configuration;
+use pontoon_http::url::{LOGIN, REDACTED, map_secrets, redact, redact_in_text};
+use pontoon_middleware::plugin::Registry;
+use pontoon_middleware::plugin::config::{FILES, SECRET_URN};
 use serde_json::Value;
 
-use super::support::HIDDEN;
+use super::tokens::Role;
 
-/// Options whose texts are shown.
-const OPTIONS: &str = "\
-    accessControlAllowHeaders accessControlAllowMethods accessControlAllowOriginList accessControlAllowOriginListRegex \
-    accessControlExposeHeaders addAuthCookiesToResponse address allowOrigins allowedHosts alpnProtocols authRequestHeaders \
-    authResponseHeaders authResponseHeadersRegex authSigninURL certResolver checkPeriod cipherSuites clientAuthType \
-    contentSecurityPolicy contentSecurityPolicyReportOnly cookie curvePreferences customBrowserXSSValue \
-    customFrameOptionsValue defaultEncoding dialKeepAlive dialTimeout domain encodings endpoints entryPoints \
-    errorRequestHeaders except excludedContentTypes excludedIPs expression failureWindow fallback fallbackDuration \
-    featurePolicy flushInterval header headerField hostname hostsProxyHeaders idleConnTimeout ids includedContentTypes \
-    initialInterval interval main maxVersion method middlewares minVersion mode name names onNoQuorum options parentRefs \
-    path pathPrefix peerCertURI period permissionsPolicy pingTimeout port prefix prefixes query readIdleTimeout readTimeout \
-    realm recoveryDuration referrerPolicy regex remove replacement requestHeaderName requestHeaders resolver \
-    responseHeaderTimeout retryExpression rule ruleSyntax sameSite sans scheme scope serverName serversTransport service \
-    sourceRange sslHost status stores strategy terminationDelay timeout traceVerbosity trustDomain ttl type \
-    unhealthyInterval url writeTimeout cooldown fallbackOn idleTimeout model nativeFormats provider providerModel \
-    baseModel chatTools drop efforts keepAlive reasoning region sampling allowCountries asnHeader contentTypes countryHeader \
-    denyCountries duration exempt index precompressed rejectedBy root window";
 /// Headers whose values are shown.
-const HEADERS: &str = "\
+const PUBLIC_HEADERS: &str = "\
     Accept Accept-Encoding Access-Control-Allow-Origin Cache-Control Content-Security-Policy Content-Type Host \
     Referrer-Policy Server Strict-Transport-Security User-Agent Vary X-Content-Type-Options X-Forwarded-Host X-Forwarded-Port \
     X-Forwarded-Prefix X-Forwarded-Proto X-Frame-Options X-Robots-Tag";
-/// Options in whose query a key may stand.
-const URLS: [&str; 6] = ["address", "authSigninURL", "baseUrl", "path", "query", "url"];
+/// An option without a schema is hidden even from `admin` if its name has one of these endings.
+const CREDENTIAL_ENDINGS: [&str; 5] = ["key", "keys", "password", "secret", "token"];
 
-static SHOWN: LazyLock<HashSet<&str>> = LazyLock::new(|| OPTIONS.split(' ').collect());
+static DYNAMIC: LazyLock<Shape> =
+    LazyLock::new(|| Shape::new(&schemars::schema_for!(Configuration)));
 
-/// An object without its secrets.
-pub(super) fn masked(object: &Value) -> Value {
-    option("", "", object)
+/// The shape of the objects of a kind, such as `http/services`. A name may follow, as in the key of an entry.
+pub(super) fn shape_of(kind: &str) -> &'static Shape {
+    match kind.split('/').take(2).fold(&*DYNAMIC, Shape::member) {
+        Shape::Map(object) => object,
+        certificate => certificate,
+    }
 }
 
-/// Hides the secrets in a service or middleware as Traefik's calls show it, if it was written through the API.
-pub(super) fn hide_written(name: &str, element: &mut Value) {
-    let Some(fields) = element.as_object_mut().filter(|_| split(name).1 == PEOPLE) else { return };
-    for (key, value) in fields {
-        match (key.as_str(), &*value) {
-            ("serverStatus" | "serverState", Value::Object(servers)) => {
-                let masked = |(url, it): (&String, &Value)| (server(url), it.clone());
-                *value = servers.iter().map(masked).collect();
+/// Where a secret is within its object.
+pub(super) struct Location<'a> {
+    /// The names that lead to it, without list indexes.
+    pub(super) path: &'a [String],
+    /// For a part of a URL: the whole URL, and the name of the part.
+    pub(super) in_url: Option<[&'a str; 2]>,
+}
+
+/// Hides what one caller may not see.
+#[derive(Clone, Default)]
+pub(super) struct Masker {
+    /// Without it, all options of plugins are hidden.
+    pub(super) plugins: Option<Arc<Registry>>,
+    pub(super) role: Option<Role>,
+}
+
+impl Masker {
+    pub(super) fn is_admin(&self) -> bool {
+        self.role == Some(Role::Admin)
+    }
+
+    /// Replaces each secret of an object that was written through the API.
+    pub(super) fn replace(
+        &self,
+        shape: &Shape,
+        object: &mut Value,
+        replace: &mut dyn FnMut(&Location<'_>, &Value) -> String,
+    ) {
+        walk(self.plugins.as_deref(), shape, object, &mut |path, shape, leaf| {
+            self.replace_leaf(path, shape, leaf, replace);
+        });
+    }
+
+    /// Puts [`REDACTED`] in the place of each secret, and of all that a provider may have read from files.
+    pub(super) fn redact(&self, shape: &Shape, mut object: Value) -> Value {
+        walk(self.plugins.as_deref(), shape, &mut object, &mut |path, shape, leaf| {
+            self.redact_leaf(path, shape, leaf);
+        });
+        object
+    }
+
+    /// Redacts the object `name` as Traefik's endpoints show it, with its options and its status side by side.
+    pub(super) fn redact_element(&self, kind: &str, name: &str, mut element: Value) -> Value {
+        // No option of a plugin that was written with a token is shown without one.
+        let plugins =
+            self.plugins.as_deref().filter(|_| self.role.is_some() || split(name).1 != PEOPLE);
+        let options = shape_of(kind);
+        walk(plugins, options, &mut element, &mut |path, shape, leaf| {
+            let is_status =
+                path.first().is_some_and(|name| matches!(options.member(name), Shape::Unknown));
+            if is_status && !self.is_admin() {
+                redact_status_leaf(path, leaf);
+            } else if !is_status && !kind.ends_with("/routers") {
+                self.redact_leaf(path, shape, leaf);
             }
-            (_, Value::Object(_)) => *value = option("", key, value),
-            _ => {}
+        });
+        for name in ["serverStatus", "serverState"].into_iter().filter(|_| !self.is_admin()) {
+            if let Some(Value::Object(servers)) = element.get_mut(name) {
+                let all = std::mem::take(servers).into_iter();
+                servers.extend(all.map(|(url, status)| (redact(&url).into_owned(), status)));
+            }
+        }
+        element
+    }
+
+    fn redact_leaf(&self, path: &[String], shape: &Shape, leaf: &mut Value) {
+        let is_file = matches!(shape, Shape::Marked(Mark::File | Mark::PrivateFile));
+        let shape = if is_file { &Shape::Marked(Mark::Credential) } else { shape };
+        self.replace_leaf(path, shape, leaf, &mut |_, _| REDACTED.to_owned());
+    }
+
+    fn replace_leaf(
+        &self,
+        path: &[String],
+        shape: &Shape,
+        leaf: &mut Value,
+        replace: &mut dyn FnMut(&Location<'_>, &Value) -> String,
+    ) {
+        if leaf.as_str().is_some_and(|text| text.is_empty() || text.starts_with(SECRET_URN)) {
+            return;
+        }
+        let text = leaf.as_str().unwrap_or_default();
+        let mark = mark_of(path, shape, leaf);
+        let is_hidden = match mark {
+            Mark::Credential => true,
+            Mark::Reference => !is_reference(text),
+            _ if self.is_admin() => false,
+            Mark::Private | Mark::PrivateFile | Mark::Plugins => true,
+            Mark::Headers => !path.last().is_some_and(|name| {
+                PUBLIC_HEADERS.split(' ').any(|public| public.eq_ignore_ascii_case(name))
+            }),
+            // One PEM file may hold both a certificate and its key.
+            Mark::Public | Mark::File | Mark::Url | Mark::CredentialUrl => {
+                text.contains("PRIVATE KEY-----")
+            }
+        };
+        let is_url = mark == Mark::CredentialUrl || (mark == Mark::Url && !self.is_admin());
+        if is_hidden {
+            *leaf = replace(&Location { path, in_url: None }, leaf).into();
+        } else if (is_url && leaf.is_string()) || (text.contains("://") && !self.is_admin()) {
+            let masked = map_secrets(text, |part, secret| {
+                if is_url || part == LOGIN {
+                    replace(&Location { path, in_url: Some([text, part]) }, &secret.into())
+                } else {
+                    secret.to_owned()
+                }
+            });
+            *leaf = masked.into();
         }
     }
 }
 
-/// Hides the secrets in the server URLs of services that were written through the API, in a flow or a list of servers.
-pub(super) fn hide_written_servers(value: &mut Value) {
-    let is_written =
-        |key| value.get(key).and_then(Value::as_str).is_some_and(|it| split(it).1 == PEOPLE);
-    let hide = |url: Option<&mut Value>| {
-        if let Some(Value::String(url)) = url {
-            *url = server(url);
-        }
+fn mark_of(path: &[String], shape: &Shape, leaf: &Value) -> Mark {
+    let is_credential = |name: &String| {
+        CREDENTIAL_ENDINGS.iter().any(|ending| name.to_ascii_lowercase().ends_with(ending))
     };
-    if is_written("service") {
-        hide(value.get_mut("server"));
-    } else if is_written("name") {
-        let servers = value.get_mut("servers").and_then(Value::as_array_mut);
-        servers.into_iter().flatten().for_each(|server| hide(server.get_mut("url")));
+    let is_in_plugin = path.first().is_some_and(|kind| kind == "plugin");
+    match shape {
+        Shape::Marked(mark) => *mark,
+        Shape::Scalar => Mark::Public,
+        // A label that only enables a plugin.
+        Shape::Struct(_) | Shape::Map(_) if leaf == "true" => Mark::Public,
+        // To YAML, a line `token:sk-1` without a space is a string in the place of all options.
+        Shape::Struct(_) | Shape::Map(_) => Mark::Credential,
+        Shape::Unknown if path.get(2).is_some_and(|name| name == FILES) => Mark::Public,
+        Shape::Unknown if path.iter().skip(2).any(is_credential) => Mark::Credential,
+        Shape::Unknown if leaf.is_number() && !is_in_plugin => Mark::Public,
+        Shape::Unknown => Mark::Private,
     }
+}
+
+/// Redacts the URLs in a report on servers or routes.
+pub(super) fn redact_status(status: &mut Value) {
+    each_leaf(status, &mut redact_status_leaf);
+}
+
+fn redact_status_leaf(path: &[String], leaf: &mut Value) {
+    let Value::String(text) = leaf else { return };
+    *text = match path.last().map(String::as_str) {
+        // The URL that the caller has asked about.
+        Some("url") if path.len() == 1 => return,
+        Some("url" | "server") => redact(text).into_owned(),
+        _ => redact_in_text(text).into_owned(),
+    };
+}
+
+/// Visits each string and number, with the names that lead to it.
+pub(super) fn each_leaf(value: &mut Value, visit: &mut dyn FnMut(&[String], &mut Value)) {
+    walk(None, &Shape::Unknown, value, &mut |path, _, leaf| visit(path, leaf));
+}
+
+type Visit<'a> = dyn FnMut(&[String], &Shape, &mut Value) + 'a;
+
+fn walk(plugins: Option<&Registry>, shape: &Shape, value: &mut Value, visit: &mut Visit<'_>) {
+    descend(plugins, &mut Vec::new(), shape, value, visit);
+}
+
+fn descend(
+    plugins: Option<&Registry>,
+    path: &mut Vec<String>,
+    shape: &Shape,
+    value: &mut Value,
+    visit: &mut Visit<'_>,
+) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(hide_written_servers),
-        Value::Object(fields) => fields.values_mut().for_each(hide_written_servers),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
-
-/// A server's URL as callers without a token see it.
-pub(super) fn server(url: &str) -> String {
-    without_query(&without_login(url))
-}
-
-/// Where two objects differ although they look the same when masked, such as `basicAuth.users`.
-pub(super) fn hidden_changes(before: &Value, after: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    compare(&mut Vec::new(), [before, after, &masked(before), &masked(after)], &mut found);
-    found
-}
-
-fn compare<'a>(path: &mut Vec<&'a str>, versions: [&'a Value; 4], found: &mut Vec<String>) {
-    let [before, after, shown_before, shown_after] = versions;
-    if let Value::Object(members) = before {
-        for name in members.keys() {
-            path.push(name);
-            compare(path, versions.map(|one| one.get(name).unwrap_or(&Value::Null)), found);
-            path.pop();
-        }
-    } else if before != after && shown_before == shown_after {
-        found.push(path.join("."));
-    }
-}
-
-/// The value of the option `name`, which stands in `parent`.
-fn option(parent: &str, name: &str, value: &Value) -> Value {
-    // Below these the names are the user's, and say nothing even where they are those of options.
-    let holds_headers = matches!(
-        (parent, name),
-        ("healthCheck" | "targets", "headers") | ("headers", _) | (_, "set" | "add")
-    );
-    match value {
-        _ if name == "plugin" => hidden(value),
-        Value::Object(members) if holds_headers => {
-            members.iter().map(|(name, value)| (name, header(name, value))).collect()
+        Value::Null | Value::Bool(_) => {}
+        Value::String(_) | Value::Number(_) => visit(path, shape, value),
+        Value::Array(items) => {
+            for item in items {
+                descend(plugins, path, shape, item, visit);
+            }
         }
         Value::Object(members) => {
-            members.iter().map(|(inner, value)| (inner, option(name, inner, value))).collect()
+            for (mut name, mut member) in std::mem::take(members) {
+                // To YAML, `{token:sk-1}` without a space is a name that has no value.
+                if member.is_null() && name.contains([':', '=']) {
+                    let mut leaf = Value::String(name);
+                    visit(path, &Shape::Marked(Mark::Credential), &mut leaf);
+                    name = leaf.as_str().unwrap_or_default().into();
+                }
+                let of_plugin;
+                let inner = if matches!(shape, Shape::Marked(Mark::Plugins)) {
+                    of_plugin = plugins.and_then(|plugins| plugins.shape(&name));
+                    of_plugin.as_deref().unwrap_or(&Shape::Unknown)
+                } else {
+                    shape.member(&name)
+                };
+                path.push(name);
+                descend(plugins, path, inner, &mut member, visit);
+                members.extend(path.pop().map(|name| (name, member)));
+            }
         }
-        Value::Array(items) => items.iter().map(|item| option(parent, name, item)).collect(),
-        Value::String(text) if URLS.contains(&name) => without_query(&without_login(text)).into(),
-        Value::String(text) if SHOWN.contains(name) => without_login(text).into(),
-        Value::String(_) => hidden(value),
-        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
     }
-}
-
-fn header(name: &str, value: &Value) -> Value {
-    let shown = HEADERS.split(' ').any(|known| known.eq_ignore_ascii_case(name));
-    if shown { value.clone() } else { hidden(value) }
-}
-
-/// The shape of a value, without its texts and numbers.
-fn hidden(value: &Value) -> Value {
-    match value {
-        Value::String(text) if text.is_empty() => value.clone(),
-        Value::String(_) | Value::Number(_) => HIDDEN.into(),
-        Value::Array(items) => items.iter().map(hidden).collect(),
-        Value::Object(members) => {
-            members.iter().map(|(name, value)| (name, hidden(value))).collect()
-        }
-        Value::Null | Value::Bool(_) => value.clone(),
-    }
-}
-
-/// A URL without the values of its parameters.
-fn without_query(text: &str) -> String {
-    let Some((path, query)) = text.split_once('?') else { return text.to_owned() };
-    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
-        Some((name, _)) => format!("{name}={HIDDEN}"),
-        None => pair.to_owned(),
-    });
-    format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
-}
-
-/// A URL without the name and the password in it.
-fn without_login(text: &str) -> String {
-    pontoon_http::url::replace_login(text, &format!("{HIDDEN}@")).into_owned()
 }
 
 #[cfg(test)]
@@ -167,52 +233,37 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn secrets_are_not_told() {
-        let object = json!({
-            "basicAuth": {"users": ["ann:$apr1$x"], "realm": "shop", "removeHeader": true},
-            "headers": {"customRequestHeaders": {"Authorization": "Bearer x", "X-Shop": "1"}},
-            "forwardAuth": {"address": "http://ann:pw@auth/x?a@b", "tls": {"key": "MIGH", "ca": ""}},
-            "certFile": "-----BEGIN", "password": "pw", "stores": ["a"],
-        });
-        let expected = json!({
-            "basicAuth": {"users": ["xxxx"], "realm": "shop", "removeHeader": true},
-            "headers": {"customRequestHeaders": {"Authorization": "xxxx", "X-Shop": "xxxx"}},
-            "forwardAuth": {"address": "http://xxxx@auth/x?a@b", "tls": {"key": "xxxx", "ca": ""}},
-            "certFile": "xxxx", "password": "xxxx", "stores": ["a"],
-        });
-        assert_eq!(masked(&object), expected);
+    fn redacted(role: Role, object: Value) -> Value {
+        Masker { plugins: None, role: Some(role) }.redact(shape_of("http/middlewares"), object)
     }
 
     #[test]
-    fn what_nobody_listed_is_hidden_and_its_change_is_told() {
+    fn marked_and_unknown_options_are_hidden_below_admin() {
         let object = |secret: &str| {
             json!({
-                "address": format!("http://auth/?key={secret}"),
-                "headers": {"customRequestHeaders": {"name": secret, "cache-control": "no-store"}},
-                "healthCheck": {"headers": {"cookie": secret}, "interval": "2s"},
+                "basicAuth": {"users": [secret], "realm": "shop", "removeHeader": true},
+                "forwardAuth": {"address": format!("http://{secret}@auth/?key={secret}")},
+                "headers": {"customRequestHeaders": {"Policy": secret, "referrer-policy": "origin"}},
                 "novel": [secret],
                 "plugin": {"guard": {"url": secret, "on": true}},
             })
         };
-        assert_eq!(masked(&object("hush")), object(HIDDEN));
-        assert_eq!(masked(&json!({"plugin": {"pin": 1234}})), json!({"plugin": {"pin": HIDDEN}}));
-        assert_eq!(
-            hidden_changes(&object("old"), &object("new")),
-            [
-                "address",
-                "headers.customRequestHeaders.name",
-                "healthCheck.headers.cookie",
-                "novel",
-                "plugin.guard.url"
-            ]
-        );
-        assert!(hidden_changes(&json!({"rule": "a"}), &json!({"rule": "b"})).is_empty());
+        assert_eq!(redacted(Role::Write, object("hush")), object(REDACTED));
+        assert_eq!(redacted(Role::Admin, object("hush")), object("hush"));
+        let pin = |pin: Value| json!({"plugin": {"guard": {"pin": pin}}});
+        assert_eq!(redacted(Role::Read, pin(1234.into())), pin(REDACTED.into()));
     }
 
+    /// A container's label can name any file.
     #[test]
-    fn a_header_is_shown_by_its_whole_name() {
-        assert_eq!(header("referrer-policy", &json!("origin")), "origin");
-        assert_eq!(header("Policy", &json!("signed")), HIDDEN);
+    fn files_and_credentials_are_hidden_from_admin_too() {
+        let object = |secret: &str| {
+            json!({
+                "basicAuth": {"usersFile": secret, "realm": "shop"},
+                "forwardAuth": {"tls": {"ca": secret, "key": secret, "cert": ""}},
+                "plugin": {"guard": {"apiKey": secret}},
+            })
+        };
+        assert_eq!(redacted(Role::Admin, object("hush")), object(REDACTED));
     }
 }

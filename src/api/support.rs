@@ -1,17 +1,22 @@
-//! `/api/support-dump`: version, startup and runtime configuration as an archive, without what is nobody's business.
+//! `/api/support-dump`: the version and the anonymized startup and runtime configuration, as an archive.
 //!
-//! Traefik: API, support dump. Differs: the runtime configuration is anonymised, too.
+//! Traefik: API, support dump. Differs: the runtime configuration is anonymized, too.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderValue, header};
+use pontoon_config::secret::Shape;
+use pontoon_config::value::Duration;
+use pontoon_http::url::REDACTED;
 use pontoon_http::{Body, Response};
-use serde_json::{Map, Value};
+use schemars::{JsonSchema, Schema, schema_for};
+use serde::Serialize;
+use serde_json::Value;
 
-/// What stands for a text that is not shown.
-pub(super) const HIDDEN: &str = "xxxx";
+use super::mask::{Masker, each_leaf};
+
 /// Keys whose texts say how things are connected and chosen, never where they are or who may use them.
 const SHOWN: [&str; 24] = [
     "codename",
@@ -39,48 +44,69 @@ const SHOWN: [&str; 24] = [
     "usedBy",
     "using",
 ];
-/// Maps whose keys are addresses.
-const KEYS_HIDDEN: [&str; 2] = ["serverStatus", "serverState"];
 
-/// `value` with its texts hidden, but for those under [`SHOWN`] keys and durations. Numbers, truth values and the names
-/// of objects stay.
-pub fn anonymous(value: &Value) -> Value {
-    hide("", value)
+/// The startup configuration, whose type this crate does not know.
+pub struct StartupOptions {
+    values: Value,
+    pub(super) schema: fn() -> Schema,
 }
 
-fn hide(key: &str, value: &Value) -> Value {
-    match value {
-        Value::String(text) if SHOWN.contains(&key) || is_duration(text) => value.clone(),
-        Value::String(_) => HIDDEN.into(),
-        Value::Array(items) => items.iter().map(|item| hide(key, item)).collect(),
-        Value::Object(fields) if KEYS_HIDDEN.contains(&key) => {
-            let numbered = fields.values().enumerate();
-            Value::Object(
-                numbered.map(|(n, value)| (format!("{HIDDEN}{n}"), value.clone())).collect(),
-            )
+impl StartupOptions {
+    pub fn new<T: Serialize + JsonSchema>(options: &T) -> Self {
+        Self {
+            values: serde_json::to_value(options).unwrap_or_default(),
+            schema: || schema_for!(T),
         }
-        Value::Object(fields) => {
-            let fields = fields.iter().map(|(key, value)| (key.clone(), hide(key, value)));
-            Value::Object(fields.collect::<Map<_, _>>())
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
+    }
+
+    pub(super) fn redacted(&self) -> Value {
+        Masker::default().redact(&Shape::new(&(self.schema)()), self.values.clone())
     }
 }
 
-/// As Go writes them: `1m30s`, `100ms`.
-fn is_duration(text: &str) -> bool {
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-    let unit_first = ["ns", "µs", "us", "ms", "s", "m", "h"];
-    rest.len() < text.len()
-        && text.len() <= 24
-        && text.ends_with(['s', 'm', 'h'])
-        && text.chars().all(|c| c.is_ascii_digit() || "nuµmsh.".contains(c))
-        && unit_first.iter().any(|unit| rest.starts_with(unit))
+/// Removes hosts, addresses and rules from a configuration whose secrets are already redacted: a dump goes to strangers.
+pub(super) fn anonymize(mut value: Value) -> Value {
+    each_leaf(&mut value, &mut |path, leaf| {
+        let is_shown = path.last().is_some_and(|name| SHOWN.contains(&name.as_str()));
+        if !is_shown && leaf.as_str().is_some_and(|text| !is_duration(text)) {
+            *leaf = REDACTED.into();
+        }
+    });
+    for (name, field) in
+        members(&mut value).flat_map(|it| members(it.1)).flat_map(|it| members(it.1))
+    {
+        if name == "serverStatus" || name == "serverState" {
+            let servers = members(field).enumerate();
+            *field =
+                servers.map(|(n, (_, status))| (format!("{REDACTED}{n}"), status.take())).collect();
+        }
+    }
+    value
 }
 
-/// The answer: an archive of `files`, by name.
-pub(super) fn dump(files: &[(&str, Vec<u8>)], seconds: u64) -> Response {
-    let archive = gzip(&tar(files, seconds));
+fn members(value: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
+    value.as_object_mut().into_iter().flatten()
+}
+
+fn is_duration(text: &str) -> bool {
+    text.ends_with(['s', 'm', 'h']) && text.parse::<Duration>().is_ok()
+}
+
+/// Responds with an archive of `files`, by name.
+pub(super) fn dump(files: &[(&str, Value)], modified_secs: u64) -> io::Result<Response> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, content) in files {
+        let content = content.to_string();
+        let mut header = tar::Header::new_ustar();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(modified_secs);
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, name, content.as_bytes())?;
+    }
+    let archive = gzip(&archive.into_inner()?);
     let mut response = Response::new(Body::from(bytes::Bytes::from(archive)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/gzip"));
@@ -88,42 +114,7 @@ pub(super) fn dump(files: &[(&str, Vec<u8>)], seconds: u64) -> Response {
         header::CONTENT_DISPOSITION,
         HeaderValue::from_static("attachment; filename=support-dump.tar.gz"),
     );
-    response
-}
-
-/// POSIX.1-1988 `ustar`: names are short, files are regular and readable by their owner alone.
-fn tar(files: &[(&str, Vec<u8>)], seconds: u64) -> Vec<u8> {
-    const BLOCK: usize = 512;
-    let mut archive = Vec::new();
-    for (name, content) in files {
-        let mut head = Vec::with_capacity(BLOCK);
-        let mut field = |text: &str, width: usize| {
-            let end = head.len() + width;
-            head.extend(text.bytes().take(width));
-            head.resize(end, 0);
-        };
-        field(name, 100);
-        field("0000600", 8);
-        field("0000000", 8);
-        field("0000000", 8);
-        field(&format!("{:011o}", content.len()), 12);
-        field(&format!("{seconds:011o}"), 12);
-        // The checksum is counted with blanks in its own place.
-        field("        ", 8);
-        field("0", 1);
-        field("", 100);
-        field("ustar", 6);
-        field("00", 2);
-        head.resize(BLOCK, 0);
-        let sum: u32 = head.iter().copied().map(u32::from).sum();
-        archive.extend(head.iter().take(148));
-        archive.extend(format!("{sum:06o}\0 ").bytes());
-        archive.extend(head.iter().skip(156));
-        archive.extend(content);
-        archive.resize(archive.len().next_multiple_of(BLOCK), 0);
-    }
-    archive.resize(archive.len() + 2 * BLOCK, 0);
-    archive
+    Ok(response)
 }
 
 pub(super) fn gzip(content: &[u8]) -> Vec<u8> {
@@ -141,7 +132,7 @@ mod tests {
 
     #[test]
     fn what_could_identify_is_hidden_and_what_explains_stays() {
-        let shown = anonymous(&json!({
+        let shown = anonymize(json!({
             "entryPoints": {"web": {"address": ":80", "transport": {"idleTimeout": "3m0s"}}},
             "providers": {"redis": {"password": "hush", "endpoints": ["10.0.0.1:6379"], "db": 3}},
             "api": {"insecure": true},
@@ -168,19 +159,5 @@ mod tests {
         for text in ["", "s", "hush", "10", "ms", "10.0.0.1", "1mX"] {
             assert!(!is_duration(text), "{text}");
         }
-    }
-
-    #[test]
-    fn an_archive_is_made_of_blocks() {
-        let archive = tar(&[("a", b"hello".to_vec())], 0);
-        assert_eq!(archive.len(), 512 * 4);
-        assert_eq!(&archive[512..517], b"hello");
-        assert_eq!(&archive[257..262], b"ustar");
-        let sum: u32 = archive[..512]
-            .iter()
-            .enumerate()
-            .map(|(at, byte)| if (148..156).contains(&at) { 32 } else { u32::from(*byte) })
-            .sum();
-        assert_eq!(&archive[148..154], format!("{sum:06o}").as_bytes());
     }
 }

@@ -116,7 +116,7 @@ STRUCTS = {
     "outside_networks": "OutsideNetworks",
     "by_marker": "ByMarker",
 }
-RUST_SCALARS = {"String|Duration": "string", "bool": "boolean", r"[ui](\d+|size)": "integer", "Value|Poke": "object"}
+RUST_SCALARS = {"String|Secret|Duration": "string", "bool": "boolean", r"[ui](\d+|size)": "integer", "Value|Poke": "object"}
 
 
 def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:
@@ -130,7 +130,7 @@ def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:
         modules.setdefault((file, function), []).append(module)
     for (file, function), names in modules.items():
         source = read(f"adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
-        yield names, rust_schema(source + read("middleware/rewrite_body.rs"), STRUCTS.get(function, "Options"))
+        yield names, rust_schema(source + read("middleware/rewrite_body.rs"), STRUCTS.get(function.lower(), "Options"))
 
 
 def table_schema(section: str) -> Schema:

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: certificate resolvers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, FileOrContent, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -156,6 +157,7 @@ pub struct Fallback {
 #[serde(rename_all = "camelCase", default)]
 pub struct OnDemand {
     /// URL that is requested with `?domain=NAME`; a 2xx status allows the name. Default: none.
+    #[schemars(transform = Mark::Url)]
     pub(crate) ask: String,
     /// Allows the names added with `pontoon certificate allow`. Default: false.
     pub allow_list: bool,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -31,6 +32,7 @@ pub struct Cluster {
     /// `secret` of `dataDir`.
     pub secret: Secret,
     /// File with the secret; the first line is used, further ones are still accepted. Read only at startup.
+    #[schemars(transform = Mark::Public)]
     pub secret_file: String,
     /// Names and addresses of the peers that form a new cluster once all of them are up. Must be equal on all of them. A
     /// peer that starts without data joins the cluster if it already exists.

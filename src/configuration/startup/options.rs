@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::size::ByteSize;
 use pontoon_config::value::{Duration, FileOrContent};
 use pontoon_middleware::plugin::OnFailure;
@@ -60,6 +61,16 @@ pub struct Plan {
     /// until it has compiled. Default: 10 s. Pontoon extension.
     #[default(Duration::from_secs(10))]
     pub startup_timeout: Duration,
+}
+
+/// `bodies`: request and response bodies that are held in memory.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Bodies {
+    /// Memory for all of them on this peer, at least 1Mi. Beyond it, guards respond with 503, and copies for retries, failover,
+    /// mirrors and caches are given up. Default: a quarter of the container's or machine's memory, up to 1Gi. Pontoon extension.
+    pub max_memory: Option<ByteSize>,
 }
 
 /// `spiffe`.
@@ -178,6 +189,7 @@ pub struct Api {
     /// Enables endpoints that change the configuration; requires `tokenFile`, `login` or a cluster. Default: false. Pontoon extension.
     pub writable: bool,
     /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
+    #[schemars(transform = Mark::Public)]
     pub token_file: String,
     /// Gives roles to users who have logged in through `plugin.oidc`. Default: none. Pontoon extension.
     pub login: Option<ApiLogin>,
@@ -248,6 +260,7 @@ pub struct Plugin {
     /// Version. Required for plugins from the catalog.
     pub version: String,
     /// Pontoon extension. Path or URL of a `.wasm` file or an archive; one peer fetches it for all. Default: located by `moduleName`.
+    #[schemars(transform = Mark::Url)]
     pub source: String,
     /// SHA-256 of the archive or `.wasm` file. Differs: it is required, except for built-in plugins and those in `./plugins-local`.
     pub hash: String,

@@ -1,20 +1,22 @@
 //! `dtomlinson91/traefik-api-key-middleware`: admits requests with one of the listed keys.
 
 use http::StatusCode;
+use pontoon_config::value::Secret;
 use pontoon_middleware::plugin::config::SECRET_URN;
 use pontoon_middleware::{BuildError, Shared, because, optional_header};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::{Context, real_ip, respond, wrap};
+use crate::{Adapter, Context, real_ip, respond, wrap};
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
-    keys: Vec<String>,
+    keys: Vec<Secret>,
     #[default(true)]
     authentication_header: bool,
     #[default("X-API-KEY".to_owned())]
@@ -27,10 +29,16 @@ struct Options {
     remove_headers_on_success: bool,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     if options.keys.is_empty()
-        || options.keys.iter().any(|key| key.trim().is_empty() || key.starts_with(SECRET_URN))
+        || options
+            .keys
+            .iter()
+            .map(Secret::expose)
+            .any(|key| key.trim().is_empty() || key.starts_with(SECRET_URN))
     {
         return Err(BuildError::option(
             "keys",
@@ -38,7 +46,7 @@ pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
         ));
     }
     // Comparing digests takes a time that says nothing about the keys.
-    let keys: Vec<_> = options.keys.iter().map(|key| Sha256::digest(key.trim())).collect();
+    let keys: Vec<_> = options.keys.iter().map(|key| Sha256::digest(key.expose().trim())).collect();
     let plain = optional_header("authenticationHeaderName", &options.authentication_header_name)?
         .filter(|_| options.authentication_header);
     let bearer = optional_header("bearerHeaderName", &options.bearer_header_name)?

@@ -9,25 +9,28 @@ use async_trait::async_trait;
 use http::header::{CONTENT_TYPE, HOST, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_config::secret::Mark;
 use pontoon_http::fields::canonical;
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response, cookies, plain_text};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{BuildError, Middleware, Next, Shared, because, optional_header};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::endpoint::{Answer, Endpoint, Error};
-use crate::{Context, real_ip, respond};
+use crate::{Adapter, Context, real_ip, respond};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Pangolin expects a port after `requestIp` from versions before 1.3.1.
 const VERSION: &str = "1.6.0";
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     disable_forward_auth: bool,
+    #[schemars(transform = Mark::Url)]
     api_base_url: String,
     user_session_cookie_name: String,
     resource_session_request_param: String,
@@ -77,7 +80,9 @@ struct ClientError {
     body: Option<String>,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     let required = [
         ("apiBaseUrl", &options.api_base_url),

@@ -3,17 +3,20 @@
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use pontoon_middleware::{BuildError, Shared, rewrite};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, respond, wrap};
+use crate::{Adapter, Context, respond, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Options {
     regex: Vec<String>,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     let patterns = options
         .regex

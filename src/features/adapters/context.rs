@@ -7,12 +7,28 @@ use pontoon_config::decode::{self, Root};
 use pontoon_config::node::{Document, Format};
 use pontoon_config::value::FileOrContent;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
+use schemars::{JsonSchema, Schema, schema_for};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::Adapters;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+type Build = fn(&Context<'_>) -> Result<Shared, BuildError>;
+
+/// The equivalent of one Go plugin.
+#[derive(Clone, Copy)]
+pub(crate) struct Adapter {
+    pub(crate) build: Build,
+    pub(crate) schema: fn(&Adapters) -> Option<Schema>,
+}
+
+impl Adapter {
+    pub(crate) const fn new<Options: JsonSchema>(build: Build) -> Self {
+        Self { build, schema: |_| Some(schema_for!(Options)) }
+    }
+}
 
 pub(crate) struct Context<'a> {
     pub(crate) core: &'a BuildContext<'a>,

@@ -30,7 +30,7 @@ use self::captcha::Captcha;
 use self::options::{Mode, Options};
 use self::page::Page;
 use self::streams::Subscription;
-use crate::{Context, real_ip, respond, wrap};
+use crate::{Adapter, Context, real_ip, respond, wrap};
 
 pub(crate) use self::streams::Streams;
 
@@ -40,7 +40,9 @@ const CACHED_MAX: usize = 100_000;
 /// The error says why no decision can be had.
 type Decided = Result<Option<Remedy>, Arc<str>>;
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "rediscache"])?;
     if !options.enabled {
         context.warn_if_enabled_is_omitted();

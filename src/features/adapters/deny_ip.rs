@@ -3,17 +3,20 @@
 use http::StatusCode;
 use pontoon_http::client_address;
 use pontoon_middleware::{BuildError, Shared, source};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, real_ip, respond, wrap};
+use crate::{Adapter, Context, real_ip, respond, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     ip_deny_list: Vec<String>,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let denied = source::networks("ipDenyList", &context.options::<Options>(&[])?.ip_deny_list)?;
     if denied.as_slice().is_empty() {
         return Err(BuildError::option("ipDenyList", "must list an address or a network"));

@@ -14,11 +14,12 @@ use pontoon_middleware::statuses::Statuses;
 use pontoon_middleware::{BuildError, Middleware, Next, Shared, optional_header, rewrite, source};
 use pontoon_options::options;
 use regex::Regex;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, real_ip, respond, wrap};
+use crate::{Adapter, Context, real_ip, respond, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     allowlist: List,
@@ -29,21 +30,21 @@ struct Options {
     source_criterion: SourceCriterion,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct List {
     ip: Vec<String>,
     files: Vec<String>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct SourceCriterion {
     request_header_name: String,
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 struct Rules {
     #[default(true)]
@@ -57,7 +58,7 @@ struct Rules {
     urlregexps: Vec<UrlRule>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct UrlRule {
     regexp: String,
@@ -76,7 +77,9 @@ fn networks(
     source::networks(option, &entries)
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "enableblocklogs"])?;
     let rules = &options.rules;
     if !rules.enabled {

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use pontoon_config::value::Secret;
 use pontoon_http::geo::{self, Country, Missing};
 use pontoon_http::networks::Networks;
 use pontoon_middleware::{BuildError, Shared, reject_status, source, unavailable};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
 use crate::geoblock::{addresses, listed_countries};
-use crate::{Context, respond, wrap};
+use crate::{Adapter, Context, respond, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     enabled: bool,
@@ -24,7 +26,7 @@ struct Options {
     allow_private: bool,
     disallowed_status_code: u16,
     ban_html_file_path: String,
-    bypass_headers: BTreeMap<String, String>,
+    bypass_headers: BTreeMap<String, Secret>,
 }
 
 struct Lists {
@@ -60,7 +62,9 @@ impl Lists {
     }
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "database", "baniferror"])?;
     if !options.enabled {
         context.warn_if_enabled_is_omitted();
@@ -96,7 +100,7 @@ pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
         if options
             .bypass_headers
             .iter()
-            .any(|(name, secret)| !secret.is_empty() && is_given(name, secret))
+            .any(|(name, secret)| !secret.is_empty() && is_given(name, secret.expose()))
         {
             return None;
         }

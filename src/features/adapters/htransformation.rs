@@ -2,29 +2,34 @@
 
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use pontoon_config::secret::Mark;
 use pontoon_http::fields::canonical;
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::rewrite::{self, Rewrite};
 use pontoon_middleware::{BuildError, Shared, optional_header};
 use regex::Regex;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, respond, rewrite_headers, wrap};
+use crate::{Adapter, Context, respond, rewrite_headers, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Options {
     rules: Vec<Written>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Written {
     name: String,
     r#type: String,
     header: String,
+    #[schemars(transform = Mark::Private)]
     value: String,
+    #[schemars(transform = Mark::Private)]
     value_replace: String,
+    #[schemars(transform = Mark::Private)]
     values: Vec<String>,
     sep: String,
     header_prefix: String,
@@ -140,7 +145,9 @@ impl Rule {
     }
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let (mut of_requests, mut of_responses) = (Vec::new(), Vec::new());
     for written in context.options::<Options>(&[])?.rules {
         let rule = Rule::new(&written)

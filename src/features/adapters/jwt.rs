@@ -5,40 +5,50 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::StatusCode;
+use pontoon_config::secret::Mark;
+use pontoon_config::value::Secret;
 use pontoon_http::{Failure, FoundToken, FromService, ProxyError, Request, Response, cookies};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{BuildError, Middleware, Next, Shared, optional_header};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::{Context, respond};
+use crate::{Adapter, Context, respond};
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
-    keys: Vec<String>,
+    keys: Vec<Secret>,
     #[default(true)]
     required: bool,
     payload_fields: Vec<String>,
     aud: String,
-    jwks_headers: BTreeMap<String, String>,
+    jwks_headers: BTreeMap<String, Secret>,
+    #[schemars(transform = Mark::Public)]
     jwt_headers: BTreeMap<String, String>,
     jwt_sources: Vec<Source>,
+    #[schemars(transform = Mark::Public)]
     jwt_cookie_key: String,
+    #[schemars(transform = Mark::Public)]
     jwt_query_key: String,
+    #[schemars(transform = Mark::Url)]
     opa_url: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Source {
     r#type: String,
+    #[schemars(transform = Mark::Public)]
     key: String,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["alg", "forcerefreshkeys"])?;
     if !options.opa_url.is_empty() {
         return Err(BuildError::option(
@@ -47,7 +57,7 @@ pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
         ));
     }
     let (urls, keys): (Vec<_>, Vec<_>) =
-        options.keys.iter().map(|key| key.trim()).partition(|key| key.starts_with("http"));
+        options.keys.iter().map(|key| key.expose().trim()).partition(|key| key.starts_with("http"));
     if options.keys.is_empty() || urls.len() > 1 {
         return Err(BuildError::option("Keys", "must list public keys, or the URL of one key set"));
     }

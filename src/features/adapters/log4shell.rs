@@ -2,22 +2,25 @@
 
 use pontoon_middleware::{BuildError, Shared, reject_status};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, respond, wrap};
+use crate::{Adapter, Context, respond, wrap};
 
 /// Deeper nesting counts as an attack, which keeps the work linear.
 const DEPTH_MAX: usize = 32;
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     #[default(200)]
     error_code: u16,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let status = reject_status(context.options::<Options>(&[])?.error_code)?;
     Ok(wrap::requests(move |request| {
         let mut values =

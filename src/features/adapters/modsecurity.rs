@@ -7,19 +7,22 @@ use async_trait::async_trait;
 use http::StatusCode;
 use http_body::Body as _;
 use pontoon_bans::{Jail, Rule};
+use pontoon_config::secret::Mark;
 use pontoon_config::value;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_middleware::{BuildError, Middleware, Next, Shared, because, status_response};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::endpoint::{self, Endpoint};
-use crate::{Context, body, respond};
+use crate::{Adapter, Context, body, respond};
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
+    #[schemars(transform = Mark::Url)]
     mod_security_url: String,
     #[default(2000)]
     timeout_millis: u32,
@@ -34,7 +37,9 @@ struct Options {
     jail_time_duration_secs: u32,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     let timeout = Duration::from_millis(if options.timeout_millis == 0 {
         2000
@@ -82,13 +87,13 @@ impl Middleware for ModSecurity {
             return too_large();
         }
         let body = body::beginning(&mut request, self.body_bytes_max).await?;
-        if body.len() > self.body_bytes_max {
+        if body.is_cut {
             return too_large();
         }
         let (method, target) =
             (request.method().clone(), self.server.below(request.written_target()));
         let headers = endpoint::for_inspection(request.headers(), true);
-        match self.server.send(method, &target, headers, body).await {
+        match self.server.send(method, &target, headers, body.bytes).await {
             Ok(answer) if answer.status().as_u16() < 400 => next.run(request).await,
             Ok(answer) => {
                 if let Some(jail) =

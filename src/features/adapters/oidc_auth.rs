@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_config::secret::Mark;
+use pontoon_config::value::Secret;
 use pontoon_middleware::{BuildError, Shared};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::Context;
+use crate::{Adapter, Context};
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     provider: Provider,
@@ -25,6 +28,7 @@ struct Options {
     post_login_redirect_uri: String,
     #[default("/".to_owned())]
     post_logout_redirect_uri: String,
+    #[schemars(transform = Mark::Private)]
     authorization_params: BTreeMap<String, String>,
     bypass_authentication_rule: String,
     cookie_name_prefix: String,
@@ -36,13 +40,14 @@ struct Options {
 }
 
 /// The plugin takes its flags as texts, and once more as booleans.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Provider {
+    #[schemars(transform = Mark::Url)]
     url: String,
     client_id: String,
-    client_secret: String,
-    client_jwt_private_key: String,
+    client_secret: Secret,
+    client_jwt_private_key: Secret,
     ca_bundle: String,
     ca_bundle_file: String,
     #[serde(alias = "insecureSkipVerifyBool")]
@@ -52,13 +57,14 @@ struct Provider {
     #[serde(alias = "validateIssuerBool")]
     validate_issuer: Option<bool>,
     valid_issuer: String,
+    #[schemars(transform = Mark::Public)]
     token_validation: String,
     /// PKCE is always used.
     #[serde(rename = "usePkce", alias = "usePkceBool")]
     _use_pkce: bool,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Cookie {
     path: String,
@@ -69,7 +75,7 @@ struct Cookie {
     max_age: u32,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Authorization {
     assert_claims: Vec<Assertion>,
@@ -78,7 +84,7 @@ struct Authorization {
     _check_on_every_request: bool,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Assertion {
     name: String,
@@ -86,15 +92,19 @@ struct Assertion {
     all_of: Vec<String>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Header {
     name: String,
+    #[schemars(transform = Mark::Private)]
     value: String,
+    #[schemars(transform = Mark::Private)]
     values: String,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let written = expanded(context.written, context.core.name.ends_with("@file"))?;
     let options: Options = Context { written: &written, ..*context }.options(&[
         "secret",

@@ -7,16 +7,18 @@ use std::sync::LazyLock;
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use pontoon_bans::Bans;
+use pontoon_config::secret::Mark;
 use pontoon_http::client_address::{self, FORWARDED_FOR};
 use pontoon_http::networks::{self, Networks};
 use pontoon_http::{Request, geo};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{BuildError, Shared, optional_header, source};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
-use crate::{Context, respond, wrap};
+use crate::{Adapter, Context, respond, wrap};
 
 pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const CONNECTING_IP: HeaderName = HeaderName::from_static("cf-connecting-ip");
@@ -112,7 +114,7 @@ fn mark(request: &mut Request, verdict: &'static str) {
     set(request, &IS_TRUSTED, Some(HeaderValue::from_static(verdict)));
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Warp {
     trustip: Vec<String>,
@@ -120,8 +122,10 @@ struct Warp {
     disable_default_cf_ips: bool,
 }
 
+pub(crate) const CLOUDFLARE_WARP: Adapter = Adapter::new::<Warp>(cloudflare_warp);
+
 /// `cloudflarewarp`
-pub(crate) fn cloudflare_warp(context: &Context<'_>) -> Result<Shared, BuildError> {
+fn cloudflare_warp(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Warp = context.options(&[])?;
     let trusted = trusted(
         "trustip",
@@ -145,7 +149,7 @@ pub(crate) fn cloudflare_warp(context: &Context<'_>) -> Result<Shared, BuildErro
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct CloudflareOnly {
     trusted_cidrs: Vec<String>,
@@ -167,8 +171,10 @@ fn hops(request: &Request) -> Vec<IpAddr> {
     hops
 }
 
+pub(crate) const CLOUDFLARE_ONLY: Adapter = Adapter::new::<CloudflareOnly>(cloudflare_only);
+
 /// `agence-gaya/traefik-plugin-cloudflare`
-pub(crate) fn cloudflare_only(context: &Context<'_>) -> Result<Shared, BuildError> {
+fn cloudflare_only(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: CloudflareOnly = context.options(&["debug", "refreshinterval"])?;
     let trusted =
         trusted("trustedCIDRs", &options.trusted_cidrs, options.trusted_cidrs.is_empty())?;
@@ -211,7 +217,7 @@ pub(crate) fn cloudflare_only(context: &Context<'_>) -> Result<Shared, BuildErro
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct FirstHeader {
     #[default(true)]
@@ -223,8 +229,10 @@ struct FirstHeader {
     deny_untrusted: bool,
 }
 
+pub(crate) const FIRST_HEADER: Adapter = Adapter::new::<FirstHeader>(first_header);
+
 /// `zekihan/traefik-real-ip`
-pub(crate) fn first_header(context: &Context<'_>) -> Result<Shared, BuildError> {
+fn first_header(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: FirstHeader = context.options(&["log"])?;
     if options.thrust_edge_one {
         context.warn("`thrustEdgeOne` has no effect: list those networks in `trustedIPs`");
@@ -262,14 +270,16 @@ pub(crate) fn first_header(context: &Context<'_>) -> Result<Shared, BuildError> 
     }))
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct OutsideNetworks {
     excludednets: Vec<String>,
 }
 
+pub(crate) const OUTSIDE_NETWORKS: Adapter = Adapter::new::<OutsideNetworks>(outside_networks);
+
 /// `soulbalz/traefik-real-ip`
-pub(crate) fn outside_networks(context: &Context<'_>) -> Result<Shared, BuildError> {
+fn outside_networks(context: &Context<'_>) -> Result<Shared, BuildError> {
     let excluded =
         source::networks("excludednets", &context.options::<OutsideNetworks>(&[])?.excludednets)?;
     Ok(wrap::requests(move |request| {
@@ -290,23 +300,26 @@ pub(crate) fn outside_networks(context: &Context<'_>) -> Result<Shared, BuildErr
     }))
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ByMarker {
     proxy: Vec<Marker>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Marker {
     proxy_headername: String,
+    #[schemars(transform = Mark::Private)]
     proxy_headervalue: String,
     real_ip: String,
     overwrite_xff: bool,
 }
 
+pub(crate) const BY_MARKER: Adapter = Adapter::new::<ByMarker>(by_marker);
+
 /// `Paxxs/traefik-get-real-ip`
-pub(crate) fn by_marker(context: &Context<'_>) -> Result<Shared, BuildError> {
+fn by_marker(context: &Context<'_>) -> Result<Shared, BuildError> {
     let parse = |marker: Marker| {
         if marker.proxy_headervalue.is_empty() {
             context.warn("an entry without `proxyHeadervalue` matches no request");

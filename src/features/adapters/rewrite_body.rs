@@ -4,11 +4,12 @@ use http::header::{ACCEPT, UPGRADE};
 use pontoon_middleware::rewrite_body::{BodyRewrite, RewriteBody};
 use pontoon_middleware::{Build as _, BuildError, Shared};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, wrap};
+use crate::{Adapter, Context, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     rewrites: Vec<BodyRewrite>,
@@ -18,7 +19,7 @@ struct Options {
 
 /// Which requests are meant.
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Monitoring {
     #[default(vec!["text/html".to_owned()])]
@@ -27,7 +28,9 @@ pub(crate) struct Monitoring {
     methods: Vec<String>,
 }
 
-pub(crate) fn always(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ALWAYS: Adapter = Adapter::new::<Options>(always);
+
+fn always(context: &Context<'_>) -> Result<Shared, BuildError> {
     let Options { rewrites, last_modified, .. } = context.options(&[])?;
     if rewrites.is_empty() {
         return Ok(wrap::nothing());
@@ -35,7 +38,9 @@ pub(crate) fn always(context: &Context<'_>) -> Result<Shared, BuildError> {
     RewriteBody { rewrites, last_modified, content_types: Vec::new() }.build(context.core)
 }
 
-pub(crate) fn monitored(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const MONITORED: Adapter = Adapter::new::<Options>(monitored);
+
+fn monitored(context: &Context<'_>) -> Result<Shared, BuildError> {
     let Options { rewrites, last_modified, monitoring } = context.options(&["log"])?;
     monitoring.build(context, rewrites, last_modified)
 }

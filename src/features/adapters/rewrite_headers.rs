@@ -3,17 +3,18 @@
 use http::{HeaderValue, header};
 use pontoon_middleware::rewrite::Rewrite;
 use pontoon_middleware::{BuildError, Shared, optional_header};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{Context, respond, wrap};
+use crate::{Adapter, Context, respond, wrap};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Options {
     rewrites: Vec<Entry>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Entry {
     header: String,
@@ -30,7 +31,9 @@ pub(crate) fn replace(rewrite: &Rewrite, value: &mut HeaderValue) {
     }
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let parse = |entry: &Entry| {
         let name = optional_header("rewrites.header", &entry.header)?
             .ok_or_else(|| BuildError::option("rewrites.header", "is required"))?;

@@ -6,11 +6,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use pontoon_config::secret::Mark;
 use pontoon_config::value;
 use pontoon_http::{Failure, FailureKind, ProxyError, Request, Response, plain_text};
 use pontoon_middleware::{BuildError, Middleware, Next, Shared, rewrite, status_response};
 use pontoon_options::options;
 use regex::Regex;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -18,7 +20,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::{Answer, Endpoint, Error};
-use crate::{Context, respond};
+use crate::{Adapter, Context, respond};
 
 /// Beyond the time for which the server may block.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,10 +31,11 @@ const KEEP_ALIVE_MIN: Duration = Duration::from_secs(1);
 const POKES_MAX: usize = 8;
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     #[default("http://sablier:10000".to_owned())]
+    #[schemars(transform = Mark::Url)]
     sablier_url: String,
     names: Vec<String>,
     group: String,
@@ -45,7 +48,7 @@ struct Options {
     poke: Option<Poke>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Dynamic {
     display_name: String,
@@ -54,13 +57,13 @@ struct Dynamic {
     refresh_frequency: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Blocking {
     timeout: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 struct Poke {}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +81,9 @@ fn duration(option: &'static str, text: &str) -> Result<Option<Duration>, BuildE
         .and_then(value::Duration::positive))
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     let mut query: Vec<(&str, &str)> = options
         .names

@@ -2,13 +2,14 @@
 
 use pontoon_middleware::{BuildError, Shared};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::Context;
+use crate::{Adapter, Context};
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     #[default(300)]
@@ -17,7 +18,9 @@ struct Options {
     add_status_header: bool,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["path", "cleanup"])?;
     context.delegate("httpCache", &json!({"maxTtl": options.max_expiry, "disableCacheStatusHeader": !options.add_status_header}))
 }

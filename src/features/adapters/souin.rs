@@ -5,12 +5,13 @@
 use pontoon_config::value::Duration;
 use pontoon_middleware::{BuildError, Shared};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::Context;
+use crate::{Adapter, Context};
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Options {
     default_cache: Cache,
@@ -20,7 +21,7 @@ struct Options {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 struct Cache {
     #[default(Duration::from_secs(120))]
@@ -37,7 +38,7 @@ struct Cache {
     max_cacheable_body_bytes: u64,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Key {
     headers: Vec<String>,
@@ -47,13 +48,15 @@ struct Key {
     template: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Regex {
     exclude: String,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let Options { default_cache: cache, urls, cache_keys, api } =
         context.options(&["log_level"])?;
     for (option, is_set) in [

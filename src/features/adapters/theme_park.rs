@@ -1,11 +1,13 @@
 //! `packruler/traefik-themepark`: adds the style sheets of theme.park to an application's pages.
 
+use pontoon_config::secret::Mark;
 use pontoon_middleware::rewrite_body::BodyRewrite;
 use pontoon_middleware::{BuildError, Shared};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::Context;
 use crate::rewrite_body::Monitoring;
+use crate::{Adapter, Context};
 
 /// Their own style sheets come late, and would override the theme's.
 const STYLED_IN_BODY: [&str; 10] = [
@@ -21,17 +23,20 @@ const STYLED_IN_BODY: [&str; 10] = [
     "whisparr",
 ];
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     app: String,
     theme: String,
+    #[schemars(transform = Mark::Url)]
     base_url: String,
     addons: Vec<String>,
     target: String,
 }
 
-pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+pub(crate) const ADAPTER: Adapter = Adapter::new::<Options>(build);
+
+fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let Options { app, theme, base_url, addons, target } = context.options(&["log"])?;
     if app.is_empty() {
         return Err(BuildError::option("app", "must name the application, such as `sonarr`"));

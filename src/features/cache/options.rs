@@ -7,6 +7,7 @@ use pontoon_http::pattern::Pattern;
 use pontoon_middleware::statuses::Statuses;
 use pontoon_middleware::{BuildContext, BuildError, optional_header};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -19,7 +20,7 @@ const OBJECTS_MIN: u64 = 16;
 
 /// Stores responses and serves them again, as RFC 9111 describes for a shared cache.
 #[options]
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Options {
     /// Longest time that a response counts as fresh, whatever it says; at most 6 days have an effect. Default: 300 seconds.
@@ -50,7 +51,7 @@ pub(crate) struct Options {
     store: StoreOptions,
 }
 
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct StoreOptions {
     /// The tier in memory.
@@ -60,7 +61,7 @@ struct StoreOptions {
 }
 
 #[options]
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Memory {
     /// Memory of this middleware on each peer, at least `1Mi`. Default: 256Mi.

@@ -1,10 +1,11 @@
 //! Options of `plugin.coraza`: those of Traefik Hub, and plain ones that need no directive. docs/FIREWALL.md has them all.
 
 use pontoon_waf::OwnFile;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// A web application firewall that runs the OWASP Core Rule Set and your own rules.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Coraza {
     /// `SecLang` directives; the other options override them. `Include` accepts `@owasp_crs/…`, `plugins/…`,
@@ -43,7 +44,7 @@ pub(super) struct Coraza {
     over_limit: Option<OverLimit>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 enum Mode {
     /// YAML 1.1, which Kubernetes reads, takes a bare `off` for `false`.
@@ -53,14 +54,14 @@ enum Mode {
     Block,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 enum OverLimit {
     Refuse,
     Pass,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct Exclusion {
     /// Id of a rule.

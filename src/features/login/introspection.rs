@@ -9,6 +9,7 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use pontoon_base::clock;
 use pontoon_base::lookups::Lookups;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{self, ClientTls, Secret};
 use pontoon_http::fields::canonical;
 use pontoon_http::{ProxyError, Request, Response};
@@ -22,6 +23,7 @@ use pontoon_middleware::{BuildContext, Middleware, Next, Shared, optional_header
 use pontoon_options::options;
 use pontoon_template::Template;
 use regex::Regex;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,7 +35,7 @@ const KNOWN_MAX: usize = 20_000;
 
 /// Requires a token that the authorization server confirms; others get 401, and all get 503 while it is down.
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Options {
     /// Where the token is; at least one place is required.
@@ -41,8 +43,10 @@ pub(crate) struct Options {
     /// The introspection endpoint.
     client_config: ClientConfig,
     /// Condition on the introspection response; 403 if it is false. Default: none.
+    #[schemars(with = "Option<String>")]
     claims: Option<Predicate>,
     /// Maps request headers to members of the introspection response. Default: none.
+    #[schemars(transform = Mark::Public)]
     forward_headers: BTreeMap<String, String>,
     /// Member for the user in the access log. Default: `sub`.
     username_claim: Option<String>,
@@ -53,7 +57,7 @@ pub(crate) struct Options {
     cache_duration: value::Duration,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct TokenSource {
     /// Name of a header. Default: none.
@@ -67,14 +71,16 @@ struct TokenSource {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct ClientConfig {
     /// URL of the endpoint. Required.
+    #[schemars(transform = Mark::Url)]
     url: String,
     /// Headers of the call, such as this client's `Authorization`. Values are Go templates, with `.Request.Header.Get "NAME"`. Default: none.
     headers: BTreeMap<String, Secret>,
     /// Sent as `token_type_hint`. Default: none.
+    #[schemars(transform = Mark::Public)]
     token_type_hint: String,
     /// Timeout of a call in seconds. Default: 5.
     #[default(5)]

@@ -11,12 +11,14 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 use pontoon_base::lookups::Lookups;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{self, FileOrContent, Secret};
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_identity::credentials;
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{BuildContext, Middleware, Next, Shared, optional_header};
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::directory::Directory;
@@ -30,10 +32,11 @@ const REJECTION_KEPT: Duration = Duration::from_secs(1);
 
 /// Requires a name and password that an LDAP server accepts; others get 401, and all get 503 while it is down.
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Options {
     /// URL of the server, with `ldap://` or `ldaps://`. Required.
+    #[schemars(transform = Mark::Url)]
     url: String,
     /// Where the users are. Required.
     #[serde(rename = "baseDN")]
@@ -74,7 +77,7 @@ pub(crate) struct Options {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Pool {
     /// Connections that are kept open. Default: 10.

@@ -10,6 +10,7 @@ pub mod invisible;
 pub mod node;
 pub mod quote;
 pub mod reason;
+pub mod secret;
 pub mod size;
 pub mod text;
 pub mod value;

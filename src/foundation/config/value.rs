@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::encoding::lines_of;
 pub use super::encoding::{list_items, read_text, text_of};
+use super::secret::Mark;
 
 /// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative.
 /// Written as Go writes it (`1m40s`).
@@ -203,6 +204,7 @@ impl schemars::JsonSchema for Duration {
 /// behind the providers it is always the content.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
+#[schemars(transform = Mark::File)]
 pub struct FileOrContent(pub String);
 
 impl FileOrContent {
@@ -239,9 +241,10 @@ impl fmt::Debug for FileOrContent {
     }
 }
 
-/// A text that must not be seen: its `Debug` hides it.
+/// A password, token or key. `Debug` hides it, and so does the API, by its mark in the schema.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
+#[schemars(transform = Mark::Credential)]
 pub struct Secret(String);
 
 impl Secret {
@@ -305,6 +308,7 @@ pub struct ClientTls {
     /// Client certificate: a path or PEM. Default: none.
     pub cert: FileOrContent,
     /// Private key of the client certificate: a path or PEM. Default: none.
+    #[schemars(transform = Mark::PrivateFile)]
     pub key: FileOrContent,
     /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,

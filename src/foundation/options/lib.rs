@@ -20,6 +20,7 @@ pub fn options(_: TokenStream, item: TokenStream) -> TokenStream {
 }
 
 fn expand(item: &mut ItemStruct) -> syn::Result<proc_macro2::TokenStream> {
+    let is_serialized = item.attrs.iter().any(derives_serialize);
     let Fields::Named(fields) = &mut item.fields else {
         return Err(syn::Error::new_spanned(item, "options have names"));
     };
@@ -29,7 +30,7 @@ fn expand(item: &mut ItemStruct) -> syn::Result<proc_macro2::TokenStream> {
         let own = taken(field, "default").map(|attribute| attribute.parse_args::<Expr>());
         let own = own.transpose()?;
         let is_shown = taken(field, "shown").is_some() || own.is_some();
-        if !is_shown && !field.attrs.iter().any(skips) {
+        if is_serialized && !is_shown && !field.attrs.iter().any(skips) {
             let skip = "pontoon_config::value::is_default";
             field.attrs.push(parse_quote!(#[serde(skip_serializing_if = #skip)]));
         }
@@ -49,6 +50,11 @@ fn expand(item: &mut ItemStruct) -> syn::Result<proc_macro2::TokenStream> {
         }
     });
     Ok(quote!(#item #default))
+}
+
+/// Options that are only decoded leave nothing out, so their schema needs no `PartialEq` of their fields.
+fn derives_serialize(attribute: &Attribute) -> bool {
+    attribute.path().is_ident("derive") && quote!(#attribute).to_string().contains("Serialize")
 }
 
 /// Takes an attribute of ours off a field.
@@ -85,7 +91,7 @@ mod tests {
     #[test]
     fn a_field_is_left_out_unless_it_says_otherwise() {
         let made = expanded(
-            "struct One { a: u8, #[default(1)] b: u8, #[shown] c: u8, #[serde(skip)] d: u8, \
+            "#[derive(Serialize)] struct One { a: u8, #[default(1)] b: u8, #[shown] c: u8, #[serde(skip)] d: u8, \
              #[serde(rename = \"x\", skip_serializing_if = \"f\")] #[default(2)] e: u8 }",
         );
         assert_eq!(made.matches("is_default").count(), 1, "{made}");

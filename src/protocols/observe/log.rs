@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::clock;
 use pontoon_base::task::Group;
+use pontoon_http::url::redact_in_text;
 use serde_json::{Map, Value};
 use thiserror::Error;
 use tokio::time::Instant;
@@ -239,10 +240,11 @@ fn to_tell(waiting: usize, lost: &AtomicU64) -> Option<u64> {
 }
 
 impl Write for Lines {
-    /// Takes a whole line. Never waits.
+    /// Takes a whole line, and redacts its URLs. Never waits.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        if self.queue.try_send(joined(line)).is_err() {
+        let text = String::from_utf8_lossy(line);
+        if self.queue.try_send(joined(redact_in_text(&text).as_bytes())).is_err() {
             self.waiting.fetch_sub(1, Ordering::SeqCst);
             self.lost.fetch_add(1, Ordering::Relaxed);
         }

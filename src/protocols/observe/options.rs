@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -181,6 +182,7 @@ pub struct Prometheus {
 pub struct Datadog {
     /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
@@ -205,6 +207,7 @@ pub struct Datadog {
 pub struct StatsD {
     /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
@@ -229,6 +232,7 @@ pub struct StatsD {
 pub struct InfluxDb2 {
     /// Address of the server. Default: `http://localhost:8086`.
     #[default("http://localhost:8086".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// Authentication token. Default: none.
     pub token: Secret,
@@ -347,8 +351,10 @@ pub struct Otlp {
 pub struct OtlpHttp {
     /// URL of the collector; without a path, `/v1/traces`, `/v1/metrics` or `/v1/logs` is used. Default: `https://localhost:4318`.
     #[default("https://localhost:4318".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub endpoint: String,
     /// Headers to send. Default: none.
+    #[schemars(transform = Mark::Headers)]
     pub headers: BTreeMap<String, String>,
     /// TLS settings for the collector.
     pub tls: Option<ClientTls>,
@@ -361,10 +367,12 @@ pub struct OtlpHttp {
 pub struct OtlpGrpc {
     /// `host:port` of the collector. Default: localhost:4317.
     #[default("localhost:4317".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub endpoint: String,
     /// Disables TLS. Cannot be combined with `tls`. Default: false.
     pub insecure: bool,
     /// Headers to send. Default: none.
+    #[schemars(transform = Mark::Headers)]
     pub headers: BTreeMap<String, String>,
     /// TLS settings for the collector.
     pub tls: Option<ClientTls>,

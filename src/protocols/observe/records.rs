@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use pontoon_base::clock;
+use pontoon_http::url::redact_in_text;
 use prost::Message as _;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -112,7 +113,8 @@ struct Said {
 }
 
 impl Said {
-    fn add(&mut self, field: &Field, value: String) {
+    fn add(&mut self, field: &Field, value: &str) {
+        let value = redact_in_text(value).into_owned();
         if field.name() == "message" {
             self.message = value;
         } else {
@@ -123,11 +125,11 @@ impl Said {
 
 impl Visit for Said {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add(field, format!("{value:?}"));
+        self.add(field, &format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, value.to_owned());
+        self.add(field, value);
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {

@@ -1,5 +1,6 @@
 //! Options of `tls`: what operators write. Traefik v3: TLS. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Domain, FileOrContent};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -56,6 +57,7 @@ pub struct CertificateOptions {
     /// The certificate with its chain: a path or PEM. Required.
     pub cert_file: FileOrContent,
     /// The private key: a path or PEM. Required.
+    #[schemars(transform = Mark::PrivateFile)]
     pub key_file: FileOrContent,
     /// Stores that contain it; only `default` is served. Default: `default`.
     pub stores: Vec<String>,
@@ -69,6 +71,7 @@ pub struct KeyPair {
     /// The certificate with its chain: a path or PEM.
     pub cert_file: FileOrContent,
     /// The private key: a path or PEM.
+    #[schemars(transform = Mark::PrivateFile)]
     pub key_file: FileOrContent,
 }
 

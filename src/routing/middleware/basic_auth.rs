@@ -18,7 +18,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pontoon_base::task::run_blocking;
 use pontoon_config::encoding::with_latin_1;
-use pontoon_config::value::FileOrContent;
+use pontoon_config::secret::Mark;
+use pontoon_config::value::{FileOrContent, Secret};
 use pontoon_http::{Body, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ use zeroize::Zeroizing;
 use self::hash::Hash;
 use self::known::Known;
 use super::claimed::{Names, claim};
-use super::secret::{self, Secrets};
+use super::secret;
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
 
@@ -39,8 +40,10 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct BasicAuth {
     /// Users as `name:hash`, with a bcrypt, Apache MD5 (`$apr1$`) or `{SHA}` hash. They override those in `usersFile`.
-    pub users: Secrets,
+    #[schemars(transform = Mark::Private)]
+    pub users: Vec<Secret>,
     /// File with one user per line, in the format of `users`; empty lines and lines starting with `#` are ignored.
+    #[schemars(transform = Mark::PrivateFile)]
     pub users_file: FileOrContent,
     /// Realm of the authentication challenge. Default: `traefik`.
     pub realm: String,
@@ -296,7 +299,7 @@ mod tests {
             (PASSWORD_BYTES_MAX, "BJTcWS2gShdTIjkY6nO8uGh2Nyw=", 200),
             (PASSWORD_BYTES_MAX + 1, "tfSmCYtzQfjNlbG1MgscUNHv5v4=", 401),
         ] {
-            let users = Secrets(vec![format!("ann:{{SHA}}{digest}")]);
+            let users = vec![Secret::from(format!("ann:{{SHA}}{digest}"))];
             let options = BasicAuth { users, ..BasicAuth::default() };
             let asked = login("ann", &"x".repeat(length));
             assert_eq!(response(&options, asked).await.status(), status, "{length}");
@@ -315,7 +318,7 @@ mod tests {
     #[tokio::test]
     async fn inline_users_win_over_the_file() {
         let mut options = staff();
-        options.users = Secrets(vec!["fil:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI=".to_owned()]);
+        options.users = vec![Secret::from("fil:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI=".to_owned())];
         let ok = answered(&options, login("fil", "sha-pass"), fine).await.unwrap();
         assert_eq!(ok.status(), 200);
         assert_eq!(response(&options, login("fil", "file-pass")).await.status(), 401);
@@ -341,7 +344,7 @@ mod tests {
     /// The router was disabled, and its requests went to another one that asks for no password.
     #[tokio::test]
     async fn who_can_let_nobody_in_refuses_everybody() {
-        let of = |user: &str| BasicAuth { users: Secrets(vec![user.to_owned()]), ..staff() };
+        let of = |user: &str| BasicAuth { users: vec![Secret::from(user.to_owned())], ..staff() };
         let mut all: Vec<BasicAuth> = ["$$apr1$$abcdefgh$$x", "$6$salt$digest", "sha-pass", ""]
             .map(|hash| BasicAuth {
                 users_file: FileOrContent::default(),
@@ -360,7 +363,7 @@ mod tests {
 
     #[tokio::test]
     async fn blanks_around_a_user_and_line_breaks_in_the_realm_do_not_matter() {
-        let users = Secrets(vec![" ann:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI= ".to_owned()]);
+        let users = vec![Secret::from(" ann:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI= ".to_owned())];
         let options = BasicAuth { users, realm: "a\nb".to_owned(), ..staff() };
         passed(&options, login("ann", "sha-pass")).await;
         let answer = response(&options, request("GET", "/", &[])).await;
@@ -369,7 +372,7 @@ mod tests {
 
     #[test]
     fn refuses_what_is_no_user() {
-        let odd = BasicAuth { users: Secrets(vec!["a".to_owned()]), ..Default::default() };
+        let odd = BasicAuth { users: vec![Secret::from("a".to_owned())], ..Default::default() };
         assert_eq!(refused(&odd), "option `users`: an entry is not `name:hash`");
     }
 }

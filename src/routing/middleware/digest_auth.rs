@@ -17,7 +17,8 @@ use ::http::{HeaderValue, Method, StatusCode, Uri, header};
 use async_trait::async_trait;
 use md5::{Digest, Md5};
 use pontoon_base::hex;
-use pontoon_config::value::FileOrContent;
+use pontoon_config::secret::Mark;
+use pontoon_config::value::{FileOrContent, Secret};
 use pontoon_http::{Body, ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 use self::credentials::Credentials;
 use self::nonces::{Nonces, Use};
 use super::claimed::{Names, claim};
-use super::secret::{self, Secrets};
+use super::secret;
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
 
@@ -38,8 +39,10 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 pub struct DigestAuth {
     /// Users as `name:realm:HA1`, as written by `htdigest`; users of another realm cannot log in. They override those in
     /// `usersFile`.
-    pub users: Secrets,
+    #[schemars(transform = Mark::Private)]
+    pub users: Vec<Secret>,
     /// File with one user per line, in the format of `users`; empty lines and lines starting with `#` are ignored.
+    #[schemars(transform = Mark::PrivateFile)]
     pub users_file: FileOrContent,
     /// Realm of the authentication challenge. Default: `traefik`.
     pub realm: String,

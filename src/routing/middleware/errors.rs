@@ -13,8 +13,9 @@ use ::http::{HeaderName, HeaderValue, Method, StatusCode};
 use async_trait::async_trait;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
+use pontoon_config::secret::Mark;
 use pontoon_http::{
-    Body, Edited, Failure, FromService, KeepForwardedFor, ProxyError, Request, Response,
+    Body, EditedHeaders, Failure, FromService, KeepForwardedFor, ProxyError, Request, Response,
     SharedHandler, plain_text,
 };
 use pontoon_options::options;
@@ -42,6 +43,7 @@ pub struct Errors {
     pub service: String,
     /// Path and query of the error page. `{status}` (after rewrites), `{originalStatus}` and `{url}` (the escaped request URL) are
     /// replaced. Default: `/`.
+    #[schemars(transform = Mark::Url)]
     pub query: String,
     /// Request headers to forward to the error page service; `Host` always is. Default: all.
     pub(crate) error_request_headers: Option<Vec<String>>,
@@ -140,7 +142,7 @@ impl Middleware for Pages {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut original = request.with_body(Body::Empty);
         // Whoever stands in front of this one asks the same.
-        let edited = request.extensions().get::<Edited>().cloned().unwrap_or_default();
+        let edited = request.extensions().get::<EditedHeaders>().cloned().unwrap_or_default();
         request.extensions_mut().insert(edited.clone());
         let outcome = next.run(request).await;
         let status = match &outcome {
@@ -151,7 +153,7 @@ impl Middleware for Pages {
             return outcome;
         }
         let failure = match &outcome {
-            Ok(response) => Failure::of(response, &original.exchange().record()),
+            Ok(response) => Failure::from_response(response, &original.exchange().record()),
             Err(error) => Some(Failure::from(error)),
         };
         // The connection that the caught response came over is free for the page.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
+use pontoon_config::secret::Mark;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,10 @@ use super::{Build, BuildContext, BuildError, Inline, Origin, Shared, inline};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RequestHeaderModifier {
     /// Request headers to set, replacing existing values. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub set: BTreeMap<String, String>,
     /// Request headers to append. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub add: BTreeMap<String, String>,
     /// Headers to remove. Pontoon extension.
     pub remove: Vec<String>,
@@ -32,8 +35,10 @@ pub struct RequestHeaderModifier {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ResponseHeaderModifier {
     /// Response headers to set, replacing existing values. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub set: BTreeMap<String, String>,
     /// Response headers to append. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub add: BTreeMap<String, String>,
     /// Headers to remove. Pontoon extension.
     pub remove: Vec<String>,

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_config::secret::Mark;
 use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -35,8 +36,10 @@ use super::{
 #[expect(clippy::struct_field_names, reason = "names are Traefik's")]
 pub struct Headers {
     /// Request headers to set; an empty value removes the header. `Host` changes the request's host.
+    #[schemars(transform = Mark::Headers)]
     pub(crate) custom_request_headers: BTreeMap<String, String>,
     /// Response headers to set; an empty value removes the header.
+    #[schemars(transform = Mark::Headers)]
     pub(crate) custom_response_headers: BTreeMap<String, String>,
     /// Replaces variables such as `$remote_addr` or `${request_id}` in the values of custom headers; `$$` is a dollar sign. A
     /// header whose value becomes empty is removed. Default: false. Pontoon extension.
@@ -68,6 +71,7 @@ pub struct Headers {
     /// Deprecated and ignored: use `redirectRegex`.
     pub(crate) ssl_host: String,
     /// Headers and values that indicate that the client used TLS.
+    #[schemars(transform = Mark::Headers)]
     pub(crate) ssl_proxy_headers: BTreeMap<String, String>,
     /// Deprecated and ignored: use `redirectRegex`.
     pub(crate) ssl_force_host: bool,
@@ -96,6 +100,7 @@ pub struct Headers {
     /// Value of `Content-Security-Policy-Report-Only`.
     pub(crate) content_security_policy_report_only: String,
     /// Value of `Public-Key-Pins`.
+    #[schemars(transform = Mark::Public)]
     pub public_key: String,
     /// Value of `Referrer-Policy`.
     pub(crate) referrer_policy: String,

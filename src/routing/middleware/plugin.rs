@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use pontoon_config::decode::nearest_of;
+use pontoon_config::secret::{Mark, Shape};
 use pontoon_http::{ProxyError, Request, Response, plain_text};
+use schemars::Schema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -30,6 +33,7 @@ pub use on_failure::OnFailure;
 /// Runs one built-in or WebAssembly plugin: the key is its name, and the value its options.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
+#[schemars(transform = Mark::Plugins)]
 pub struct Plugin(pub BTreeMap<String, Value>);
 
 /// Builds the middlewares of one family of plugins, such as the firewall.
@@ -44,6 +48,11 @@ pub trait Builder: Send + Sync {
         options: &Value,
         context: &BuildContext<'_>,
     ) -> Option<Result<Shared, BuildError>>;
+
+    /// The schema of the options of one of its names. Without one, the API treats every option as a secret.
+    fn schema(&self, _name: &str) -> Option<Schema> {
+        None
+    }
 
     /// Whom the middlewares of one of its names admit.
     fn access(&self, _name: &str) -> Access {
@@ -61,12 +70,14 @@ pub trait Builder: Send + Sync {
 pub struct Registry {
     builders: Vec<Arc<dyn Builder>>,
     generation: watch::Sender<u64>,
+    /// By the names that the builders list.
+    shapes: Mutex<BTreeMap<String, Arc<Shape>>>,
 }
 
 impl Registry {
     /// If two builders know a name, the earlier one builds it.
     pub fn new(builders: Vec<Arc<dyn Builder>>) -> Self {
-        Self { builders, generation: watch::Sender::default() }
+        Self { builders, ..Self::default() }
     }
 
     pub(super) fn build_ban(
@@ -78,18 +89,43 @@ impl Registry {
         built.unwrap_or_else(|| Err(BuildError::option("ban", "this binary has no bans")))
     }
 
+    fn entries(&self) -> impl Iterator<Item = (String, &Arc<dyn Builder>)> {
+        self.builders
+            .iter()
+            .flat_map(|builder| builder.names().into_iter().map(move |name| (name, builder)))
+    }
+
+    /// Labels may have lost the case of a name.
+    fn find(&self, name: &str) -> Option<(String, &Arc<dyn Builder>)> {
+        let exact = self.entries().find(|(known, _)| known == name);
+        exact.or_else(|| self.entries().find(|(known, _)| known.eq_ignore_ascii_case(name)))
+    }
+
     pub(super) fn access(&self, name: &str) -> Access {
-        let knows = |builder: &&Arc<dyn Builder>| builder.names().iter().any(|known| known == name);
-        let loosely = |builder: &&Arc<dyn Builder>| {
-            builder.names().iter().any(|known| known.eq_ignore_ascii_case(name))
-        };
-        let builder =
-            self.builders.iter().find(knows).or_else(|| self.builders.iter().find(loosely));
-        builder.map_or(Access::Identified, |builder| builder.access(name))
+        self.find(name).map_or(Access::Identified, |(_, builder)| builder.access(name))
+    }
+
+    /// The schema of each plugin's options, where it has one.
+    pub fn schemas(&self) -> BTreeMap<String, Option<Schema>> {
+        let mut schemas = BTreeMap::new();
+        for (name, builder) in self.entries() {
+            schemas.entry(name).or_insert_with_key(|name| builder.schema(name));
+        }
+        schemas
+    }
+
+    /// Where the options of the plugin `name` hold secrets, if that is known.
+    pub fn shape(&self, name: &str) -> Option<Arc<Shape>> {
+        let (name, builder) = self.find(name)?;
+        let mut shapes = self.shapes.lock();
+        if !shapes.contains_key(&name) {
+            shapes.insert(name.clone(), Arc::new(Shape::new(&builder.schema(&name)?)));
+        }
+        shapes.get(&name).cloned()
     }
 
     fn unknown(&self, name: &str) -> BuildError {
-        let known: Vec<_> = self.builders.iter().flat_map(|builder| builder.names()).collect();
+        let known: Vec<_> = self.entries().map(|(name, _)| name).collect();
         let nearest = nearest_of(name, known.iter().map(String::as_str));
         let hint = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
         BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}"))

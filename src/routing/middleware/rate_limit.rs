@@ -13,7 +13,8 @@ use std::time::Duration as Wait;
 
 use ::http::{HeaderValue, StatusCode, header};
 use async_trait::async_trait;
-use pontoon_config::value::{ClientTls, Duration};
+use pontoon_config::secret::Mark;
+use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_http::forwarded;
 use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 
 use self::announce::Announcer;
 use self::shared::SharedBuckets;
-use super::secret::Secret;
 use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 
@@ -81,12 +81,15 @@ pub enum Scope {
 pub struct Redis {
     /// Redis servers as `host:port`; several are nodes of one Redis cluster. Default: `localhost:6379`.
     #[default(vec!["localhost:6379".to_owned()])]
+    #[schemars(transform = Mark::Url)]
     pub endpoints: Vec<String>,
     /// TLS settings for Redis. Default: plaintext.
     pub tls: Option<ClientTls>,
     /// Redis credential. Default: none.
+    #[schemars(transform = Mark::Private)]
     pub username: String,
     /// Redis credential. Default: none.
+    #[schemars(transform = Mark::Private)]
     pub password: Secret,
     /// Database number; a Redis cluster has only 0. Default: 0.
     pub db: i64,

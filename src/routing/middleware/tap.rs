@@ -14,13 +14,15 @@ use std::sync::Arc;
 use ::http::{HeaderName, StatusCode};
 use async_trait::async_trait;
 use http_body::Frame;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Duration;
-use pontoon_http::{Body, ProxyError, Request, Response, SilentInterim, plain_text};
+use pontoon_http::held::{self, Lease, Prefix, Purpose};
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response, SuppressInterim, plain_text};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::destination::Destination;
-use self::record::{Described, Head, Taken};
+use self::record::{Described, Head};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, broken_off};
 
 /// Bytes of a body that are recorded, whatever the options allow.
@@ -45,6 +47,7 @@ pub struct TapRequest {
     /// Service that receives the records, by POST. Required.
     pub service: String,
     /// Path that records are sent to. Default: `/`.
+    #[schemars(transform = Mark::Url)]
     pub path: String,
     /// Also records the body. Default: false.
     pub(crate) record_body: bool,
@@ -66,6 +69,7 @@ pub struct TapResponse {
     /// Service that receives the records, by POST. Required.
     pub service: String,
     /// Path that records are sent to. Default: `/`.
+    #[schemars(transform = Mark::Url)]
     pub path: String,
     /// Also records the body. Default: false.
     pub(crate) record_body: bool,
@@ -143,9 +147,21 @@ impl Side {
         };
         Ok(Self {
             destination: Arc::new(Destination::new(options, context)?),
-            body_bytes_max: limit,
+            body_bytes_max: limit.filter(|limit| *limit > 0),
             rejects: options.reject_on_record_error,
         })
+    }
+
+    /// What is recorded of `body`. Without memory that is nothing, unless the record is a condition.
+    async fn peek(&self, body: &mut Body, exchange: &Exchange) -> Result<Prefix, held::Error> {
+        let Some(max) = self.body_bytes_max else { return Ok(Prefix::default()) };
+        let purpose = if self.rejects { Purpose::Required } else { Purpose::Optional };
+        match held::peek(body, max, Lease::new(exchange, purpose)).await {
+            Err(held::Error::Exhausted(_)) if !self.rejects => {
+                Ok(Prefix { is_cut: true, ..Prefix::default() })
+            }
+            result => result,
+        }
     }
 }
 
@@ -161,16 +177,8 @@ impl Middleware for Recorder {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let head = Head::new(&request);
         if let Some(side) = &self.request {
-            let taken = match side.body_bytes_max {
-                None => Taken::default(),
-                Some(max) => {
-                    let (taken, body) = record::beginning(request.take_body(), max)
-                        .await
-                        .map_err(|error| ProxyError::client_body(&error))?;
-                    request.replace_body(body);
-                    taken
-                }
-            };
+            let (_, body, exchange) = request.parts_mut();
+            let taken = side.peek(body, exchange).await.map_err(held::Error::of_client)?;
             let record = head.of_request(Described::of(&request, None), &taken);
             if !side.destination.tell(record).await && side.rejects {
                 return Ok(refusal("request"));
@@ -180,7 +188,7 @@ impl Middleware for Recorder {
         let names = Some(&*self.told_with_response).filter(|names| !names.is_empty());
         let described = names.map(|names| Described::of(&request, Some(names)));
         if side.rejects {
-            request.extensions_mut().insert(SilentInterim);
+            request.extensions_mut().insert(SuppressInterim);
         }
         let exchange = request.exchange().clone();
         // Errors become responses here already, since they are recorded, too.
@@ -188,18 +196,18 @@ impl Middleware for Recorder {
         let answer = record::Answer::new(head, described, &response);
         // Who has left HTTP cannot be held back.
         if !side.rejects || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            follow(&mut response, Following::new(side, answer));
+            let recorder = side.body_bytes_max.map(|max| {
+                held::Recorder::new(response.body(), max, Lease::new(&exchange, Purpose::Optional))
+            });
+            let destination = Arc::clone(&side.destination);
+            follow(&mut response, Following { destination, recorder, answer });
             return Ok(response);
         }
-        let mut taken = Taken::default();
-        if let Some(max) = side.body_bytes_max {
-            let body = std::mem::take(response.body_mut());
-            let (beginning, body) = record::beginning(body, max)
-                .await
-                .map_err(|error| broken_off(&exchange, &error))?;
-            taken = beginning;
-            *response.body_mut() = body;
-        }
+        let taken =
+            side.peek(response.body_mut(), &exchange).await.map_err(|error| match error {
+                held::Error::Exhausted(error) => error.into(),
+                held::Error::Aborted(error) => broken_off(&exchange, &error),
+            })?;
         if side.destination.tell(answer.record(&taken)).await {
             Ok(response)
         } else {
@@ -216,27 +224,22 @@ fn refusal(what: &str) -> Response {
 /// A response on its way to the client: what it takes is recorded, and told when it has ended.
 struct Following {
     destination: Arc<Destination>,
-    body_bytes_max: usize,
-    taken: Taken,
-    answer: Option<record::Answer>,
+    recorder: Option<held::Recorder>,
+    answer: record::Answer,
 }
 
 impl Following {
-    fn new(side: &Side, answer: record::Answer) -> Self {
-        Self {
-            destination: Arc::clone(&side.destination),
-            body_bytes_max: side.body_bytes_max.unwrap_or(0),
-            taken: Taken::default(),
-            answer: Some(answer),
+    fn record(&mut self, data: &[u8]) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.push(data);
         }
     }
 }
 
 impl Drop for Following {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take() {
-            self.destination.tell_later(answer.record(&self.taken));
-        }
+        let taken = self.recorder.as_mut().map(held::Recorder::finish).unwrap_or_default();
+        self.destination.tell_later(self.answer.record(&taken));
     }
 }
 
@@ -246,9 +249,8 @@ fn follow(response: &mut Response, mut following: Following) {
         Body::Empty => Body::Empty,
         body => Body::watched(body, move |given| {
             let data = given.and_then(|given| given.as_ref().ok()).and_then(Frame::data_ref);
-            let max = following.body_bytes_max;
-            if let Some(data) = data.filter(|_| max > 0) {
-                following.taken.add(data, max);
+            if let Some(data) = data {
+                following.record(data);
             }
         }),
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -103,12 +104,15 @@ pub struct Target {
     pub project: String,
     /// Pontoon extension. Required for `compatible`, `azure`, `vllm` and `llama.cpp`. Without a path, the usual one is added, such as `/v1`;
     /// a query is kept. Default: the provider's public URL.
+    #[schemars(transform = Mark::CredentialUrl)]
     pub base_url: String,
     /// Pontoon extension. The provider's API key. Default: none; `bedrock` and `vertex` then use the peer's cloud credentials.
     pub token: Secret,
     /// Pontoon extension. File that contains the API key; only in configuration files.
+    #[schemars(transform = Mark::Reference)]
     pub token_file: String,
     /// Pontoon extension. Environment variable that contains the API key; only in configuration files.
+    #[schemars(transform = Mark::Reference)]
     pub token_env: String,
     /// Pontoon extension. Extra request headers. Default: none.
     pub headers: BTreeMap<String, Secret>,

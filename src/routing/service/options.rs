@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Duration;
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -129,6 +130,7 @@ impl LoadBalancer {
 pub struct Server {
     /// `http://`, `https://` or `h2c://`, host and port. A path is used only with `preservePath`. In the file
     /// provider also `unix:/PATH`, for HTTP/1.1 over a Unix socket.
+    #[schemars(transform = Mark::Url)]
     pub url: String,
     /// Relative share of requests; 0 or less gets none. Default: 1.
     pub weight: Option<i64>,
@@ -246,6 +248,7 @@ pub struct HealthCheck {
     #[default("http".to_owned())]
     pub mode: String,
     /// Path and query, resolved against the server's URL (RFC 3986, section 5). Default: the URL itself.
+    #[schemars(transform = Mark::Url)]
     pub path: String,
     /// Method of probes. Default: `GET`.
     pub method: String,
@@ -272,6 +275,7 @@ pub struct HealthCheck {
     #[default(Some(true))]
     pub(crate) follow_redirects: Option<bool>,
     /// Additional headers of probes. Default: none.
+    #[schemars(transform = Mark::Headers)]
     pub headers: BTreeMap<String, String>,
 }
 
@@ -411,7 +415,7 @@ pub struct Failover {
 pub struct FailoverErrors {
     /// Status codes (`503`) and ranges (`500-504`).
     pub status: Vec<String>,
-    /// Maximum request body size in bytes, buffered for the fallback; larger requests get 413. A body over 32 MiB gets no fallback.
+    /// Maximum request body size in bytes, copied for the fallback; larger requests get 413. A body over 32 MiB gets no fallback.
     /// Default: -1, no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(-1))]

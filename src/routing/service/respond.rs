@@ -7,6 +7,7 @@ use ::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING
 use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_config::secret::Mark;
 use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -24,8 +25,10 @@ pub struct Respond {
     #[default(200)]
     pub status: u16,
     /// Body, sent as it is written. Default: empty. Pontoon extension.
+    #[schemars(transform = Mark::Private)]
     pub body: String,
     /// Response headers. Without `Content-Type`, the body is sent as HTML, JSON or plain text, by how it looks. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub headers: BTreeMap<String, String>,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: TCP. Same keys, same defaults; serialised as Traefik's API shows them.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Domain, Duration, FileOrContent};
 use pontoon_options::options;
 use pontoon_tls::options::{KeyPair, Spiffe};
@@ -146,6 +147,7 @@ pub struct HealthCheck {
     /// Port of probes. Default: 0, the server's.
     pub port: u16,
     /// String to send, at most 65535 bytes. Default: none.
+    #[schemars(transform = Mark::Private)]
     pub send: String,
     /// Expected response, at most 65535 bytes. Default: none.
     pub expect: String,

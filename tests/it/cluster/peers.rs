@@ -335,7 +335,13 @@ impl Peers {
 
     /// `GET /api/cluster`
     pub(super) async fn status(&self, peer: usize) -> Value {
-        json(&self.call(peer, "GET", "/api/cluster").await)
+        let call = Call {
+            method: "GET",
+            path: "/api/cluster",
+            token: Some(&self.admin),
+            ..Call::default()
+        };
+        json(&self.send(peer, &call).await)
     }
 
     /// The revision of the document; asks the leader.

@@ -116,7 +116,8 @@ fn by_name(list: &Value, key: &str) -> Value {
 async fn check_peer(peers: &Peers, peer: usize, expected: &Value) {
     let name = &peers.all[peer].name;
     let read = |path| ask(peers, peer, &peers.read, path);
-    compare(&format!("{name}: document"), &expected["document"], &read("/api/config").await);
+    let document = ask(peers, peer, &peers.admin, "/api/config").await;
+    compare(&format!("{name}: document"), &expected["document"], &document);
     let history = read("/api/config/history?limit=1000").await;
     let known = expected["history"].as_array().unwrap().len();
     let history = history.as_array().unwrap();

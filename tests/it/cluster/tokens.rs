@@ -71,5 +71,13 @@ async fn written_credentials_are_masked_without_a_token() {
     let dump = std::io::read_to_string(flate2::read::GzDecoder::new(&*packed.body)).unwrap();
     assert!(dump.contains("key@cluster") && !dump.contains("hunter2"), "{dump}");
     assert_eq!(peers.call(1, "GET", "/api/http/services?search=hunter").await.text().trim(), "[]");
-    assert!(peers.call(1, "GET", "/api/http/middlewares").await.text().contains("hunter2"));
+    for (token, is_shown) in [(&peers.write, false), (&peers.admin, true)] {
+        let call = Call {
+            method: "GET",
+            path: "/api/http/middlewares",
+            token: Some(token),
+            ..Call::default()
+        };
+        assert_eq!(peers.send(1, &call).await.text().contains("hunter2"), is_shown);
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -59,6 +60,7 @@ pub struct ConsulCatalog {
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct Endpoint {
     /// `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// `http` or `https`. Default: https with `tls` or `CONSUL_HTTP_SSL`, otherwise http.
     pub scheme: String,

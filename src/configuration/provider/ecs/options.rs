@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -40,6 +41,7 @@ pub struct Ecs {
     /// `source_profile` or `credential_source`, `sso_session`, `credential_process`), the task
     /// role, the instance role. Default: from the environment.
     #[serde(rename = "accessKeyID")]
+    #[schemars(transform = Mark::Public)]
     pub(crate) access_key_id: String,
     /// Secret access key. Default: from the environment.
     pub(crate) secret_access_key: Secret,

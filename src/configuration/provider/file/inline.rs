@@ -40,6 +40,9 @@ pub(crate) fn contents(configuration: &mut Configuration) -> Inlined {
     let mut inlined = Inlined::default();
     configuration.each_file(|place, option, value| {
         if let Err(problem) = inlined.content(value) {
+            // A single `name:hash` looks like the name of a file.
+            let is_user = option.ends_with("usersFile") && value.as_str().contains(':');
+            let problem = if is_user { problem.replace(value.as_str(), "…") } else { problem };
             inlined.problems.push(format!("{place}.{option}: {problem}"));
             inlined.unread.push(value.as_str().to_owned());
         }

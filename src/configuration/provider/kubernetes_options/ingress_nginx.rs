@@ -43,6 +43,7 @@ with_api_options! {
         pub https_entry_point: String,
         /// URL that authenticates all requests. Default: none.
         #[serde(rename = "globalAuthURL")]
+        #[schemars(transform = pontoon_config::secret::Mark::Url)]
         pub global_auth_url: String,
         /// Status codes that the default backend handles. Default: none.
         #[serde(rename = "customHTTPErrors")]

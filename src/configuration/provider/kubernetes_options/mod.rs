@@ -16,8 +16,10 @@ macro_rules! with_api_options {
         #[serde(rename_all = "camelCase", default)]
         $visibility struct $name {
             /// Address of the Kubernetes API server. Default: in-cluster configuration.
+            #[schemars(transform = pontoon_config::secret::Mark::Url)]
             pub endpoint: String,
             /// Bearer token, or a path to it. Default: the service account's.
+            #[schemars(transform = pontoon_config::secret::Mark::PrivateFile)]
             pub token: FileOrContent,
             /// CA certificate that verifies the API server. Default: the service account's.
             pub cert_auth_file_path: String,

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -14,8 +15,10 @@ use serde::{Deserialize, Serialize};
 pub struct Consul {
     /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
+    #[schemars(transform = Mark::Public)]
     pub(crate) root_key: String,
     /// Addresses of the store, as `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
+    #[schemars(transform = Mark::Url)]
     pub endpoints: Vec<String>,
     /// ACL token. Default: `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`.
     pub token: Secret,
@@ -32,9 +35,11 @@ pub struct Consul {
 pub struct Etcd {
     /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
+    #[schemars(transform = Mark::Public)]
     pub(crate) root_key: String,
     /// Addresses of the store, as `host:port`. Default: 127.0.0.1:2379.
     #[default(vec!["127.0.0.1:2379".to_owned()])]
+    #[schemars(transform = Mark::Url)]
     pub endpoints: Vec<String>,
     /// User name. Default: none.
     pub username: String,
@@ -51,9 +56,11 @@ pub struct Etcd {
 pub struct Redis {
     /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
+    #[schemars(transform = Mark::Public)]
     pub(crate) root_key: String,
     /// Addresses of the store, as `host:port`. Default: 127.0.0.1:6379.
     #[default(vec!["127.0.0.1:6379".to_owned()])]
+    #[schemars(transform = Mark::Url)]
     pub endpoints: Vec<String>,
     /// User name. Default: none.
     pub username: String,
@@ -95,9 +102,11 @@ pub struct Sentinel {
 pub struct ZooKeeper {
     /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
+    #[schemars(transform = Mark::Public)]
     pub(crate) root_key: String,
     /// Addresses of the store, as `host:port`. Default: 127.0.0.1:2181.
     #[default(vec!["127.0.0.1:2181".to_owned()])]
+    #[schemars(transform = Mark::Url)]
     pub endpoints: Vec<String>,
     /// User name. Default: none.
     pub username: String,

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -48,6 +49,7 @@ pub struct Nomad {
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct Endpoint {
     /// URL, or `unix:///PATH`. Default: `NOMAD_ADDR`, or `http://127.0.0.1:4646`.
+    #[schemars(transform = Mark::Url)]
     pub address: String,
     /// Region. Default: `NOMAD_REGION`, or the agent's.
     pub(crate) region: String,

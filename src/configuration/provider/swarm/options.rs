@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -38,6 +39,7 @@ pub struct Swarm {
     /// Address of the Docker API: `unix:///PATH`, `tcp://HOST:PORT`, `http://…` or `https://…`. Default: `DOCKER_HOST`, or
     /// `unix:///var/run/docker.sock`. Differs: `ssh://` is not supported.
     #[default(crate::docker::ENDPOINT.to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub endpoint: String,
     /// TLS settings for the Docker API. Default: for `tcp://`, from `DOCKER_CERT_PATH` and `DOCKER_TLS_VERIFY`; `https://` trusts
     /// the system CAs.

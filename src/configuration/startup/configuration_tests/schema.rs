@@ -4,6 +4,7 @@
 //! `tests/it/real_peers/schemas.rs` compares the result with `pontoon check --strict`.
 
 use pontoon_config::decode::empty::may_be_empty;
+use pontoon_config::secret::KEYWORD;
 use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
 
@@ -133,7 +134,8 @@ impl Rewriter<'_> {
         if name == "Duration" {
             return to(name);
         }
-        let definition = self.value(&self.source["$defs"][name], keys);
+        let source = &self.source["$defs"][name];
+        let definition = with(self.value(source, keys), source, KEYWORD);
         let differs = self.definitions.get(name).is_some_and(|known| *known != definition);
         let name = if differs { keys } else { name };
         self.definitions.insert(name.to_owned(), definition);
@@ -166,7 +168,7 @@ impl Rewriter<'_> {
             let shown = if self.is_object(field) { rules } else { with(rules, field, "default") };
             // A field without a description, such as a middleware, takes that of its type.
             let shown = with(shown, self.resolved(field), "description");
-            object["properties"][key] = with(shown, field, "description");
+            object["properties"][key] = with(with(shown, field, "description"), field, KEYWORD);
         }
         object
     }

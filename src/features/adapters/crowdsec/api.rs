@@ -114,7 +114,7 @@ impl Api {
             )?;
             let password = context.text_or_file(
                 "crowdsecCapiPasswordFile",
-                &options.crowdsec_capi_password,
+                options.crowdsec_capi_password.expose(),
                 &options.crowdsec_capi_password_file,
             )?;
             if machine.is_empty() || password.is_empty() {

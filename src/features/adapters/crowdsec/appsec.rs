@@ -38,7 +38,7 @@ impl AppSec {
         };
         let key = context.text_or_file(
             "crowdsecAppsecKeyFile",
-            &options.crowdsec_appsec_key,
+            options.crowdsec_appsec_key.expose(),
             &options.crowdsec_appsec_key_file,
         )?;
         let url = url(scheme, &options.crowdsec_appsec_host, &options.crowdsec_appsec_path);
@@ -72,8 +72,7 @@ impl AppSec {
         if self.body_bytes_max == 0 || body.is_end_stream() {
             return Ok(Some(Bytes::new()));
         }
-        let bytes = body::beginning(request, self.body_bytes_max).await?;
-        Ok(Some(bytes.slice(..bytes.len().min(self.body_bytes_max))))
+        Ok(Some(body::beginning(request, self.body_bytes_max).await?.bytes))
     }
 
     pub(super) async fn inspect(

@@ -85,7 +85,7 @@ impl Captcha {
         )?;
         let secret = context.text_or_file(
             "captchaSecretKeyFile",
-            &options.captcha_secret_key,
+            options.captcha_secret_key.expose(),
             &options.captcha_secret_key_file,
         )?;
         if [script, class, field, &site_key, &secret].contains(&"") {
@@ -129,7 +129,7 @@ impl Captcha {
         middleware: &str,
     ) -> Result<(&'static str, Response), ProxyError> {
         if request.method() == Method::POST {
-            let form = body::beginning(request, FORM_BYTES_MAX).await?;
+            let form = body::beginning(request, FORM_BYTES_MAX).await?.bytes;
             let solution = form_urlencoded::parse(&form)
                 .find(|(name, value)| *name == self.field && !value.is_empty())
                 .map(|(_, it)| it.into_owned());

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use pontoon_config::value::ClientTls;
+use pontoon_config::secret::Mark;
+use pontoon_config::value::{ClientTls, Secret};
 use pontoon_middleware::BuildError;
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::Context;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Mode {
     /// Asks for each request.
@@ -26,7 +28,7 @@ pub(super) enum Mode {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Options {
     pub(super) enabled: bool,
@@ -34,29 +36,35 @@ pub(super) struct Options {
     #[default("http".to_owned())]
     pub(super) crowdsec_lapi_scheme: String,
     #[default("crowdsec:8080".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub(super) crowdsec_lapi_host: String,
     pub(super) crowdsec_lapi_path: String,
-    pub(super) crowdsec_lapi_key: String,
+    pub(super) crowdsec_lapi_key: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) crowdsec_lapi_key_file: String,
     pub(super) crowdsec_lapi_tls_certificate_authority: String,
     pub(super) crowdsec_lapi_tls_certificate_authority_file: String,
     pub(super) crowdsec_lapi_tls_certificate_bouncer: String,
     pub(super) crowdsec_lapi_tls_certificate_bouncer_file: String,
-    pub(super) crowdsec_lapi_tls_certificate_bouncer_key: String,
+    pub(super) crowdsec_lapi_tls_certificate_bouncer_key: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) crowdsec_lapi_tls_certificate_bouncer_key_file: String,
     pub(super) crowdsec_lapi_tls_insecure_verify: bool,
     pub(super) crowdsec_appsec_enabled: bool,
     pub(super) crowdsec_appsec_scheme: String,
     #[default("crowdsec:7422".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub(super) crowdsec_appsec_host: String,
     pub(super) crowdsec_appsec_path: String,
-    pub(super) crowdsec_appsec_key: String,
+    pub(super) crowdsec_appsec_key: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) crowdsec_appsec_key_file: String,
     pub(super) crowdsec_appsec_tls_certificate_authority: String,
     pub(super) crowdsec_appsec_tls_certificate_authority_file: String,
     pub(super) crowdsec_appsec_tls_certificate_bouncer: String,
     pub(super) crowdsec_appsec_tls_certificate_bouncer_file: String,
-    pub(super) crowdsec_appsec_tls_certificate_bouncer_key: String,
+    pub(super) crowdsec_appsec_tls_certificate_bouncer_key: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) crowdsec_appsec_tls_certificate_bouncer_key_file: String,
     pub(super) crowdsec_appsec_tls_insecure_verify: bool,
     #[default(true)]
@@ -68,11 +76,13 @@ pub(super) struct Options {
     pub(super) crowdsec_appsec_body_limit: usize,
     pub(super) crowdsec_capi_machine_id: String,
     pub(super) crowdsec_capi_machine_id_file: String,
-    pub(super) crowdsec_capi_password: String,
+    pub(super) crowdsec_capi_password: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) crowdsec_capi_password_file: String,
     pub(super) crowdsec_capi_scenarios: Vec<String>,
     /// Pontoon extension, for a proxy in front of the Central API.
     #[default("https://api.crowdsec.net".to_owned())]
+    #[schemars(transform = Mark::Url)]
     pub(super) crowdsec_capi_url: String,
     #[default(60)]
     pub(super) update_interval_seconds: u32,
@@ -94,16 +104,22 @@ pub(super) struct Options {
     pub(super) remediation_headers_custom_name: String,
     pub(super) trace_headers_custom_name: String,
     pub(super) captcha_provider: String,
+    #[schemars(transform = Mark::Public)]
     pub(super) captcha_site_key: String,
+    #[schemars(transform = Mark::Public)]
     pub(super) captcha_site_key_file: String,
-    pub(super) captcha_secret_key: String,
+    pub(super) captcha_secret_key: Secret,
+    #[schemars(transform = Mark::Public)]
     pub(super) captcha_secret_key_file: String,
     #[default(1800)]
     pub(super) captcha_grace_period_seconds: u32,
     pub(super) captcha_file_path: String,
     pub(super) captcha_html_file_path: String,
+    #[schemars(transform = Mark::Url)]
     pub(super) captcha_custom_js_url: String,
+    #[schemars(transform = Mark::Url)]
     pub(super) captcha_custom_validate_url: String,
+    #[schemars(transform = Mark::Public)]
     pub(super) captcha_custom_key: String,
     pub(super) captcha_custom_response: String,
 }
@@ -116,7 +132,7 @@ impl Options {
     pub(super) fn lapi_key(&self, context: &Context<'_>) -> Result<String, BuildError> {
         context.text_or_file(
             "crowdsecLapiKeyFile",
-            &self.crowdsec_lapi_key,
+            self.crowdsec_lapi_key.expose(),
             &self.crowdsec_lapi_key_file,
         )
     }
@@ -135,7 +151,7 @@ impl Options {
             )?,
             key: context.pem(
                 "crowdsecLapiTLSCertificateBouncerKeyFile",
-                &self.crowdsec_lapi_tls_certificate_bouncer_key,
+                self.crowdsec_lapi_tls_certificate_bouncer_key.expose(),
                 &self.crowdsec_lapi_tls_certificate_bouncer_key_file,
             )?,
             insecure_skip_verify: self.crowdsec_lapi_tls_insecure_verify,
@@ -157,7 +173,7 @@ impl Options {
             )?,
             key: context.pem(
                 "crowdsecAppsecTLSCertificateBouncerKeyFile",
-                &self.crowdsec_appsec_tls_certificate_bouncer_key,
+                self.crowdsec_appsec_tls_certificate_bouncer_key.expose(),
                 &self.crowdsec_appsec_tls_certificate_bouncer_key_file,
             )?,
             insecure_skip_verify: self.crowdsec_appsec_tls_insecure_verify,

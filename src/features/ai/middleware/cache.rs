@@ -10,12 +10,14 @@ use ::http::header::CACHE_CONTROL;
 use ::http::{HeaderValue, Method};
 use bytes::Bytes;
 use pontoon_ai_formats::question::{self, History};
-use pontoon_ai_formats::{Answer, Call, Format, Relay, Stop, json, sse};
+use pontoon_ai_formats::{Answer, Call, Failure, Format, Relay, Stop, json, sse};
 use pontoon_base::log_throttle;
 use pontoon_config::value;
+use pontoon_http::held::{self, BUDGET, Buffer, Purpose};
 use pontoon_http::{Body, Request, Response};
 use pontoon_middleware::{Next, Shared};
 use pontoon_template::Template;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
@@ -36,7 +38,7 @@ const ANSWER_BYTES_MAX: usize = 512 << 10;
 const COMPARED_BYTES_MAX: usize = 1000;
 
 /// Serves repeated or similar model requests from a cache.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Embedding model for similarity, under the name of a provider or `infinity`. Only the first
@@ -59,6 +61,7 @@ pub(super) struct Options {
     /// If false, hits report zero usage. Default: true.
     include_cached_usage: Option<bool>,
     /// Go template for the text to compare; required for other formats. Default: none.
+    #[schemars(with = "Option<String>")]
     content_template: Option<Template>,
     /// Ignored: the system prompt must always match.
     ignore_system: bool,
@@ -227,10 +230,23 @@ impl Cache {
             str::from_utf8(bytes).ok()?.clone_into(&mut entry.body);
             Some(gateway.cache.ask(&entry.scope.clone(), Question::Put(Box::new(entry))))
         };
+        let lease = BUDGET.lease(Purpose::Optional);
         if !body::is_stream(response) {
+            let is_storable =
+                match held::read_all(response.body_mut(), ANSWER_BYTES_MAX, lease).await {
+                    Ok(whole) => whole.is_some(),
+                    Err(held::Error::Exhausted(_)) => false,
+                    Err(held::Error::Aborted(error)) => {
+                        return Err(
+                            Failure::broken(format!("the response was aborted: {error}")).into()
+                        );
+                    }
+                };
+            if !is_storable {
+                return Ok(());
+            }
             let whole = body::of_response(response).await?;
             let stop = match call.format {
-                _ if whole.len() > ANSWER_BYTES_MAX => None,
                 Format::Embeddings | Format::Custom => Some(Stop::End),
                 format => Answer::read(format, &whole, call).ok().and_then(|answer| {
                     let output = answer.progress.usage().output;
@@ -243,15 +259,16 @@ impl Cache {
             }
             return Ok(());
         }
-        let mut recording = Some((entry, Relay::new(call.format, call, 0), Vec::new()));
+        let mut recording = Some((entry, Relay::new(call.format, call, 0), Buffer::new(lease)));
         body::replace(response, |source| {
             Body::watched(source, move |frame| {
                 let (Some((_, relay, bytes)), Some(Ok(frame))) = (&mut recording, frame) else {
                     return;
                 };
                 let data = frame.data_ref().cloned().unwrap_or_default();
-                bytes.extend_from_slice(&data);
-                let fits = bytes.len() <= ANSWER_BYTES_MAX && relay.feed(data).is_ok();
+                let fits = bytes.push(&data).is_ok()
+                    && bytes.len() <= ANSWER_BYTES_MAX
+                    && relay.feed(data).is_ok();
                 while relay.pull(u64::MAX).is_some() {}
                 if let Some((entry, relay, bytes)) =
                     recording.take_if(|(_, relay, _)| !fits || relay.progress().is_done)

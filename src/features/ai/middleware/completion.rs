@@ -6,12 +6,14 @@ use ::http::header::AUTHORIZATION;
 use ::http::{HeaderName, HeaderValue, Method};
 use pontoon_ai_formats::json::{self, Members, items};
 use pontoon_ai_formats::{Call, Failure, Format};
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_http::{Request, Response};
 use pontoon_identity::client::sensitive;
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{Next, Shared};
 use pontoon_observe::trace::InSpan as _;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,14 +29,16 @@ use crate::{body, credentials};
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 
 /// Restricts a service to one API format (others get 400), sets defaults and counts tokens.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// The provider's API key. Default: the client's.
     token: Secret,
     /// File that contains the API key; only in configuration files. Pontoon extension.
+    #[schemars(transform = Mark::Reference)]
     token_file: String,
     /// Environment variable that contains the API key; only in configuration files. Pontoon extension.
+    #[schemars(transform = Mark::Reference)]
     token_env: String,
     /// Model to use. Default: the client's.
     model: String,
@@ -68,7 +72,7 @@ pub(super) struct Options {
     presence_penalty: Option<f64>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Params {
     /// Sampling temperature.

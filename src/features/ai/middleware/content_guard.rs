@@ -10,6 +10,7 @@ use pontoon_base::clock;
 use pontoon_http::pattern::Pattern;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_middleware::{Next, Shared};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -23,7 +24,7 @@ use crate::stream_filter::{Filter, Flow, filter};
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Masks or blocks personal data and secrets in prompts and responses.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Ignored: detection is built in.
@@ -38,7 +39,7 @@ pub(super) struct Options {
     window: Option<usize>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct SideOptions {
     /// What to detect, and whether to mask or block it.
@@ -47,10 +48,11 @@ struct SideOptions {
     on_deny_response: Deny,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct RuleOptions {
     /// Fields to inspect, such as `.messages[].content`. In streams and other formats, all text is inspected. Default: all text.
+    #[schemars(with = "Vec<String>")]
     json_queries: Vec<Query>,
     /// Regular expressions, or names of built-in entities: `CREDIT_CARD`, `IBAN_CODE`,
     /// `EMAIL_ADDRESS`, `PHONE_NUMBER`, `IP_ADDRESS`, `STREET_ADDRESS` (English, German), `US_SSN`,

@@ -3,12 +3,13 @@
 use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
 use pontoon_base::clock;
 use pontoon_http::{Request, Response};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::body;
 use crate::meter::Served;
 
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ClientFormat {
     #[default]
@@ -32,7 +33,7 @@ impl ClientFormat {
     }
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Deny {
     /// Response status. With 200, `message` is returned as the model's output.

@@ -13,6 +13,7 @@ use pontoon_middleware::source::{IpStrategy, Source, SourceCriterion};
 use pontoon_middleware::{Next, Shared};
 use pontoon_replica::limits::OnNoQuorum;
 use pontoon_service::ai::Price;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -34,7 +35,7 @@ use pontoon_ai_formats::json::member;
 const SMALL_OUTPUT: u64 = 4096;
 
 /// Limits tokens or cost: `ai-rate-limit` with a bucket that refills over its period, `ai-quota` with a sliding window.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Limit on prompt tokens.
@@ -61,7 +62,7 @@ pub(super) struct Options {
     store: Option<Value>,
 }
 
-#[derive(Default, PartialEq, Deserialize)]
+#[derive(Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Criterion {
     /// Groups by client address.

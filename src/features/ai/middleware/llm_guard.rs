@@ -7,12 +7,14 @@ use futures_util::stream::FuturesUnordered;
 use pontoon_ai_formats::guard::prose;
 use pontoon_ai_formats::{Answer, Call, Failure, Format, json};
 use pontoon_base::log_throttle;
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_http::{Exchange, Request, Response};
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{OnFailure, hub_names};
 use pontoon_middleware::{Next, Shared};
 use pontoon_template::Template;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -25,18 +27,21 @@ use pontoon_identity::client::{self, Client, Error};
 use pontoon_identity::predicate::{Facts, Predicate};
 
 /// Has another model judge prompts or responses.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Full URL of the judge model.
+    #[schemars(transform = Mark::CredentialUrl)]
     endpoint: String,
     /// Name of the judge model.
     model: String,
     /// The judge's API key. Default: none. Pontoon extension.
     token: Secret,
     /// File that contains the API key; only in configuration files. Pontoon extension.
+    #[schemars(transform = Mark::Reference)]
     token_file: String,
     /// Environment variable that contains the API key; only in configuration files. Pontoon extension.
+    #[schemars(transform = Mark::Reference)]
     token_env: String,
     /// The judge's API: `{ccr: {model: …}}` for chat completions, or `{responsesAPI: {model: …}}`.
     format: Value,
@@ -54,15 +59,17 @@ pub(super) struct Options {
     on_failure: OnFailure,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Side {
     /// System prompt of the judge. Default: none.
     system_prompt: Option<String>,
     /// Go template over the body, for the text to judge. Configuration files are templates too, so
     /// escape it there as ``{{`{{ (last .messages).content }}`}}``. Default: all text.
+    #[schemars(with = "Option<String>")]
     prompt_template: Option<Template>,
     /// Go template for the whole JSON body, for a judge of another format; values inserted into strings are escaped. Default: none.
+    #[schemars(with = "Option<String>")]
     template: Option<Template>,
     /// Verdicts that block. Default: none.
     block_conditions: Vec<Condition>,
@@ -74,24 +81,25 @@ struct Side {
     on_deny_response: Deny,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Condition {
     /// Reason reported if the condition is true.
     reason: Option<String>,
     /// `Contains("unsafe")` tests the verdict's text, `JSONGt(".score", "0.85")` and similar its JSON, ignoring case. Required.
+    #[schemars(with = "String")]
     condition: Predicate,
 }
 
 /// Runs several `llm-guard` middlewares concurrently.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct ParallelOptions {
     /// The guards to run.
     middlewares: Vec<Named>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Named {
     /// Name of an `llm-guard` middleware. Required.

@@ -15,6 +15,7 @@ use pontoon_ai_formats::json::{self, text};
 use pontoon_ai_formats::sse;
 use pontoon_http::{Pinned, Request, Response};
 use pontoon_middleware::{Next, Shared, because};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,7 +37,7 @@ const INVALID: i32 = -32_600;
 const FORBIDDEN: i32 = -32_003;
 
 /// Authorizes Model Context Protocol calls, and keeps a session on one server.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Served at `/.well-known/oauth-protected-resource`. Default: none.

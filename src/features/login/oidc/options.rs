@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_identity::client;
 use pontoon_identity::predicate::Predicate;
 use pontoon_middleware::BuildContext;
 use pontoon_options::options;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -24,16 +26,18 @@ const OWN_PARAMETERS: [&str; 8] = [
 
 /// Requires a login at an `OpenID` Connect provider. URLs may be `/path`, `host/path` or whole; the router's rule must match them.
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Options {
     /// URL of the provider, as in its tokens' `iss`. Required.
+    #[schemars(transform = Mark::Url)]
     pub(super) issuer: String,
     /// Another name that the provider may give itself. Default: none.
     pub(super) trusted_issuer: String,
     /// Accepts any `iss` in tokens that the provider's keys have signed. Default: false.
     pub(super) disable_issuer_check: bool,
     /// Query parameters of the discovery request. Default: none.
+    #[schemars(transform = Mark::Private)]
     pub(super) discovery_params: BTreeMap<String, String>,
     /// Client id. Required.
     #[serde(alias = "clientID")]
@@ -41,39 +45,49 @@ pub(crate) struct Options {
     /// Client secret. Default: none, for a public client.
     pub(super) client_secret: Secret,
     /// Where the provider sends the user back to. Required.
+    #[schemars(transform = Mark::Public)]
     pub(super) redirect_url: String,
     /// Requested scopes; `openid` is added. Many providers issue a refresh token only for `offline_access`. Default: `openid`.
     pub(super) scopes: Vec<String>,
     /// Further parameters of the authorization request; empty ones are left out. Default: none.
+    #[schemars(transform = Mark::Private)]
     pub(super) auth_params: BTreeMap<String, String>,
     /// Uses PKCE with S256. Default: true. Differs: Traefik Hub's default is false.
     #[default(true)]
     pub(super) pkce: bool,
     /// If set, only this URL begins a login, and other requests without a session get 401. Default: none.
+    #[schemars(transform = Mark::Public)]
     pub(super) login_url: String,
     /// With `loginUrl`, redirects other navigations to the provider all the same. Default: false. Pontoon extension.
     pub(super) auto_login: bool,
     /// Where the user goes after a login. Default: the URL that was requested.
+    #[schemars(transform = Mark::Public)]
     pub(super) post_login_redirect_url: String,
     /// Responds with 401 instead of redirecting to the provider. Default: false.
     pub(super) disable_login: bool,
     /// Path prefixes that get 401 instead of a redirect. Default: none.
     pub(super) disable_auth_redirection_paths: Vec<String>,
     /// Ends the session, and then the one at the provider if that offers it. Default: none.
+    #[schemars(transform = Mark::Public)]
     pub(super) logout_url: String,
     /// Where the user goes after a logout; it must be registered at the provider. Default: none.
+    #[schemars(transform = Mark::Public)]
     pub(super) post_logout_redirect_url: String,
     /// Has the provider return to `redirectUrl` after a logout, so that only that URL needs to be registered. Default: false. Pontoon extension.
     pub(super) logout_through_callback: bool,
     /// Where the provider posts logout tokens. Default: none.
+    #[schemars(transform = Mark::Public)]
     pub(super) backchannel_logout_url: String,
     /// Rejects logout tokens without `sid`. Default: false.
     pub(super) backchannel_logout_sessions_required: bool,
     /// Condition on the claims of the ID token; 403 if it is false. Those of the access token begin with `access_token.`. Default: none.
+    #[schemars(with = "Option<String>")]
     pub(super) claims: Option<Predicate>,
     /// Maps request headers to claims of the ID token, or else of the access token; a missing claim gives an empty header. Default: none.
+    #[schemars(transform = Mark::Public)]
     pub(super) forward_headers: BTreeMap<String, String>,
     /// Maps request headers to Go templates over `.claims`, `.accessToken`, `.idToken` and `.refreshToken`. Default: none. Pontoon extension.
+    #[schemars(transform = Mark::Headers)]
     pub(super) header_templates: BTreeMap<String, String>,
     /// Claim for the user in the access log and in the list of logins. Default: `sub`.
     pub(super) username_claim: Option<String>,
@@ -96,7 +110,7 @@ pub(crate) struct Options {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct SessionOptions {
     /// Name of the cookie. Default: `MIDDLEWARE-session`.
@@ -126,7 +140,7 @@ pub(super) struct SessionOptions {
 }
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct StateCookie {
     /// Beginning of the cookie's name. Default: `MIDDLEWARE-state`.
@@ -147,7 +161,7 @@ pub(super) struct StateCookie {
     pub(super) secure: Option<bool>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Csrf {
     /// Sends the cookie only over HTTPS. Default: as the session's cookie.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::http::{HeaderValue, Version};
 use itoa::Integer;
-use pontoon_http::url::replace_login;
+use pontoon_http::url::{redact, replace_login};
 use time::UtcOffset;
 
 use super::fields::{Field, Fields, Mode};
@@ -57,7 +57,7 @@ impl Line<'_> {
         self.quoted(out, Field::RouterName, self.summary.router_name().as_deref());
         out.push(b' ');
         let url = self.summary.server_url.map(|url| replace_login(url, ""));
-        self.quoted(out, Field::ServiceUrl, url.as_deref());
+        self.quoted(out, Field::ServiceUrl, url.as_deref().map(redact).as_deref());
         let kept = self.fields.keeps(Field::Duration);
         out.push(b' ');
         text::number(out, if kept { self.summary.duration.as_millis() } else { 0 });

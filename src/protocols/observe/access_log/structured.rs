@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::http::HeaderMap;
 use pontoon_http::fields::canonical;
 use pontoon_http::geo;
-use pontoon_http::url::replace_login;
+use pontoon_http::url::{redact, replace_login};
 use time::UtcOffset;
 
 use super::fields::{Field, Mode, Name};
@@ -148,7 +148,7 @@ impl Line<'_> {
         kept.optional(Field::ServiceAddr, summary.server_address);
         if let Some(url) = summary.server_url {
             kept.optional(Field::ServiceName, summary.service);
-            kept.text(Field::ServiceUrl, &replace_login(url, ""));
+            kept.text(Field::ServiceUrl, &redact(&replace_login(url, "")));
         }
         kept.optional(Field::SpanId, summary.trace.map(|ids| ids.span_hex()));
         kept.time(Field::StartLocal, self.start(), self.offset);

@@ -1,5 +1,6 @@
 //! Families out of sums. Names and labels are Traefik's; labels stand in alphabetical order.
 
+use pontoon_http::url::redact;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -73,9 +74,13 @@ impl Families {
     }
 
     pub(super) fn servers(&mut self, servers: &[ServerUp]) {
-        let points = servers.iter().map(|server| {
-            let labels = labels([("service", &*server.service), ("url", &*server.url)]);
-            gauge(labels, if server.up { 1.0 } else { 0.0 })
+        // Servers that differ only in their secrets share a series, which is up if all of them are.
+        let mut series = BTreeMap::new();
+        for server in servers {
+            *series.entry((&*server.service, redact(&server.url))).or_insert(true) &= server.up;
+        }
+        let points = series.iter().map(|((service, url), up)| {
+            gauge(labels([("service", *service), ("url", &**url)]), if *up { 1.0 } else { 0.0 })
         });
         self.add(
             "traefik_service_server_up",

@@ -8,6 +8,7 @@ use ::http::header::USER_AGENT;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
 use pontoon_base::clock;
 use pontoon_http::trace_ids::Ids;
+use pontoon_http::url::redact_in_text;
 
 use super::context::Context;
 use super::query;
@@ -103,7 +104,8 @@ impl Span {
     pub fn fail(&mut self, message: impl Into<String>) {
         self.answered = true;
         if let Some(data) = &mut self.data {
-            data.status = Some(Status { message: message.into(), code: Outcome::Error.into() });
+            let message = redact_in_text(&message.into()).into_owned();
+            data.status = Some(Status { message, code: Outcome::Error.into() });
         }
     }
 

@@ -178,7 +178,7 @@ fn a_target_is_the_same_after_the_entry_point_has_cleaned_it() {
 #[tokio::test]
 async fn who_can_let_nobody_in_refuses_everybody() {
     let of = |user: &str| DigestAuth {
-        users: Secrets(vec![user.to_owned()]),
+        users: vec![Secret::from(user.to_owned())],
         users_file: FileOrContent::default(),
         ..vault()
     };
@@ -199,6 +199,6 @@ async fn who_can_let_nobody_in_refuses_everybody() {
 
 #[test]
 fn refuses_what_is_no_user() {
-    let odd = DigestAuth { users: Secrets(vec!["a:b".to_owned()]), ..DigestAuth::default() };
+    let odd = DigestAuth { users: vec![Secret::from("a:b".to_owned())], ..DigestAuth::default() };
     assert_eq!(refused(&odd), "option `users`: an entry is not `name:realm:HA1`");
 }

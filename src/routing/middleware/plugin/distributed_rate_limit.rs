@@ -6,6 +6,7 @@
 use pontoon_config::value::Duration;
 use pontoon_options::options;
 use pontoon_replica::limits::OnNoQuorum;
+use schemars::{JsonSchema, Schema, schema_for};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,10 +16,10 @@ use crate::rate_limit::RateLimit;
 use crate::source::SourceCriterion;
 use crate::{Build as _, BuildContext, BuildError, Shared};
 
-pub(super) const NAME: &str = "distributedRateLimit";
+const NAME: &str = "distributedRateLimit";
 
 #[options]
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 struct Options {
     limit: i64,
@@ -43,6 +44,10 @@ impl Builder for DistributedRateLimit {
 
     fn names(&self) -> Vec<String> {
         vec![NAME.to_owned()]
+    }
+
+    fn schema(&self, _name: &str) -> Option<Schema> {
+        Some(schema_for!(Options))
     }
 
     fn build(

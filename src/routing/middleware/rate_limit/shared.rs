@@ -111,7 +111,7 @@ fn client<'a>(options: &'a Options, default: &'a Options) -> Result<RedisOptions
         endpoints,
         tls: tls(options)?,
         username: &options.username,
-        password: &options.password.0,
+        password: options.password.expose(),
         database: number("redis.db", options.db)?,
         pool_size: number("redis.poolSize", options.pool_size)?,
         idle_min: number("redis.minIdleConns", options.min_idle_conns)?,

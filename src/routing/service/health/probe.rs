@@ -237,7 +237,7 @@ fn target(base: &Uri, reference: &str) -> Result<Uri, BuildError> {
         target.push('?');
         target.push_str(query);
     }
-    target.parse().map_err(|error| bad(format!("`{reference}`: {error}")))
+    target.parse().map_err(|error| bad(format!("`{path}`: {error}")))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -23,7 +24,7 @@ pub struct Rule {
 }
 
 /// Replaces character by character, so a text keeps its length.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Mask {
     /// Replacement character. Default: `*`.

@@ -1,6 +1,7 @@
 //! Which messages of MCP pass, and what a client is shown in lists.
 
 use pontoon_ai_formats::json::{self, items, text};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ const LISTS: [[&str; 3]; 4] = [
 const LISTEN: &str = "subscriptions/listen";
 const FORBIDDEN: &str = "forbidden by policy";
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Action {
     #[serde(alias = "show")]
@@ -26,11 +27,12 @@ pub(super) enum Action {
     Deny,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Policy {
     /// Condition over `mcp.*`, `jwt.*` and `key`. Required.
     #[serde(rename = "match")]
+    #[schemars(with = "String")]
     matches: Predicate,
     /// What to do on a match; `show` and `hide` are aliases. Required.
     action: Action,
