@@ -200,7 +200,7 @@ class Outbound(unittest.TestCase):
 
         moved = 302, {}, {"Location": f"https://{host('mirror')}/a.wasm"}
         self.proxy.respond = lambda request: moved if request.server == "download" else (200, {}, {})
-        influx = {"address": f"https://{host('influx')}", "org": "a", "bucket": "b", "pushInterval": "1s"}
+        influx = {"address": url("influx"), "token": "t", "org": "a", "bucket": "b", "pushInterval": "1s"}
         self.start(
             environment={"OTEL_BSP_SCHEDULE_DELAY": "100"},
             experimental={
@@ -239,7 +239,7 @@ class Outbound(unittest.TestCase):
         for kind in ("http", "https", "socks5"):
             for scheme in ("http", "https"):
                 result = self.command(url("api", scheme), **self.via(f"{kind}://{LOGIN}@localhost:{self.proxy.port}"))
-                self.assertEqual((result.stdout.strip(), result.stderr), ("{}", ""), (kind, scheme))
+                self.assertEqual((result.stdout.strip(), result.stderr), ("[]", ""), (kind, scheme))
                 request = self.proxy.requests.pop()
                 self.assertEqual((request.server, request.headers["Authorization"]), ("api", basic(b"ann:p@ss")))
 
