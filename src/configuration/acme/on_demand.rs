@@ -1,11 +1,12 @@
 //! Requests certificates during handshakes, on every peer. The leader orders each requested name once.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_base::recent::Recent;
 use pontoon_base::task::Group;
 use pontoon_base::{clock, log_throttle};
 use pontoon_state::command::Expected;
@@ -28,7 +29,7 @@ const HANDSHAKES_MAX: usize = 2048;
 const NAMES_MAX: usize = 1024;
 /// Requests to `ask` endpoints at the same time.
 const QUESTIONS_MAX: usize = 16;
-const REFUSALS_MAX: usize = 10_000;
+const REFUSALS_MAX: usize = 20_000;
 /// How long a refusal is cached.
 const REFUSAL_TTL: Duration = Duration::from_mins(1);
 /// How long the failure of an endpoint is cached.
@@ -51,28 +52,22 @@ pub struct Counts {
     pub overloaded: AtomicU64,
 }
 
-/// Names that were refused, until when; the oldest is evicted first.
-#[derive(Default)]
-struct Refusals {
-    until: HashMap<Arc<str>, Instant>,
-    by_age: VecDeque<Arc<str>>,
+/// Names that were refused, and until when.
+struct Refusals(Recent<Box<str>, Instant>);
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Self(Recent::new(REFUSALS_MAX))
+    }
 }
 
 impl Refusals {
-    fn has(&self, name: &str) -> bool {
-        self.until.get(name).is_some_and(|until| *until > Instant::now())
+    fn has(&mut self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|until| *until > Instant::now())
     }
 
     fn add(&mut self, name: &str, ttl: Duration) {
-        let name: Arc<str> = name.into();
-        if self.until.insert(name.clone(), Instant::now() + ttl).is_none() {
-            self.by_age.push_back(name);
-        }
-        if self.by_age.len() > REFUSALS_MAX
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.until.remove(&oldest);
-        }
+        self.0.insert(name.into(), Instant::now() + ttl, 1);
     }
 }
 
@@ -289,10 +284,7 @@ mod tests {
     fn refusals_are_bounded_and_expire() {
         let mut refusals = Refusals::default();
         (0..=REFUSALS_MAX).for_each(|number| refusals.add(&number.to_string(), REFUSAL_TTL));
-        assert_eq!(
-            (refusals.until.len(), refusals.has("0"), refusals.has("1")),
-            (REFUSALS_MAX, false, true)
-        );
+        assert!(!refusals.has("0") && refusals.has(&(REFUSALS_MAX / 2).to_string()));
         refusals.add("1", Duration::ZERO);
         assert!(!refusals.has("1"));
     }

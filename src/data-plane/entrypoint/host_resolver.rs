@@ -10,7 +10,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
 use parking_lot::Mutex;
+use pontoon_base::recent::Recent;
 use pontoon_base::task::Group;
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -38,7 +38,7 @@ const CONCURRENT_LOOKUPS_MAX: usize = 64;
 /// Lookups that run or wait, at most: a request beyond these goes on with its host as it is.
 const LOOKUPS_MAX: usize = 1024;
 /// Hosts that are remembered.
-const HOSTS_MAX: usize = 16_384;
+const HOSTS_MAX: usize = 32_768;
 /// The bounds on how long a result is cached, whatever its record's TTL.
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_mins(30);
@@ -56,7 +56,7 @@ const DNS_PORT: u16 = 53;
 pub struct Options {
     /// `Host` and `HostRegexp` also match the canonical name (CNAME) of the request's host. Only the first request for a host waits
     /// for the lookup, for at most 5 s; if it times out, the host is matched as is. Results, including negative ones, are cached
-    /// for their TTL, between 1 s and 30 minutes, for up to 16,384 hosts. Default: false.
+    /// for their TTL, between 1 s and 30 minutes, for up to 32,768 hosts. Default: false.
     pub(crate) cname_flattening: bool,
     /// File that lists the name servers; `nameserver [ADDRESS]:PORT` is also accepted. Default: `/etc/resolv.conf`.
     #[default("/etc/resolv.conf".to_owned())]
@@ -131,7 +131,7 @@ impl HostResolver {
             names,
             depth: usize::try_from(depth).unwrap_or(0),
             tasks,
-            known: Mutex::default(),
+            known: Mutex::new(Cache::new(HOSTS_MAX)),
             turns: Semaphore::new(CONCURRENT_LOOKUPS_MAX),
             waiting: Arc::new(Semaphore::new(LOOKUPS_MAX)),
         }))
@@ -194,41 +194,20 @@ impl Inner {
     }
 
     fn cached(&self, host: &str) -> Option<Arc<str>> {
-        let known = self.known.lock();
-        known.get(host, Instant::now())
+        let mut known = self.known.lock();
+        known.get(host).filter(|(_, end)| *end > Instant::now()).map(|(flat, _)| flat.clone())
     }
 
     fn store(&self, host: &Arc<str>, flat: Arc<str>, time: Duration) -> Arc<str> {
         let now = Instant::now();
         let mut known = self.known.lock();
-        known.put(host.clone(), flat.clone(), now, now + time);
+        known.insert(host.clone(), (flat.clone(), now + time), 1);
         flat
     }
 }
 
 /// The canonical name of each host, with its expiry.
-#[derive(Default)]
-struct Cache(HashMap<Arc<str>, (Arc<str>, Instant)>);
-
-impl Cache {
-    fn get(&self, host: &str, now: Instant) -> Option<Arc<str>> {
-        self.0.get(host).filter(|(_, end)| *end > now).map(|(flat, _)| flat.clone())
-    }
-
-    fn put(&mut self, host: Arc<str>, flat: Arc<str>, now: Instant, end: Instant) {
-        if self.0.len() >= HOSTS_MAX && !self.0.contains_key(&host) {
-            self.0.retain(|_, (_, end)| *end > now);
-            if self.0.len() >= HOSTS_MAX {
-                // Whoever asks for so many hosts pays for it: some are forgotten, whichever.
-                let gone: Vec<_> = self.0.keys().take(HOSTS_MAX / 8).cloned().collect();
-                for host in gone {
-                    self.0.remove(&host);
-                }
-            }
-        }
-        self.0.insert(host, (flat, end));
-    }
-}
+type Cache = Recent<Arc<str>, (Arc<str>, Instant)>;
 
 /// True for what may have an alias: no address, no nonsense.
 fn is_name(host: &str) -> bool {
