@@ -35,6 +35,7 @@ mod firewall;
 mod fixtures;
 mod flat;
 mod forwarded;
+mod held_bodies;
 mod host_resolver;
 mod hostile;
 mod http2_abuse;

@@ -32,8 +32,8 @@ pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub use not_built::not_built;
 
 pub use options::{
-    Api, ApiLogin, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plan, Plugin,
-    PluginSettings, ServersTransport, Spiffe, TcpServersTransport, Waf,
+    Api, ApiLogin, Bodies, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plan,
+    Plugin, PluginSettings, ServersTransport, Spiffe, TcpServersTransport, Waf,
 };
 
 pub use providers::{PRECEDENCE, Providers};
@@ -104,6 +104,8 @@ pub struct Startup {
     pub hub: Option<Hub>,
     /// Pontoon extension. Limits of the compiled dynamic configuration.
     pub plan: Option<Plan>,
+    /// Pontoon extension. Limit of the memory for bodies that are inspected, buffered or copied.
+    pub bodies: Option<Bodies>,
     /// High availability with other peers. Default: standalone.
     pub cluster: Option<Cluster>,
 }

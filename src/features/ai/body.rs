@@ -15,11 +15,10 @@ use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{self, Members};
 use pontoon_ai_formats::{Call, Failure, Format, gemini_call};
-use pontoon_http::held::{Held, NoRoom};
+use pontoon_http::held::{self, Buffer, Exhausted, Lease, Purpose};
 use pontoon_http::{Body, BodyError, ProxyError, Reason, Request, Response};
 use pontoon_observe::Protocol;
 use pontoon_router::ModelReader;
-use tokio::sync::Semaphore;
 
 use crate::encoding::{self, Encoding};
 use crate::form::{self, Form};
@@ -35,52 +34,42 @@ pub(crate) const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stre
 pub(crate) static AI_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
 /// `hub.mcpgateway.maxRequestBodySize`
 pub(crate) static MCP_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
-/// Bytes of all bodies that came in more than one piece, or were decoded.
-static ROOM: Semaphore = Semaphore::const_new(if usize::BITS < 64 { 1 << 28 } else { 1 << 30 });
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("is larger than {0} bytes")]
     TooLarge(usize),
-    #[error("exceeds the memory available for buffering large bodies")]
-    NoRoom,
+    #[error("cannot be buffered: {0}")]
+    Exhausted(#[from] Exhausted),
     #[error("was aborted: {0}")]
     Broken(#[from] BodyError),
     #[error("does not match its Content-Encoding: {0}")]
     Undecodable(#[from] io::Error),
 }
 
-fn push(all: &mut Held, data: &[u8], limit: usize) -> Result<(), Error> {
-    if all.size() + data.len() > limit {
-        return Err(Error::TooLarge(limit));
+async fn gather(mut body: Body, limit: usize, lease: Lease) -> Result<Bytes, Error> {
+    match held::read_all(&mut body, limit, lease).await {
+        Ok(bytes) => bytes.ok_or(Error::TooLarge(limit)),
+        Err(held::Error::Exhausted(error)) => Err(error.into()),
+        Err(held::Error::Aborted(error)) => Err(error.into()),
     }
-    all.push(data).map_err(|NoRoom| Error::NoRoom)
-}
-
-async fn gather(mut body: Body, limit: usize) -> Result<Bytes, Error> {
-    let mut all = Held::new(&ROOM);
-    if body.size_hint().lower() > limit as u64 {
-        return Err(Error::TooLarge(limit));
-    }
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        if all.size() == 0 && body.is_end_stream() && data.len() <= limit {
-            return Ok(data);
-        }
-        push(&mut all, &data, limit)?;
-    }
-    Ok(all.into_bytes())
 }
 
 /// Off the core, because a few kilobytes can decode to `limit`.
-async fn decode(bytes: Bytes, encoding: Encoding, limit: usize) -> Result<Bytes, Error> {
+async fn decode(
+    bytes: Bytes,
+    encoding: Encoding,
+    limit: usize,
+    lease: Lease,
+) -> Result<Bytes, Error> {
     let decoded = tokio::task::spawn_blocking(move || {
-        let (mut decoder, mut all) = (encoding.decoder(&bytes)?, Held::new(&ROOM));
+        let (mut decoder, mut all) = (encoding.decoder(&bytes)?, Buffer::new(lease));
         let mut piece = vec![0; 32 << 10];
         loop {
             match decoder.read(&mut piece)? {
-                0 => return Ok(all.into_bytes()),
-                length => push(&mut all, piece.get(..length).unwrap_or_default(), limit)?,
+                0 => return Ok(all.take()),
+                length if all.len() + length > limit => return Err(Error::TooLarge(limit)),
+                length => all.push(piece.get(..length).unwrap_or_default())?,
             }
         }
     });
@@ -102,13 +91,14 @@ pub(crate) async fn of_request(
             "request_too_large",
             format!("the body {error}, the gateway's maxRequestBodySize"),
         ),
-        Error::NoRoom => Failure::new(503, "overloaded", format!("the body {error}")),
+        Error::Exhausted(_) => Failure::new(503, "overloaded", format!("the body {error}")),
         Error::Broken(_) | Error::Undecodable(_) => Failure::invalid(format!("the body {error}")),
     };
     let (encoding, limit) = (Encoding::of(request.headers())?, limit.load(Relaxed));
-    let mut bytes = gather(request.take_body(), limit).await.map_err(failure)?;
+    let lease = Lease::new(request.exchange(), Purpose::Required);
+    let mut bytes = gather(request.take_body(), limit, lease.another()).await.map_err(failure)?;
     if let Some(encoding) = encoding.filter(|_| !bytes.is_empty()) {
-        bytes = decode(bytes, encoding, limit).await.map_err(failure)?;
+        bytes = decode(bytes, encoding, limit, lease).await.map_err(failure)?;
         request.headers_mut().remove(CONTENT_ENCODING);
         if let Some(length) = request.headers_mut().get_mut(CONTENT_LENGTH) {
             *length = bytes.len().into();
@@ -235,7 +225,8 @@ pub(crate) async fn of_response(response: &mut Response) -> Result<Bytes, Failur
     if is_encoded(response.headers()) {
         return Err(Failure::broken("the response uses a Content-Encoding that was not requested"));
     }
-    let bytes = gather(std::mem::take(response.body_mut()), ANSWER_BYTES_MAX).await;
+    let bytes =
+        gather(std::mem::take(response.body_mut()), ANSWER_BYTES_MAX, Lease::default()).await;
     let bytes = bytes.map_err(|error| Failure::broken(format!("the response {error}")))?;
     *response.body_mut() = bytes.clone().into();
     Ok(bytes)

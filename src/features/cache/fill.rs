@@ -14,6 +14,7 @@ use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use pontoon_http::content::Content;
+use pontoon_http::held::{self, Purpose};
 use pontoon_http::{Body, BodyError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -93,6 +94,8 @@ impl Fill {
         keep: impl FnOnce(Result<Content, Unstored>),
     ) {
         let _unfinished = Unfinished(self);
+        // `lease` covers the stored copy, and this one the chunks that it is made of.
+        let mut arriving = held::BUDGET.lease(Purpose::Optional);
         let (trailers, last) = loop {
             let data = match self.next(&mut body).await {
                 Ok(Ok(data)) => data,
@@ -115,10 +118,12 @@ impl Fill {
             }
             let has_room = self.size.is_some()
                 || size <= bytes_max && lease.grow_to(size + chunks * CHUNK_BYTES);
+            let has_room =
+                has_room && usize::try_from(size).is_ok_and(|size| arriving.grow_to(size).is_ok());
             self.push(data, !has_room);
             if !has_room {
                 keep(Err(Some(if size > bytes_max { reason::TOO_LARGE } else { reason::NO_ROOM })));
-                return self.relay(body, lease).await;
+                return self.relay(body, lease, arriving).await;
             }
         };
         let chunks: Vec<Bytes> =
@@ -168,8 +173,8 @@ impl Fill {
         state.wake();
     }
 
-    async fn relay(&self, mut body: Body, lease: Lease) {
-        let (mut lease, mut waited) = (Some(lease), Duration::ZERO);
+    async fn relay(&self, mut body: Body, lease: Lease, arriving: held::Lease) {
+        let (mut lease, mut waited) = (Some((lease, arriving)), Duration::ZERO);
         // The grace is left after a drop, so that a client is not dropped only because it runs a moment after another.
         let (limit, grace) = (self.slow_client_timeout, self.slow_client_timeout / 10);
         loop {

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_http::held::{self, Prefix, Purpose};
+use pontoon_http::length_limit::LengthLimit;
 use pontoon_http::{Body, BodyError, Exchange, ProxyError, Request, Response};
 use pontoon_middleware::{Middleware, Next, broken_off};
 use pontoon_waf::{BodyLimit, Rules, Transaction};
 
-use super::budget::Purpose;
 use super::inspection::{INLINE_BYTES_MAX, Inspection, Reporter, Stop, verdict};
-use super::length_limit::LengthLimit;
 use super::observation::Observation;
-use super::sample::{self, Sample};
+use super::overload::Overload;
 
 pub(super) struct Guard {
     pub(super) rules: Rules,
@@ -96,7 +96,7 @@ async fn check_request(
         too_long(inspection)?;
     }
     let failed = |error: BodyError| ProxyError::client_body(&error);
-    let Sample { bytes, is_cut, .. } = hold(inspection, body, limit, failed).await?;
+    let Prefix { bytes, is_cut } = hold(inspection, body, limit, failed).await?;
     inspection.phase = 2;
     let cost = head_bytes + bytes.len();
     inspection.run(cost, move |transaction| transaction.request_body(&bytes, !is_cut)).await?;
@@ -118,7 +118,7 @@ async fn check_response(
     if transaction.may_refuse(4) {
         let limit = transaction.response_body_limit();
         let failed = |error: BodyError| broken_off(exchange, &error);
-        let Sample { bytes, is_cut, .. } = hold(inspection, &mut body, limit, failed).await?;
+        let Prefix { bytes, is_cut } = hold(inspection, &mut body, limit, failed).await?;
         inspection.phase = 4;
         let cost = bytes.len();
         inspection.run(cost, move |transaction| transaction.response_body(&bytes, !is_cut)).await?;
@@ -131,11 +131,14 @@ async fn hold(
     body: &mut Body,
     limit: Option<BodyLimit>,
     failed: impl FnOnce(BodyError) -> ProxyError,
-) -> Result<Sample, Stop> {
-    let Some(limit) = limit else { return Ok(Sample::default()) };
-    let held = sample::hold(body, limit.bytes, inspection.lease(Purpose::Hold)).await;
-    let sample = held.map_err(|error| Stop::Failed(failed(error)))?;
-    sample.overload.map_or(Ok(sample), |overload| Err(Stop::Overloaded(overload)))
+) -> Result<Prefix, Stop> {
+    let Some(limit) = limit else { return Ok(Prefix::default()) };
+    held::peek(body, limit.bytes, inspection.lease(Purpose::Required)).await.map_err(|error| {
+        match error {
+            held::Error::Exhausted(error) => Stop::Overloaded(Overload::Memory(error)),
+            held::Error::Aborted(error) => Stop::Failed(failed(error)),
+        }
+    })
 }
 
 fn too_long(inspection: &mut Inspection) -> Result<(), Stop> {

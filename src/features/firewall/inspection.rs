@@ -7,12 +7,12 @@ use ::http::header::{HOST, LOCATION, RETRY_AFTER};
 use ::http::{HeaderValue, Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use pontoon_base::clock;
+use pontoon_http::held::{BUDGET, Lease, Purpose};
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_middleware::because;
 use pontoon_middleware::plugin::{answer_with_id, new_id};
 use pontoon_waf::{Refusal, Report, Rules, Transaction};
 
-use super::budget::{BUDGET, Lease, Purpose};
 use super::client;
 use super::incidents::{Finding, Incident, Incidents, RULE_UNINSPECTED, clipped};
 use super::overload::Overload;
@@ -94,8 +94,8 @@ impl Inspection {
         self.transaction.as_mut().ok_or_else(lost)
     }
 
-    pub(super) fn lease(&self, purpose: Purpose) -> Lease<'static> {
-        BUDGET.lease(self.client.ip().into(), self.router.clone(), purpose)
+    pub(super) fn lease(&self, purpose: Purpose) -> Lease {
+        BUDGET.lease(purpose).owned_by(self.client.ip(), Some(self.router.clone()))
     }
 
     /// Runs rules that read so many bytes.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use ::http::response::Parts;
 use parking_lot::Mutex;
+use pontoon_http::held::Purpose;
 use pontoon_http::{Request, Response};
 use pontoon_waf::Transaction;
 use tokio::runtime::Handle;
 
-use super::budget::Purpose;
 use super::inspection::{INLINE_BYTES_MAX, Inspection, Stop};
 use super::sample::{self, Sample};
 
@@ -44,7 +44,7 @@ impl Observation {
             } else {
                 transaction.request_body_forecast()?
             };
-            (limit, inspection.lease(Purpose::Copy))
+            (limit, inspection.lease(Purpose::Optional))
         };
         let this = self.clone();
         sample::copy(request.parts_mut().1, limit, lease, move |sample| {
@@ -65,7 +65,7 @@ impl Observation {
             if transaction.checks_responses() {
                 head.headers.clone_from(response.headers());
             }
-            (transaction.response_body_forecast(head)?, inspection.lease(Purpose::Copy))
+            (transaction.response_body_forecast(head)?, inspection.lease(Purpose::Optional))
         };
         sample::copy(response.body_mut(), limit, lease, move |sample| {
             self.0.lock().seen.response_body = sample;
@@ -113,8 +113,8 @@ fn conclude(mut inspection: Inspection, seen: Seen) {
         return;
     }
     // No connection limits how many heads wait here, so they count against the budget.
-    let mut lease = inspection.lease(Purpose::Copy);
-    if let Err(overload) = lease.cover(head_bytes) {
+    let mut lease = inspection.lease(Purpose::Optional);
+    if let Err(overload) = lease.grow_to(head_bytes) {
         return inspection.omit(&overload.to_string());
     }
     // Incidents live in memory, so a shutdown has no reason to wait for this task.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_http::held::{Lease, Purpose};
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
 use pontoon_middleware::plugin::{OnFailure, answer_with_id, new_id};
 use pontoon_middleware::{Middleware, Next, broken_off, status_response};
@@ -67,7 +68,9 @@ impl Middleware for Hosted {
         let exchange = request.exchange().clone();
         let mut body = lend(request.take_body());
         let (parts, ..) = request.parts_mut();
-        let verdict = self.pool.handle_request(parts, &mut body, exchange.connection.remote).await;
+        let memory = Lease::new(&exchange, Purpose::Required);
+        let verdict =
+            self.pool.handle_request(parts, &mut body, exchange.connection.remote, memory).await;
         request.replace_body(take_back(body));
         let session = match verdict.map_err(|failure| self.refusal(failure, &exchange)) {
             Ok(Verdict::Answer(response)) => return Ok(response.map(take_back)),
@@ -94,6 +97,7 @@ impl Hosted {
         let passes = self.fails_open && matches!(failure, Failure::Busy | Failure::Trap(_));
         let refusal = match failure {
             Failure::Busy => Ok(status_response(StatusCode::SERVICE_UNAVAILABLE)),
+            Failure::Exhausted(error) => Err(error.into()),
             Failure::RequestTooLarge => Ok(status_response(StatusCode::PAYLOAD_TOO_LARGE)),
             Failure::RequestBody(error) => Err(ProxyError::client_body(&error)),
             Failure::ResponseBody(error) => Err(broken_off(exchange, &error)),

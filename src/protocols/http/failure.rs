@@ -1,4 +1,4 @@
-//! Why a request has failed: a kind that logs and metrics count by, and the details for whoever looks at one request.
+//! Classifies failed requests: a kind for logs and metrics, and details for the diagnosis of a single request.
 
 use std::borrow::Cow;
 use std::io::ErrorKind;
@@ -87,7 +87,7 @@ impl FailureKind {
     }
 
     /// A connection could not be made.
-    pub fn of_connect(stage: ConnectStage, error: ErrorKind) -> Self {
+    pub fn from_connect_stage(stage: ConnectStage, error: ErrorKind) -> Self {
         match (stage, error) {
             (ConnectStage::Lookup, _) => Self::Dns,
             (ConnectStage::Handshake, _) => Self::Tls,
@@ -128,7 +128,7 @@ impl Failure {
     }
 
     /// A server has responded with `status`.
-    pub fn of_status(status: u16) -> Self {
+    pub fn from_status(status: u16) -> Self {
         let kind =
             if status >= 500 { FailureKind::UpstreamError } else { FailureKind::UpstreamRejected };
         Self::new(kind, format!("the server responded with {status}"))
@@ -136,19 +136,19 @@ impl Failure {
 
     /// The body of a response was interrupted after its headers were sent.
     #[cold]
-    pub fn of_body(error: &BodyError) -> Self {
+    pub fn from_body_error(error: &BodyError) -> Self {
         Self::new(FailureKind::ConnectionLost, format!("the response is incomplete: {error}"))
     }
 
     /// The failure behind a response, if its status is 400 or more.
-    pub fn of(response: &Response, record: &Record) -> Option<Self> {
+    pub fn from_response(response: &Response, record: &Record) -> Option<Self> {
         if !has_failed(response) {
             return None;
         }
         let status = response.status().as_u16();
         Some(match response.extensions().get::<Self>() {
             Some(failure) => failure.clone(),
-            None if record.origin_status == status => Self::of_status(status),
+            None if record.origin_status == status => Self::from_status(status),
             None => Self::rejection(response),
         })
     }
@@ -176,6 +176,7 @@ impl From<&ProxyError> for Failure {
         let kind = match error {
             // Scanners cause floods of it, so its message is not allocated.
             ProxyError::NotFound => return Self::new(FailureKind::NoRouter, "no router matches"),
+            ProxyError::Unread { status, .. } if status.is_server_error() => FailureKind::Rejected,
             ProxyError::BadRequest(_)
             | ProxyError::EncodedCharacter
             | ProxyError::Misdirected
@@ -184,13 +185,15 @@ impl From<&ProxyError> for Failure {
             ProxyError::ClientTimeout => FailureKind::ClientTimeout,
             ProxyError::NoServer => FailureKind::NoHealthyServer,
             ProxyError::Connect { reason, .. } => {
-                FailureKind::of_connect(reason.stage, reason.kind)
+                FailureKind::from_connect_stage(reason.stage, reason.kind)
             }
             ProxyError::ConnectTimeout { .. } => FailureKind::ConnectTimeout,
             ProxyError::Certificate { .. } => FailureKind::Tls,
             ProxyError::Upstream { .. } => FailureKind::ConnectionLost,
             ProxyError::NotHttp { .. } => FailureKind::InvalidResponse,
-            ProxyError::UpstreamTimeout { .. } | ProxyError::Late => FailureKind::Timeout,
+            ProxyError::UpstreamTimeout { .. } | ProxyError::ResponseTimeout => {
+                FailureKind::Timeout
+            }
             ProxyError::Internal(_) => FailureKind::Internal,
         };
         Self::new(kind, error.to_string())
@@ -205,7 +208,8 @@ mod tests {
     use crate::{ConnectReason, plain_text};
 
     fn kind_of(response: &Response, origin_status: u16) -> Option<FailureKind> {
-        Failure::of(response, &Record { origin_status, ..Record::default() }).map(|it| it.kind)
+        Failure::from_response(response, &Record { origin_status, ..Record::default() })
+            .map(|it| it.kind)
     }
 
     #[test]
@@ -228,7 +232,7 @@ mod tests {
         let mut rejected = plain_text(StatusCode::FORBIDDEN, "");
         Failure::attribute(&mut rejected, &"inner@file".into());
         Failure::attribute(&mut rejected, &"outer@file".into());
-        let failure = Failure::of(&rejected, &Record::default()).unwrap();
+        let failure = Failure::from_response(&rejected, &Record::default()).unwrap();
         assert_eq!(failure.middleware.as_deref(), Some("inner@file"));
 
         let mut forwarded = plain_text(StatusCode::BAD_GATEWAY, "");

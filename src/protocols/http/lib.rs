@@ -1,4 +1,5 @@
-//! What a request is: the types that pass from the entry point through middlewares and services to a server.
+//! The HTTP/1, HTTP/2 and HTTP/3 servers, and the request and response types that entry points, middlewares and services
+//! share.
 
 pub mod accept_encoding;
 pub mod alias;
@@ -30,6 +31,7 @@ mod huffman;
 mod informational;
 mod interim;
 pub mod interned;
+pub mod length_limit;
 pub mod linger;
 pub mod networks;
 pub mod outcomes;
@@ -55,44 +57,44 @@ use std::sync::Arc;
 use ::http::uri::PathAndQuery;
 use async_trait::async_trait;
 
-pub use body::{Body, BodyError, Late, Piece, Source};
+pub use body::{Body, BodyError, Piece, ReadTimeout, Source};
 
 pub(crate) use cancel_limit::CancelLimit;
 pub use token_bucket::TokenBucket;
 
-pub use connection::{Connection, Noted, TlsSession};
+pub use connection::{CapturedFields, Connection, TlsSession};
 
 pub use date::{retry_after, text as date_text};
 
-pub use drain::{Closing, Drain};
+pub use drain::{AcceptDeadline, Drain};
 
-pub use edited::Edited;
+pub use edited::EditedHeaders;
 
 pub use error::{ConnectReason, ConnectStage, NothingSent, ProxyError, Side, plain_text, reason};
 
-pub use exchange::{Exchange, Record, Translated};
+pub use exchange::{Exchange, GrpcWebResponse, Record};
 
 pub use failure::{Failure, FailureKind, FromService, has_failed};
 
 pub use informational::{Deadline, Deadlines, Informational};
 
-pub use request_timeouts::Limited;
+pub use request_timeouts::TimeoutHandler;
 
 pub use boxed_in_place::{boxed, pinned};
 
 pub use request::Request;
 
-pub use upgrade::{OnUpgrade, UntilEnd, Upgraded, guarded};
+pub use upgrade::{OnUpgrade, TunnelGuards, Upgraded, guarded};
 
-pub use variables::Template;
+pub use variables::{Template, UnknownVariable};
 
 /// Among a request's extensions: the client's address is not appended to `X-Forwarded-For`.
 #[derive(Debug, Clone, Copy)]
 pub struct KeepForwardedFor;
 
-/// Among a request's extensions: the client gets no interim responses of the server.
+/// A request extension: the upstream's interim (1xx) responses are not forwarded to the client.
 #[derive(Debug, Clone, Copy)]
-pub struct SilentInterim;
+pub struct SuppressInterim;
 
 /// Among a request's extensions: the server that has its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,9 +107,9 @@ impl Pinned {
     }
 }
 
-/// Among a request's extensions: a header's name as HTTP/1 servers get it, where it is not to be written as Go does.
+/// A request extension: a header name that HTTP/1 upstreams get in exactly this case, instead of Go's canonical form.
 #[derive(Debug, Clone)]
-pub struct Spelled(pub Arc<str>);
+pub struct HeaderCase(pub Arc<str>);
 
 /// Among a request's extensions where its query has a `;` that routers and servers see as `&`.
 #[derive(Debug, Clone)]
@@ -149,8 +151,9 @@ pub trait Handler: Send + Sync {
     }
 }
 
-/// What [`Handler::handle`] gives, for those who write it themselves: [`pinned`] costs less than `async_trait`'s box.
-pub type Answering<'f> = Pin<Box<dyn Future<Output = Result<Response, ProxyError>> + Send + 'f>>;
+/// The future of [`Handler::handle`], for implementations that use [`pinned`], which is cheaper than `async_trait`'s box.
+pub type ResponseFuture<'f> =
+    Pin<Box<dyn Future<Output = Result<Response, ProxyError>> + Send + 'f>>;
 
 /// A handler that others share.
 pub type SharedHandler = Arc<dyn Handler>;

@@ -11,14 +11,13 @@ use std::sync::Arc;
 use ::http::{Method, StatusCode};
 use async_trait::async_trait;
 use http_body::{Body as _, Frame};
+use pontoon_http::held::{Lease, Purpose};
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Side};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::expression::{Condition, Outcome};
-
-pub(super) use self::spool::{Failure, Limits, Whole};
-
-use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Side};
+use self::spool::{Failure, Limits, Whole};
 
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off, status_response,
@@ -109,9 +108,10 @@ struct Buffer {
 impl Middleware for Buffer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let Some(limits) = self.request else { return self.answer(request, next).await.result };
-        let body = match Whole::read(request.take_body(), limits).await {
+        let lease = Lease::new(request.exchange(), Purpose::Required);
+        let body = match Whole::read(request.take_body(), limits, lease).await {
             Ok(body) => body,
-            Err(Failure::TooLarge(_)) => return Ok(status_response(StatusCode::PAYLOAD_TOO_LARGE)),
+            Err(Failure::TooLarge) => return Ok(status_response(StatusCode::PAYLOAD_TOO_LARGE)),
             Err(Failure::Source(error)) => return Err(ProxyError::client_body(&error)),
             Err(failure @ Failure::Disk(_)) => {
                 return Err(ProxyError::Internal(failure.to_string()));
@@ -134,6 +134,7 @@ impl Middleware for Buffer {
             request = again;
         }
         request.replace_body(body.body());
+        drop(body);
         self.answer(request, next).await.result
     }
 }
@@ -164,12 +165,12 @@ impl Buffer {
         };
         let body = std::mem::take(response.body_mut());
         let body = if limits.max.is_some() { counted(body, &exchange) } else { body };
-        match Whole::read(body, limits).await {
+        match Whole::read(body, limits, Lease::new(&exchange, Purpose::Required)).await {
             Ok(body) => {
                 *response.body_mut() = body.body();
                 Answer { result: Ok(response), may_retry: true }
             }
-            Err(Failure::TooLarge(_)) => {
+            Err(Failure::TooLarge) => {
                 let refusal = status_response(StatusCode::INTERNAL_SERVER_ERROR);
                 Answer { result: Ok(refusal), may_retry: false }
             }

@@ -1,16 +1,17 @@
 //! `retry`: sends a request again when it failed.
 //!
-//! Traefik v3: HTTP middlewares, `Retry`. As there, with `status` a body is taken in before the request goes on, unless
-//! `maxRequestBodyBytes` is negative. The timeout counts until an answer comes, not until the next try begins.
-
-mod replay;
+//! Traefik v3: HTTP middlewares, `Retry`. The timeout counts until an answer comes, not until the next try begins.
+//!
+//! Differs: a body is not read before the first attempt. It streams, and is copied only if `status` can retry its request.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::Method;
 use async_trait::async_trait;
+use http_body::Body as _;
 use pontoon_config::value;
+use pontoon_http::held::{Lease, Purpose, Replay};
 use pontoon_http::{NothingSent, ProxyError, Request, Response, Side};
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::Span;
@@ -18,13 +19,8 @@ use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use self::replay::Replay;
-use super::buffering::{Failure, Limits};
 use super::statuses::Statuses;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-
-/// Bytes of a body that are held in memory; the rest goes to a temporary file. Without the option, there is no rest.
-const MEMORY: usize = 2 * 1024 * 1024;
 
 /// Retries requests after connection errors or selected status codes.
 #[options]
@@ -77,16 +73,13 @@ impl Retry {
                     .to_owned(),
             ));
         }
-        let max = u64::try_from(self.max_request_body_bytes).ok();
         Ok(Retrier {
             name: "".into(),
             attempts,
             timeout: self.timeout.positive(),
             pause: self.initial_interval.positive().unwrap_or_default(),
             growth: f64::exp2(1.0 / f64::from(attempts.saturating_sub(1).max(1))),
-            takes_in: max
-                .filter(|_| !statuses.is_empty())
-                .map(|max| Limits { memory: MEMORY, max: Some(max) }),
+            body_bytes_max: usize::try_from(self.max_request_body_bytes).unwrap_or(usize::MAX),
             statuses,
             on_network_error: !self.disable_retry_on_network_error,
             any_method: self.retry_non_idempotent_method,
@@ -102,8 +95,7 @@ struct Retrier {
     /// Before the second try.
     pause: Duration,
     growth: f64,
-    /// How much of a body is taken in before the first try; `None`: it streams.
-    takes_in: Option<Limits>,
+    body_bytes_max: usize,
     statuses: Statuses,
     on_network_error: bool,
     any_method: bool,
@@ -116,47 +108,33 @@ impl Middleware for Retrier {
             let _span = self.span(&mut request, 1);
             return next.run(request).await;
         }
-        let mut by_status = self.is_tried_for_its_status(request.method());
-        let body = request.take_body();
-        let body = match self.takes_in {
-            None => Replay::new(body, by_status),
-            // In a box: it is large, and most that use this middleware have no `status`.
-            Some(limits) => match Box::pin(Replay::read(body, limits)).await {
-                Ok(body) => body,
-                Err(Failure::TooLarge(begun)) => match Box::pin(begun.body()).await {
-                    Ok(body) => {
-                        by_status = false;
-                        Replay::new(body, false)
-                    }
-                    Err(failure) => return Err(ProxyError::Internal(failure.to_string())),
-                },
-                Err(Failure::Source(error)) => return Err(ProxyError::client_body(&error)),
-                Err(failure @ Failure::Disk(_)) => {
-                    return Err(ProxyError::Internal(failure.to_string()));
-                }
-            },
-        };
+        let (parts, body, exchange) = request.parts_mut();
+        let by_status = self.is_tried_for_its_status(&parts.method)
+            && body.size_hint().lower() <= self.body_bytes_max as u64;
+        // A connection error needs no copy: nothing of the body has been sent.
+        let limit = if by_status { self.body_bytes_max } else { 0 };
+        let replay = Replay::new(body, limit, || Lease::new(exchange, Purpose::Optional));
         let started = Instant::now();
         for number in 1..self.attempts {
             let pause = self.pause_after(number);
             let again = request.for_retry();
-            request.replace_body(body.next());
             let span = self.span(&mut request, number);
             let outcome = next.run(request).await;
             drop(span);
             let late = self.timeout.is_some_and(|timeout| started.elapsed() >= timeout);
-            if late || !self.is_worth_another(&outcome, by_status, &body) {
+            if late || !self.is_worth_another(&outcome, by_status) {
                 return outcome;
             }
+            let Some(body) = replay.rewind() else { return outcome };
             drop(outcome);
-            body.stop();
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
             again.exchange().record().retry_attempts += 1;
             request = again;
+            request.replace_body(body);
         }
-        request.replace_body(body.next());
+        drop(replay);
         let _span = self.span(&mut request, self.attempts);
         next.run(request).await
     }
@@ -186,12 +164,7 @@ impl Retrier {
         !self.statuses.is_empty() && (self.any_method || !changes)
     }
 
-    fn is_worth_another(
-        &self,
-        outcome: &Result<Response, ProxyError>,
-        by_status: bool,
-        body: &Replay,
-    ) -> bool {
+    fn is_worth_another(&self, outcome: &Result<Response, ProxyError>, by_status: bool) -> bool {
         let (status, nothing_sent, client) = match outcome {
             Ok(response) => {
                 let nothing_sent = response.extensions().get::<NothingSent>().is_some();
@@ -203,9 +176,9 @@ impl Retrier {
             return false;
         }
         if nothing_sent && self.on_network_error {
-            return body.is_complete();
+            return true;
         }
-        by_status && self.statuses.contains(status) && body.is_complete()
+        by_status && self.statuses.contains(status)
     }
 }
 

@@ -7,11 +7,14 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_http::held::{Lease, Purpose, Replay};
+use pontoon_http::length_limit::LengthLimit;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, Side, plain_text};
-use tracing::debug;
 
-use super::buffer::{self, Kept};
-use super::{BuildError, Lookup, Service, child, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, options};
+
+/// Larger bodies are not copied for the fallback, whatever the options allow.
+const COPY_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) struct Failover {
     main: Arc<dyn Service>,
@@ -22,7 +25,7 @@ pub(crate) struct Failover {
     fallback_watched: bool,
     /// Answers that count as failures; none: only health decides.
     failures: Box<[RangeInclusive<u16>]>,
-    /// Bytes of a request body; `None`: as many as we keep.
+    /// Larger request bodies get 413.
     body_bytes_max: Option<usize>,
 }
 
@@ -64,13 +67,6 @@ impl Failover {
         Ok(plain_text(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable\n"))
     }
 
-    /// True for a body that is larger than what we keep, not than what the option allows. One of unknown length counts
-    /// as allowed.
-    fn allows(&self, body: &Body) -> bool {
-        self.body_bytes_max
-            .is_none_or(|max| max > buffer::BYTES_MAX && body.size_hint().lower() <= max as u64)
-    }
-
     fn is_failure(&self, result: &Result<Response, ProxyError>) -> bool {
         let status = match result {
             Ok(response) => response.status(),
@@ -82,28 +78,33 @@ impl Failover {
 
     /// Asks the first service, and the second one if the answer is a failure.
     async fn try_main(&self, mut request: Request) -> Result<Response, ProxyError> {
-        let limit = self.body_bytes_max.unwrap_or(buffer::BYTES_MAX);
-        let kept = match buffer::keep(request.take_body(), limit.min(buffer::BYTES_MAX)).await {
-            Ok(Kept::Whole(kept)) => kept,
-            Ok(Kept::TooLarge(body)) if self.allows(&body) => {
-                debug!("failover: the body is too large to be sent twice");
-                request.replace_body(body);
-                return self.main.handle(request).await;
-            }
-            Ok(Kept::TooLarge(_)) => {
-                return Ok(plain_text(StatusCode::PAYLOAD_TOO_LARGE, "Request body too large\n"));
-            }
-            Err(error) => return Err(ProxyError::client_body(&error)),
-        };
+        let (_, body, exchange) = request.parts_mut();
+        let replay = Replay::new(body, COPY_BYTES_MAX, || Lease::new(exchange, Purpose::Optional));
         // The copy is for the second service: only the first may upgrade the connection.
-        let copy = request.with_body(kept.body());
-        request.replace_body(kept.body());
+        let mut copy = request.with_body(Body::Empty);
         let result = self.main.handle(request).await;
-        if self.is_failure(&result) {
-            drop(result);
+        if self.is_failure(&result)
+            && let Some(body) = replay.rewind()
+        {
+            drop((result, replay));
+            copy.replace_body(body);
             return self.fall_back(copy).await;
         }
         result
+    }
+
+    async fn try_within_limit(&self, mut request: Request) -> Result<Response, ProxyError> {
+        let too_large =
+            || Ok(plain_text(StatusCode::PAYLOAD_TOO_LARGE, "Request body too large\n"));
+        let (_, body, _) = request.parts_mut();
+        let size = body.size_hint();
+        let limit = match self.body_bytes_max {
+            Some(max) if size.lower() > max as u64 => return too_large(),
+            Some(max) if size.exact().is_none() => Some(LengthLimit::apply(body, max)),
+            Some(_) | None => None,
+        };
+        let result = self.try_main(request).await;
+        if limit.is_some_and(|limit| limit.is_exceeded()) { too_large() } else { result }
     }
 }
 
@@ -120,7 +121,7 @@ impl Handler for Failover {
         if self.failures.is_empty() {
             return self.main.handle(request).await;
         }
-        self.try_main(request).await
+        self.try_within_limit(request).await
     }
 }
 
@@ -129,11 +130,11 @@ impl Service for Failover {
         self.main_up() || self.fallback_up()
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         if self.fallback_watched {
             return Ok(());
         }
-        Err("healthCheck not enabled in config for this failover service")
+        Err(HealthCheckDisabled { kind: "failover" })
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -236,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_limit_is_kept() {
         let services = Services::of(&[("main", false), ("backup", false)]);
-        let max = buffer::BYTES_MAX + 1;
+        let max = COPY_BYTES_MAX + 1;
         let options = json!({"service": "main", "fallback": "backup",
             "errors": {"status": ["503"], "maxRequestBodyBytes": max}});
         let failover = built(&services, options).unwrap();

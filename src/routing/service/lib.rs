@@ -1,11 +1,10 @@
-//! Services: balancers, sticky sessions, health, and services made of services.
+//! HTTP services: load balancing, sticky sessions, health checks and composite services.
 //!
-//! Traefik v3: HTTP services. A service is built once per plan; what it knows of its servers (health, requests in
-//! flight, turns) is handed over from the service of the same name in the plan before.
+//! Traefik v3: HTTP services. A service is built once per plan, and inherits the state of its servers (health, requests in
+//! flight, round-robin position) from the service of the same name in the previous plan.
 
 pub mod ai;
 pub mod balancer;
-mod buffer;
 mod connect_failover;
 pub mod cooldown;
 mod failover;
@@ -42,16 +41,15 @@ pub use sticky::Sticky;
 
 pub use sticky::cookie_name;
 
-pub use wrapped::{Behind, Endpoint};
+pub use wrapped::{Endpoint, WithMiddlewares};
 
 /// Answers requests, and tells how its servers are.
 pub trait Service: Handler {
     /// True while requests have a chance.
     fn up(&self) -> bool;
 
-    /// Whether [`Service::up`] means something: a service made of services can ask that of its parts. The error is
-    /// Traefik's reason.
-    fn reports_health(&self) -> Result<(), &'static str>;
+    /// Fails unless [`Service::up`] is backed by a health check, which a parent service may require.
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled>;
 
     /// How each server of its own is. Servers of other services are told by those.
     fn server_statuses(&self) -> Vec<ServerStatus> {
@@ -63,8 +61,8 @@ pub trait Service: Handler {
         None
     }
 
-    /// Obeys what an operator decided about one of its own servers.
-    fn rule(&self, _server: &str, _state: State) {}
+    /// Applies the administrative state that an operator has set for one of its own servers.
+    fn set_server_state(&self, _server: &str, _state: State) {}
 
     /// Active checks of its own servers, to be run while the service is in the plan.
     fn checkers(&self) -> Vec<Arc<health::Checker>> {
@@ -95,6 +93,13 @@ pub trait Lookup {
     }
 }
 
+/// A service does not report its health. The message is Traefik's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("healthCheck not enabled in config for this {kind} service")]
+pub struct HealthCheckDisabled {
+    kind: &'static str,
+}
+
 /// Why a service cannot be built. The routers that use it are disabled. Texts are Traefik's where it has one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
@@ -112,7 +117,7 @@ pub enum BuildError {
     #[error("error building proxy for server URL {url}: getting RoundTripper: {problem}")]
     Transport { url: String, problem: Reason },
     #[error("cannot register {child} as updater for {parent}: {reason}")]
-    Unwatched { child: String, parent: String, reason: &'static str },
+    Unwatched { child: String, parent: String, reason: HealthCheckDisabled },
     #[error("percent must be between 0 and 100")]
     Percent,
     /// An option has a value that cannot work.
@@ -128,8 +133,8 @@ impl BuildError {
         Self::Option { option, problem: problem.into() }
     }
 
-    /// Traefik asks for the transport when it comes to the first server.
-    fn of_transport(self, options: &LoadBalancer) -> Self {
+    /// Traefik reports a transport's error as one of the first server.
+    fn from_transport(self, options: &LoadBalancer) -> Self {
         match options.servers.first() {
             Some(server) => Self::Transport { url: server.url.clone(), problem: self.into() },
             None => self,
@@ -167,19 +172,20 @@ pub fn build(
     }
     let previous = previous.map(|service| service.as_any());
     if let Some(options) = &options.load_balancer {
-        if options.servers.iter().any(|server| upstream::Server::socket_of(&server.url).is_some()) {
+        if options.servers.iter().any(|server| upstream::Server::socket_path(&server.url).is_some())
+        {
             check_local_access(name, "servers.url", "a Unix socket")?;
         }
         let transport = match options.servers_transport.as_str() {
             "" => lookup.transport("default@internal")?,
             transport => {
-                lookup.transport(transport).map_err(|error| error.of_transport(options))?
+                lookup.transport(transport).map_err(|error| error.from_transport(options))?
             }
         };
         let previous = previous.and_then(|service| service.downcast_ref());
         let random = &mut |below| rand::random_range(0..below);
         let built = load_balancer::LoadBalancer::new(options, name, &transport, previous, random)?;
-        return Ok(Arc::new(built.learning(options, &lookup.sessions())?));
+        return Ok(Arc::new(built.with_learned_sessions(options, &lookup.sessions())?));
     }
     if let Some(options) = &options.weighted {
         let previous = previous.and_then(|service| service.downcast_ref());

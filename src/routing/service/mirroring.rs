@@ -2,23 +2,28 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ::http::header;
 use async_trait::async_trait;
+use bytes::Bytes;
+use http_body::Body as _;
 use http_body_util::BodyExt;
+use pontoon_http::held::{self, Lease, Purpose};
 use pontoon_http::{Body, Exchange, Handler, ProxyError, Request, Response};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::buffer::{self, Kept, Whole};
-use super::{BuildError, Lookup, Service, child, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, options};
 
 /// Copies of one service that are on their way at the same time; there are none beyond.
 const COPIES_MAX: usize = 512;
-/// Bytes of bodies that these copies may hold.
-const COPIES_BYTES_MAX: usize = 256 << 20;
+/// Of those, so many are kept from bodies that stream, so that slow uploads do not stop all mirroring.
+const COPIES_RESERVED: usize = 128;
+/// Larger bodies are not mirrored, whatever the options allow.
+const BODY_BYTES_MAX: usize = 32 << 20;
 /// A mirror that takes longer is broken off.
 const COPY_TIME_MAX: Duration = Duration::from_mins(1);
 
@@ -26,7 +31,7 @@ pub(crate) struct Mirroring {
     main: Arc<dyn Service>,
     mirrors: Box<[Mirror]>,
     counters: Arc<Counters>,
-    slots: Arc<Slots>,
+    slots: Arc<Semaphore>,
     mirrors_body: bool,
     body_bytes_max: usize,
     watched: bool,
@@ -45,13 +50,6 @@ struct Counters {
     mirrors: Vec<options::Mirror>,
     total: AtomicU64,
     mirrored: Box<[AtomicU64]>,
-}
-
-/// Copies on their way.
-#[derive(Default)]
-struct Slots {
-    copies: AtomicUsize,
-    bytes: AtomicUsize,
 }
 
 impl Mirroring {
@@ -81,9 +79,10 @@ impl Mirroring {
             main,
             mirrors: mirrors.into(),
             counters,
-            slots: previous.map(|previous| Arc::clone(&previous.slots)).unwrap_or_default(),
+            slots: previous
+                .map_or_else(|| Arc::new(Semaphore::new(COPIES_MAX)), |it| Arc::clone(&it.slots)),
             mirrors_body: options.mirror_body.unwrap_or(true),
-            body_bytes_max: limit.unwrap_or(usize::MAX).min(buffer::BYTES_MAX),
+            body_bytes_max: limit.unwrap_or(usize::MAX).min(BODY_BYTES_MAX),
             watched,
         })
     }
@@ -105,50 +104,40 @@ impl Mirroring {
             .collect()
     }
 
-    /// The copy for mirrors; `None` where the body is too large for one. The request is as it was, either way.
-    async fn copy(&self, request: &mut Request) -> Result<Option<(Request, Whole)>, ProxyError> {
-        if !self.mirrors_body {
-            let mut copy = request.with_body(Body::Empty);
-            copy.headers_mut().remove(header::CONTENT_LENGTH);
-            copy.headers_mut().remove(header::TRANSFER_ENCODING);
-            return Ok(Some((copy, Whole::default())));
-        }
-        match buffer::keep(request.take_body(), self.body_bytes_max).await {
-            Ok(Kept::Whole(kept)) => {
-                request.replace_body(kept.body());
-                Ok(Some((request.with_body(Body::Empty), kept)))
-            }
-            Ok(Kept::TooLarge(body)) => {
-                request.replace_body(body);
-                Ok(None)
-            }
-            Err(error) => Err(ProxyError::client_body(&error)),
+    /// Starts the mirrors of a request whose body is still arriving.
+    fn stream(&self, mirrors: Vec<Arc<dyn Service>>, request: &mut Request) {
+        let slots = self.slots.available_permits().saturating_sub(COPIES_RESERVED);
+        for mirror in mirrors.into_iter().take(slots) {
+            let lease = Lease::new(request.exchange(), Purpose::Optional);
+            let body = held::tee(request.parts_mut().1, self.body_bytes_max, lease);
+            self.send(mirror, request.with_body(body), 0);
         }
     }
 
-    /// Sends copies to `mirrors`, on the side.
+    /// Sends a copy in the background. `held_bytes` of its body are in memory already.
     #[expect(
         clippy::disallowed_methods,
         reason = "copies stay on the core whose connections they use; their number and time are limited, and nobody \
                   waits for them at shutdown"
     )]
-    fn send(&self, mirrors: Vec<Arc<dyn Service>>, copy: &Request, kept: &Whole) {
-        for mirror in mirrors {
-            let Some(slot) = Slot::take(&self.slots, kept.len()) else {
-                debug!("mirroring: too many copies in flight, request not mirrored");
-                return;
-            };
-            let (parts, body, exchange) = copy.with_body(kept.body()).into_parts();
-            // An exchange of its own: what mirrors do must not show in the log line of the request.
-            let exchange = Exchange::new(Arc::clone(&exchange.connection), Instant::now());
-            let request = Request::new(parts, body, Arc::new(exchange));
-            tokio::spawn(async move {
-                let _slot = slot;
-                if timeout(COPY_TIME_MAX, run(&*mirror, request)).await.is_err() {
-                    debug!("mirroring: a mirror timed out");
-                }
-            });
-        }
+    fn send(&self, mirror: Arc<dyn Service>, copy: Request, held_bytes: usize) {
+        let (parts, body, exchange) = copy.into_parts();
+        let mut lease = Lease::new(&exchange, Purpose::Optional);
+        let (Ok(slot), Ok(())) =
+            (Arc::clone(&self.slots).try_acquire_owned(), lease.grow_to(held_bytes))
+        else {
+            debug!("mirroring: too many copies in flight, request not mirrored");
+            return;
+        };
+        // An exchange of its own: what mirrors do must not show in the log line of the request.
+        let exchange = Exchange::new(Arc::clone(&exchange.connection), Instant::now());
+        let request = Request::new(parts, body, Arc::new(exchange));
+        tokio::spawn(async move {
+            let _held = (slot, lease);
+            if timeout(COPY_TIME_MAX, run(&*mirror, request)).await.is_err() {
+                debug!("mirroring: a mirror timed out");
+            }
+        });
     }
 }
 
@@ -169,22 +158,38 @@ impl Handler for Mirroring {
         self.main.has_guard()
     }
 
-    /// Differs: mirrors start once the head of the answer is here; Traefik waits for its body too. The metrics of a
-    /// mirror's service do not count the copies that it gets.
+    /// Differs: mirrors start after the response's headers, or at once if the request's body is still arriving; Traefik waits
+    /// for the whole response. The metrics of a mirror's service do not count the copies that it gets.
     async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
         // A connection that is upgraded cannot be shared.
         if request.headers().contains_key(header::UPGRADE) {
             return self.main.handle(request).await;
         }
         let mirrors = self.due();
-        if mirrors.is_empty() {
+        let (_, body, _) = request.parts_mut();
+        let is_too_large =
+            self.mirrors_body && body.size_hint().lower() > self.body_bytes_max as u64;
+        if mirrors.is_empty() || is_too_large {
             return self.main.handle(request).await;
         }
-        let Some((copy, kept)) = self.copy(&mut request).await? else {
-            return self.main.handle(request).await;
+        let bytes = match body {
+            _ if !self.mirrors_body => Bytes::new(),
+            Body::Empty => Bytes::new(),
+            Body::Full(bytes) => bytes.clone(),
+            Body::Client(_) | Body::Stream(_) => {
+                self.stream(mirrors, &mut request);
+                return self.main.handle(request).await;
+            }
         };
+        let mut head = request.with_body(Body::Empty);
+        if !self.mirrors_body {
+            head.headers_mut().remove(header::CONTENT_LENGTH);
+            head.headers_mut().remove(header::TRANSFER_ENCODING);
+        }
         let result = self.main.handle(request).await;
-        self.send(mirrors, &copy, &kept);
+        for mirror in mirrors {
+            self.send(mirror, head.with_body(bytes.clone().into()), bytes.len());
+        }
         result
     }
 }
@@ -194,11 +199,11 @@ impl Service for Mirroring {
         !self.watched || self.main.up()
     }
 
-    fn reports_health(&self) -> Result<(), &'static str> {
+    fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         if self.watched {
             return Ok(());
         }
-        Err("healthCheck not enabled in config for this mirroring service")
+        Err(HealthCheckDisabled { kind: "mirroring" })
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -216,29 +221,6 @@ impl Counters {
     }
 }
 
-/// A place for one copy; free again when dropped.
-struct Slot {
-    slots: Arc<Slots>,
-    bytes: usize,
-}
-
-impl Slot {
-    fn take(slots: &Arc<Slots>, bytes: usize) -> Option<Self> {
-        // Counted first and looked at then: dropping the slot takes it back.
-        let copies = slots.copies.fetch_add(1, Relaxed);
-        let held = slots.bytes.fetch_add(bytes, Relaxed);
-        let slot = Self { slots: Arc::clone(slots), bytes };
-        (copies < COPIES_MAX && held.saturating_add(bytes) <= COPIES_BYTES_MAX).then_some(slot)
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.slots.copies.fetch_sub(1, Relaxed);
-        self.slots.bytes.fetch_sub(self.bytes, Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -253,7 +235,7 @@ mod tests {
 
     /// Lets the mirrors run.
     async fn settled(mirroring: &Mirroring) {
-        while mirroring.slots.copies.load(Relaxed) > 0 {
+        while mirroring.slots.available_permits() < COPIES_MAX {
             tokio::task::yield_now().await;
         }
     }
@@ -321,15 +303,22 @@ mod tests {
         assert_eq!(services.hits(), [("audit", 0), ("main", 3), ("shadow", 3)]);
     }
 
-    #[test]
-    fn copies_on_their_way_are_bounded() {
-        let slots: Arc<Slots> = Arc::default();
-        let taken: Vec<_> = (0..COPIES_MAX).map_while(|_| Slot::take(&slots, 1)).collect();
-        assert_eq!(taken.len(), COPIES_MAX);
-        assert!(Slot::take(&slots, 1).is_none());
-        drop(taken);
-        assert!(Slot::take(&slots, COPIES_BYTES_MAX + 1).is_none());
-        assert!(Slot::take(&slots, COPIES_BYTES_MAX).is_some());
-        assert_eq!((slots.copies.load(Relaxed), slots.bytes.load(Relaxed)), (0, 0));
+    #[tokio::test]
+    async fn copies_on_their_way_are_bounded() {
+        let services = services();
+        let options = json!({"service": "main", "mirrors": [{"name": "shadow", "percent": 100}]});
+        let mirroring = built(&services, options, None);
+        for (free, body) in [
+            (0, Body::from("no slot")),
+            (COPIES_RESERVED, Body::from("reserved").without_length()),
+            (1, Body::from("whole")),
+            (COPIES_RESERVED + 1, Body::from("streamed").without_length()),
+        ] {
+            let taken = mirroring.slots.try_acquire_many((COPIES_MAX - free).try_into().unwrap());
+            mirroring.handle(request("/").0.with_body(body)).await.unwrap();
+            drop(taken);
+            settled(&mirroring).await;
+        }
+        assert_eq!(services.bodies("shadow"), ["whole", "streamed"]);
     }
 }

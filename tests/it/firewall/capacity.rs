@@ -16,7 +16,7 @@ const FORM: &str =
 async fn begin_upload(guarded: &Guarded, mebibytes: usize) -> Reader<TcpStream> {
     let mut client = TcpStream::connect(guarded.proxy.address("web")).await.unwrap();
     client
-        .write_all(format!("{FORM}\r\nContent-Length: 200000000\r\n\r\n").as_bytes())
+        .write_all(format!("{FORM}\r\nContent-Length: 12000000\r\n\r\n").as_bytes())
         .await
         .unwrap();
     let (mut reader, mut writer) = client.split();
@@ -37,12 +37,12 @@ async fn begin_upload(guarded: &Guarded, mebibytes: usize) -> Reader<TcpStream> 
 
 #[tokio::test]
 async fn a_client_gets_an_explained_503_at_its_share_and_forms_still_pass() {
-    let options = json!({"mode": "block", "directives": [RULE], "maxBodyBytes": 200_000_000});
-    let guarded = Guarded::start("", options).await;
+    let options = json!({"mode": "block", "directives": [RULE], "maxBodyBytes": 12_000_000});
+    let guarded = Guarded::start("bodies: {maxMemory: 40Mi}", options).await;
     // Three of them would fit into the budget.
     let mut uploads = Vec::new();
     for _ in 0..3 {
-        uploads.push(begin_upload(&guarded, 150).await);
+        uploads.push(begin_upload(&guarded, 11).await);
     }
     let answers = uploads.iter_mut().map(|upload| Box::pin(send(upload, b"")));
     let refusal: Answer = select_all(answers).await.0.unwrap();

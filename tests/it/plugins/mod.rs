@@ -2,7 +2,7 @@
 
 mod abi;
 mod bounds;
-mod guests;
+pub(crate) mod guests;
 mod loading;
 
 use serde_json::{Map, Value, json};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
 use pontoon_base::clock;
+use pontoon_http::held::{self, Lease, Purpose};
 use pontoon_http::{Request, Response};
 use pontoon_json::{get, text};
 use serde_json::Value;
@@ -74,13 +74,12 @@ impl Oidc {
 
     pub(super) async fn back_channel(&self, mut request: Request) -> Result<Response, Outage> {
         let is_post = request.method() == Method::POST;
+        let lease = Lease::new(request.exchange(), Purpose::Required);
         let form =
-            timeout(FORM_TIMEOUT, Limited::new(request.take_body(), FORM_BYTES_MAX).collect())
+            timeout(FORM_TIMEOUT, held::read_all(request.parts_mut().1, FORM_BYTES_MAX, lease))
                 .await;
-        let token = form
-            .ok()
-            .and_then(Result::ok)
-            .and_then(|form| parameter(&form.to_bytes(), "logout_token"));
+        let token =
+            form.ok().and_then(Result::ok).and_then(|form| parameter(&form?, "logout_token"));
         let Some(token) = token.filter(|_| is_post) else {
             return Ok(page::text(StatusCode::BAD_REQUEST, "POST a form with `logout_token`"));
         };

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use pontoon_http::held::{Lease, Recorder};
 
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Stream = Pin<Box<dyn http_body::Body<Data = Bytes, Error = BodyError> + Send>>;
@@ -35,10 +36,10 @@ impl Body {
     }
 
     /// Copies what streams through from now on, up to one byte more than `limit`, which shows that there was more.
-    pub(crate) fn record(&mut self, limit: usize) -> Arc<Mutex<Recording>> {
-        let recording = Arc::default();
-        let room = limit.saturating_add(1);
-        let tee = Tee { body: mem::take(self), recording: Arc::downgrade(&recording), room };
+    pub(crate) fn record(&mut self, limit: usize, lease: Lease) -> Arc<Mutex<Recording>> {
+        let data = Recorder::new(&*self, limit.saturating_add(1), lease);
+        let recording = Arc::new(Mutex::new(Recording { data, trailers: None }));
+        let tee = Tee { body: mem::take(self), recording: Arc::downgrade(&recording) };
         *self = Self::Stream(Box::pin(tee));
         recording
     }
@@ -131,16 +132,14 @@ impl http_body::Body for Chain {
 }
 
 /// What has passed of a body.
-#[derive(Default)]
 pub(crate) struct Recording {
-    pub(crate) data: Vec<u8>,
+    pub(crate) data: Recorder,
     pub(crate) trailers: Option<Box<HeaderMap>>,
 }
 
 struct Tee {
     body: Body,
     recording: std::sync::Weak<Mutex<Recording>>,
-    room: usize,
 }
 
 impl http_body::Body for Tee {
@@ -152,9 +151,7 @@ impl http_body::Body for Tee {
         if let (Some(Ok(frame)), Some(recording)) = (&polled, self.recording.upgrade()) {
             let mut recording = recording.lock();
             if let Some(data) = frame.data_ref() {
-                let data = data.get(..self.room).unwrap_or(data);
-                recording.data.extend_from_slice(data);
-                self.room -= data.len();
+                recording.data.push(data);
             }
             recording.trailers = frame.trailers_ref().cloned().map(Box::new);
         }

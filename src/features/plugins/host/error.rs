@@ -48,6 +48,8 @@ pub enum Failure {
     RequestTooLarge,
     #[error("the response body is larger than the plugin may read")]
     ResponseTooLarge,
+    #[error(transparent)]
+    Exhausted(#[from] pontoon_http::held::Exhausted),
     #[error("cannot read the request body")]
     RequestBody(#[source] BodyError),
     #[error("cannot read the response body")]

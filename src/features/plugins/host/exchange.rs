@@ -191,6 +191,7 @@ impl Side {
 
     fn failure(self, error: ReadError) -> Failure {
         match (self, error) {
+            (_, ReadError::Exhausted(error)) => error.into(),
             (Self::Request, ReadError::TooLarge) => Failure::RequestTooLarge,
             (Self::Request, ReadError::Body(error)) => Failure::RequestBody(error),
             (Self::Response, ReadError::TooLarge) => Failure::ResponseTooLarge,

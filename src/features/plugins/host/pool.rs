@@ -88,6 +88,7 @@ impl Pool {
         parts: &mut Parts,
         body: &mut Body,
         source: SocketAddr,
+        memory: pontoon_http::held::Lease,
     ) -> Result<Verdict, Failure> {
         // The rare paths are boxed, to keep the future of every request small.
         let place = match Arc::clone(&self.0.places).try_acquire_owned() {
@@ -99,7 +100,7 @@ impl Pool {
             Some(instance) => Lease { instance, pool: Arc::clone(&self.0), _place: place },
             None => Box::pin(self.grow(place)).await?,
         };
-        Session::begin(lease, self.0.module.reads, parts, body, source).await
+        Session::begin(lease, parts, body, source, memory).await
     }
 
     pub fn stats(&self) -> Stats {
@@ -181,6 +182,10 @@ impl Shared {
 }
 
 impl Lease {
+    pub(crate) fn reads(&self) -> crate::module::Reads {
+        self.pool.module.reads
+    }
+
     /// Gives the instance back for other requests.
     pub(crate) fn release(mut self) {
         self.instance.exchange().clear();

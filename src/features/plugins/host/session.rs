@@ -9,6 +9,7 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
 use parking_lot::Mutex;
+use pontoon_http::held;
 
 use crate::body::{Recording, append_all};
 use crate::content::Content;
@@ -40,12 +41,12 @@ pub struct Session {
 impl Session {
     pub(crate) async fn begin(
         mut lease: Lease,
-        reads: Reads,
         parts: &mut Parts,
         body: &mut Body,
         source: SocketAddr,
+        memory: held::Lease,
     ) -> Result<Verdict, Failure> {
-        let is_head = parts.method == Method::HEAD;
+        let (is_head, reads) = (parts.method == Method::HEAD, lease.reads());
         let exchange = lease.instance.exchange();
         exchange.phase = Phase::BeforeNext;
         exchange.method = parts.method.clone();
@@ -53,7 +54,8 @@ impl Session {
         exchange.version = parts.version;
         exchange.source = SocketAddr::new(source.ip().to_canonical(), source.port());
         mem::swap(&mut exchange.request.headers, &mut parts.headers);
-        exchange.request.content = Content::new(mem::take(body));
+        exchange.request.content = Content::new(mem::take(body), memory.another());
+        exchange.response.content = Content::new(Body::default(), memory.another());
 
         let loan = Loan::new(&mut lease.instance, |exchange| {
             exchange.request.restore(&mut parts.headers, body);
@@ -70,7 +72,7 @@ impl Session {
             lease.release();
             return Ok(Verdict::Answer(answer));
         };
-        let request_body = take_request(exchange, reads, parts, body);
+        let request_body = take_request(exchange, reads, parts, body, memory);
         Ok(Verdict::Next(Self { lease, context, is_head, request_body }))
     }
 
@@ -78,7 +80,7 @@ impl Session {
     pub async fn handle_response(mut self, response: &mut Response<Body>) -> Result<(), Failure> {
         let exchange = self.lease.instance.exchange();
         if let Some(recording) = self.request_body.take() {
-            exchange.request.content = Content::recorded(mem::take(&mut recording.lock()));
+            exchange.request.content = Content::recorded(&mut recording.lock());
         }
         lend_response(exchange, response)?;
 
@@ -128,6 +130,7 @@ fn take_request(
     reads: Reads,
     parts: &mut Parts,
     body: &mut Body,
+    memory: held::Lease,
 ) -> Option<Arc<Mutex<Recording>>> {
     parts.method = exchange.method.clone();
     if let Some(uri) = &exchange.uri {
@@ -148,10 +151,10 @@ fn take_request(
         return None;
     }
     if let Body::Full(data) = body {
-        request.content = Content::new(Body::Full(data.clone()));
+        request.content = Content::new(Body::Full(data.clone()), memory);
         return None;
     }
-    Some(body.record(if reads.bodies { exchange.body_bytes_max } else { 0 }))
+    Some(body.record(if reads.bodies { exchange.body_bytes_max } else { 0 }, memory))
 }
 
 fn take_answer(exchange: &mut Exchange, is_head: bool) -> Response<Body> {
@@ -188,7 +191,7 @@ fn lend_response(exchange: &mut Exchange, response: &mut Response<Body>) -> Resu
         exchange.status = Some(response.status());
     }
     let body = if is_upgrade(response) { Body::default() } else { mem::take(response.body_mut()) };
-    message.content.continue_with(body);
+    message.content.continue_with(body)?;
     Ok(())
 }
 

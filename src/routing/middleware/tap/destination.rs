@@ -8,6 +8,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{HeaderValue, Method, Uri};
 use http_body_util::BodyExt as _;
 use pontoon_base::log_throttle;
+use pontoon_http::held::{BUDGET, Purpose};
 use pontoon_http::{Body, Exchange, KeepForwardedFor, Request, SharedHandler};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -96,7 +97,9 @@ impl Destination {
     pub(super) fn tell_later(self: &Arc<Self>, record: Record) {
         let size = u32::try_from(record.json.len() / 1024).unwrap_or(u32::MAX);
         let permits = size.clamp(PERMITS_MIN, WAITING_MAX);
-        let Ok(room) = Arc::clone(&self.waiting).try_acquire_many_owned(permits) else {
+        let room = Arc::clone(&self.waiting).try_acquire_many_owned(permits);
+        let mut lease = BUDGET.lease(Purpose::Optional);
+        let (Ok(room), Ok(())) = (room, lease.grow_to(record.json.len())) else {
             self.log(record.kind, "too many records are queued for the service");
             return;
         };
@@ -104,7 +107,7 @@ impl Destination {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let this = Arc::clone(self);
         runtime.spawn(async move {
-            let _room = room;
+            let _held = (room, lease);
             this.tell(record).await;
         });
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use ::http::{HeaderMap, HeaderName, Version, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt as _;
+use bytes::Bytes;
 use pontoon_base::{clock, hex};
 use pontoon_http::fields::canonical;
-use pontoon_http::{Body, BodyError, Request, Response};
+use pontoon_http::held::Prefix;
+use pontoon_http::{Request, Response};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -133,7 +133,7 @@ impl Head {
         }
     }
 
-    pub(super) fn of_request(&self, mut described: Described, taken: &Taken) -> Record {
+    pub(super) fn of_request(&self, mut described: Described, taken: &Prefix) -> Record {
         described.body = STANDARD.encode(&taken.bytes);
         described.body_truncated = taken.is_cut;
         self.record("request", Some(&described), None)
@@ -172,7 +172,7 @@ impl Answer {
         Self { head, request, status, headers: fields(headers, headers.keys()) }
     }
 
-    pub(super) fn record(&self, taken: &Taken) -> Record {
+    pub(super) fn record(&self, taken: &Prefix) -> Record {
         let duration: Duration = self.head.started.elapsed();
         let response = ToldResponse {
             status: self.status,
@@ -183,47 +183,4 @@ impl Answer {
         };
         self.head.record("response", self.request.as_ref(), Some(response))
     }
-}
-
-/// The beginning of a body.
-#[derive(Default)]
-pub(super) struct Taken {
-    bytes: BytesMut,
-    /// There is more of it.
-    is_cut: bool,
-}
-
-impl Taken {
-    /// Keeps what of `data` there is room for.
-    pub(super) fn add(&mut self, data: &[u8], max: usize) {
-        let room = max.saturating_sub(self.bytes.len());
-        self.is_cut |= data.len() > room;
-        self.bytes.extend_from_slice(data.get(..room).unwrap_or(data));
-    }
-}
-
-/// Reads so much of a body that its first `max` bytes are known, and whether there are more; gives it back whole.
-pub(super) async fn beginning(mut body: Body, max: usize) -> Result<(Taken, Body), BodyError> {
-    let mut taken = Taken::default();
-    match &body {
-        Body::Empty => return Ok((taken, body)),
-        _ if max == 0 => return Ok((taken, body)),
-        Body::Full(data) => {
-            taken.add(data, max);
-            return Ok((taken, body));
-        }
-        Body::Client(_) | Body::Stream(_) => {}
-    }
-    let (mut read, mut trailers) = (BytesMut::new(), None);
-    while !taken.is_cut && trailers.is_none() {
-        let Some(frame) = body.frame().await else { break };
-        match frame?.into_data() {
-            Ok(data) => {
-                taken.add(&data, max);
-                read.extend_from_slice(&data);
-            }
-            Err(frame) => trailers = frame.into_trailers().ok(),
-        }
-    }
-    Ok((taken, body.behind(read.freeze(), trailers)))
 }

@@ -69,7 +69,9 @@ pub(crate) fn response() -> Response<Body> {
 
 pub(crate) async fn offer(pool: &Pool, request: &mut Request<Body>) -> Result<Verdict, Failure> {
     let (mut parts, mut body) = std::mem::take(request).into_parts();
-    let verdict = pool.handle_request(&mut parts, &mut body, "[::1]:4321".parse().unwrap()).await;
+    let verdict = pool
+        .handle_request(&mut parts, &mut body, "[::1]:4321".parse().unwrap(), Default::default())
+        .await;
     *request = Request::from_parts(parts, body);
     verdict
 }

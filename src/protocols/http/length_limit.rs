@@ -4,25 +4,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use pontoon_http::Body;
+
+use crate::Body;
 
 /// Tells whether a body has been aborted at its limit.
-pub(super) struct LengthLimit(Arc<AtomicBool>);
+pub struct LengthLimit(Arc<AtomicBool>);
 
 impl LengthLimit {
     /// Makes `body` fail after `bytes`, so that the server never takes it for complete.
-    pub(super) fn apply(body: &mut Body, bytes: usize) -> Self {
+    pub fn apply(body: &mut Body, bytes: usize) -> Self {
         let is_exceeded = Arc::<AtomicBool>::default();
         let flag = is_exceeded.clone();
         let limited = Limited::new(std::mem::take(body), bytes).map_err(move |error| {
             flag.fetch_or(error.is::<LengthLimitError>(), Ordering::Relaxed);
             error
         });
-        *body = Body::stream(limited).unmeasured();
+        *body = Body::stream(limited).without_length();
         Self(is_exceeded)
     }
 
-    pub(super) fn is_exceeded(&self) -> bool {
+    pub fn is_exceeded(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
