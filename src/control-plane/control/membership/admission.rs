@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::clock;
 use pontoon_cluster::{
-    Cluster, Command, Document, Expected, Invitation, JoinRequest, PatchDocument, Reply, Terms,
-    TlsError,
+    Cluster, Command, Document, Expected, Invitation, JoinRequest, PatchDocument, Reply, Status,
+    Terms, TlsError,
 };
 use pontoon_config::value::read_text;
 use pontoon_startup::Startup;
@@ -93,6 +93,25 @@ struct Uses {
     /// Their peer ports, by name.
     #[serde(default)]
     addresses: BTreeMap<String, String>,
+    /// The id of the cluster that each has joined, by name.
+    #[serde(default)]
+    clusters: BTreeMap<String, String>,
+}
+
+impl Uses {
+    fn is_obsolete(&self, now_seconds: u64) -> bool {
+        self.expires.saturating_add(MARGIN_SECONDS) < now_seconds
+    }
+
+    /// The names that were given to machines at other addresses, which may not have started yet. A backup also brings the
+    /// names of a former cluster, which are free.
+    fn reserved_names(mut self, address: &str, cluster_id: Option<&String>) -> Vec<String> {
+        self.names.retain(|name| {
+            self.addresses.get(name).is_none_or(|given| given != address)
+                && self.clusters.get(name).is_none_or(|id| Some(id) == cluster_id)
+        });
+        self.names
+    }
 }
 
 /// Lets machines join through this peer.
@@ -227,6 +246,7 @@ impl Admission {
             let name = self.free_name(application, document)?;
             uses.names.push(name.clone());
             uses.addresses.insert(name.clone(), application.advertise.clone());
+            uses.clusters.extend(self.cluster.status().id.map(|id| (name.clone(), id)));
             Ok(name)
         };
         let name = self.change_uses(terms, count).await?;
@@ -254,6 +274,7 @@ impl Admission {
             let index =
                 uses.names.iter().position(|used| *used == name).ok_or("the token was not used")?;
             uses.addresses.remove(&name);
+            uses.clusters.remove(&name);
             Ok(uses.names.remove(index))
         };
         self.change_uses(terms, give_back).await?;
@@ -284,8 +305,7 @@ impl Admission {
             let now = clock::now().as_secs();
             let name = change(&mut uses, &document)?;
             uses.expires = terms.expires;
-            let over = all_uses(&document)
-                .filter(|(_, uses)| uses.expires.saturating_add(MARGIN_SECONDS) < now);
+            let over = all_uses(&document).filter(|(_, uses)| uses.is_obsolete(now));
             let patch = PatchDocument {
                 provider: DOCUMENT.to_owned(),
                 set: vec![(
@@ -314,7 +334,7 @@ impl Admission {
 
     fn free_name(&self, application: &Application, document: &Document) -> Result<String, String> {
         let Application { name, may_rename, advertise, .. } = application;
-        let peers = self.cluster.status().peers;
+        let Status { peers, id, .. } = self.cluster.status();
         if let Some(peer) = peers.iter().find(|peer| peer.reachable && peer.address == *advertise) {
             return Err(format!(
                 "the peer {} has the address {advertise}: choose another with --advertise",
@@ -343,10 +363,9 @@ impl Admission {
             (Some(true) | None, true) => {}
         }
         let mut taken: Vec<String> = peers.into_iter().map(|peer| peer.name).collect();
-        // Another machine may have been given the name, and not have started yet.
-        let given = all_uses(document).flat_map(|(_, Uses { names, addresses, .. })| {
-            names.into_iter().filter(move |name| addresses.get(name) != Some(advertise))
-        });
+        let given = all_uses(document)
+            .filter(|(_, uses)| !uses.is_obsolete(clock::now().as_secs()))
+            .flat_map(|(_, uses)| uses.reserved_names(advertise, id.as_ref()));
         taken.extend(given.filter(|name| !self.cluster.was_removed(name)));
         let numbered = (2..=taken.len() + 1).map(|number| format!("{name}-{number}"));
         let free = std::iter::once(name.clone()).chain(numbered).find(|name| !taken.contains(name));
@@ -396,5 +415,18 @@ mod tests {
         assert_eq!(after(&["a"], 99), Ok(()));
         assert!(after(&["a"], 100).unwrap_err().contains("has expired"));
         assert!(after(&["a", "b"], 99).unwrap_err().contains("used, by a, b"));
+    }
+
+    #[test]
+    fn a_name_is_reserved_only_in_its_cluster_and_against_other_addresses() {
+        let stored = r#"{"expires": 1, "names": ["a"], "addresses": {"a": "x:1"}, "clusters": {"a": "old"}}"#;
+        for (address, id, count) in [("y:1", "old", 1), ("x:1", "old", 0), ("y:1", "new", 0)] {
+            let uses: Uses = serde_json::from_str(stored).unwrap();
+            assert_eq!(
+                uses.reserved_names(address, Some(&id.to_owned())).len(),
+                count,
+                "{address} {id}"
+            );
+        }
     }
 }
