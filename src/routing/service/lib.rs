@@ -134,7 +134,7 @@ impl BuildError {
     }
 
     /// Traefik reports a transport's error as one of the first server.
-    fn from_transport(self, options: &LoadBalancer) -> Self {
+    fn for_transport(self, options: &LoadBalancer) -> Self {
         match options.servers.first() {
             Some(server) => Self::Transport { url: server.url.clone(), problem: self.into() },
             None => self,
@@ -179,7 +179,7 @@ pub fn build(
         let transport = match options.servers_transport.as_str() {
             "" => lookup.transport("default@internal")?,
             transport => {
-                lookup.transport(transport).map_err(|error| error.from_transport(options))?
+                lookup.transport(transport).map_err(|error| error.for_transport(options))?
             }
         };
         let previous = previous.and_then(|service| service.downcast_ref());

@@ -119,7 +119,7 @@ where
                     return Err(Error::Client(code, reason));
                 }
                 Err(ProtocolError::Stream(code, reason)) => {
-                    self.on_stream_error(head.stream, code, reason)?
+                    self.on_stream_error(head.stream, code, reason)?;
                 }
             }
         }

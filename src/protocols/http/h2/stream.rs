@@ -163,7 +163,7 @@ impl<F: Future<Output = Response>> Stream<F> {
                 }
                 match polled {
                     Poll::Ready(response) if shared.output.has_capacity() => {
-                        self.respond(response, shared)
+                        self.respond(response, shared);
                     }
                     Poll::Ready(response) => self.answer = ResponseState::Ready(Box::new(response)),
                     Poll::Pending => {}
