@@ -20,6 +20,9 @@ use crate::consensus::leadership::LeaderState;
 use crate::health::reports::Reports;
 use crate::protocol::codec::proto;
 
+/// Concurrent calls of one topic. With only one, a busy machine would add its scheduling delay for each queued call.
+const HANDLERS_MAX: usize = 8;
+
 pub(crate) struct Questions {
     /// The id of this peer.
     own: u64,
@@ -33,8 +36,8 @@ pub(crate) struct Questions {
 struct Topic {
     /// The first one that returns a response counts.
     handlers: Mutex<Vec<Answerer>>,
-    /// One permit: a topic takes at most one thread, and a slow one delays no other.
-    turn: Arc<Semaphore>,
+    /// Bounds its threads, so that a slow topic delays no other.
+    slots: Arc<Semaphore>,
     was_oversized: AtomicBool,
 }
 
@@ -54,7 +57,7 @@ impl Questions {
         let new = || {
             Arc::new(Topic {
                 handlers: Mutex::default(),
-                turn: Arc::new(Semaphore::new(1)),
+                slots: Arc::new(Semaphore::new(HANDLERS_MAX)),
                 was_oversized: AtomicBool::new(false),
             })
         };
@@ -104,11 +107,11 @@ impl Questions {
             return None;
         }
         let topic = Arc::clone(self.topics.lock().get(&(whom, name))?);
-        let turn = Arc::clone(&topic.turn).acquire_owned().await.ok()?;
+        let slot = Arc::clone(&topic.slots).acquire_owned().await.ok()?;
         let (peer, leader) = (self.contacts.name(caller), Arc::clone(&self.lead));
         let handlers = topic.handlers.lock().clone();
         let job = move || {
-            let _turn = turn;
+            let _slot = slot;
             let term = match whom {
                 Whom::Leader => leader.confirmed_term()?,
                 Whom::Each => 0,

@@ -17,7 +17,7 @@ pub struct Question<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Returns the response to a call, if it has one. It runs on a blocking thread; other calls of its topic wait meanwhile.
+/// Returns the response to a call, if it has one. It runs on a blocking thread, possibly beside other calls.
 pub type Answerer = Arc<dyn Fn(&Question<'_>) -> Option<Vec<u8>> + Send + Sync>;
 
 /// Who answers.

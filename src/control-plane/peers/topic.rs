@@ -48,7 +48,7 @@ impl<Response: Serialize + DeserializeOwned> Topic<(), Response> {
 }
 
 impl<Request: 'static, Response: 'static> Topic<Request, Response> {
-    /// Handles the calls of other peers, one at a time and outside Raft's threads. The handler gets the caller's name; if it
+    /// Handles the calls of other peers outside Raft's threads. The handler gets the caller's name; if it
     /// returns `None`, this peer counts as missing.
     pub fn serve(
         &self,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -48,7 +47,7 @@ pub(super) async fn add_cached_route(peers: &Peers) {
 
 /// Some results are cached for a moment, and on a busy machine a healthy peer can be late.
 pub(super) async fn expect_missing(peers: &Peers, peer: usize, missing: Option<&str>) {
-    let check = async |method: &str, path: &str, status: u16| {
+    for (method, path, status) in ENDPOINTS {
         let response = eventually(format!("{method} {path} without {missing:?}"), || async {
             let response = peers.call(peer, method, path).await;
             (response.status == status
@@ -60,8 +59,7 @@ pub(super) async fn expect_missing(peers: &Peers, peer: usize, missing: Option<&
         if body.is_object() && !path.starts_with("/api/traffic") {
             assert_eq!(body["missingPeers"], json!(missing.map(|name| [name])), "{method} {path}");
         }
-    };
-    join_all(ENDPOINTS.map(|(method, path, status)| check(method, path, status))).await;
+    }
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ pub(super) struct Recovery {
     /// The documents that the last process was compiling, and the last ones that were compared with them.
     failed: Option<Arc<Documents>>,
     judged: Option<(Arc<Documents>, Retry)>,
-    backoff_end: Instant,
+    backoff_end: Option<Instant>,
 }
 
 impl Recovery {
@@ -50,8 +50,6 @@ impl Recovery {
         let cluster = replica.cluster()?;
         let snapshot = Arc::new(Snapshot::of(cluster)?);
         let (marker, record) = Marker::open(cluster.data_dir(), tasks).await;
-        let backoff_end = Instant::now()
-            + capped(BACKOFF.delay(record.crashes.saturating_sub(2).saturating_mul(2)));
         let replica = replica.clone();
         let recovery = Self {
             replica,
@@ -62,7 +60,7 @@ impl Recovery {
             good: None,
             failed: None,
             judged: None,
-            backoff_end,
+            backoff_end: None,
         };
         recovery.mark_idle();
         Some(recovery)
@@ -82,8 +80,12 @@ impl Recovery {
         if self.is_good(stored) {
             return None;
         }
-        let until = match self.judge(stored, settings).await {
-            Retry::AfterBackoff if Instant::now() < self.backoff_end => Some(self.backoff_end),
+        let retry = self.judge(stored, settings).await;
+        // It begins only now, because judging large documents on a busy machine could use it up.
+        let backoff = BACKOFF.delay(self.record.crashes.saturating_sub(2).saturating_mul(2));
+        let end = *self.backoff_end.get_or_insert_with(|| Instant::now() + capped(backoff));
+        let until = match retry {
+            Retry::AfterBackoff if Instant::now() < end => Some(end),
             Retry::Now | Retry::AfterBackoff => return None,
             Retry::AfterCorrection => None,
         };
