@@ -75,8 +75,10 @@ impl Questions {
         }
         let leader = self.contacts.leader().ok_or(AskError::NoLeader)?;
         let (term, bytes) = if leader == self.own {
-            self.dispatch(Whom::Leader, leader, topic, question.into())
+            let call = self.dispatch(Whom::Leader, leader, topic, question.into());
+            tokio::time::timeout(limit, call)
                 .await
+                .map_err(|elapsed| AskError::Failed(elapsed.to_string()))?
                 .ok_or(AskError::NoLeader)?
         } else {
             let link = self.contacts.link(leader).ok_or(AskError::NoLeader)?;
