@@ -4,6 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use super::peers::{exchange, token};
 use crate::support::running::{Answer, Running, eventually, free_address, get, within};
@@ -158,7 +160,7 @@ async fn the_greatest_depth_fits_on_the_stack() {
 async fn a_peer_that_runs_out_of_memory_serves_its_last_good_plan_until_the_provider_is_corrected()
 {
     let mut peer = Peer::start("", &routes("/first", 0)).await;
-    peer.publish(&routes("/large", 300));
+    peer.publish(&routes("/large", 100));
     for outlook in ["will try again", "waits for a correction"] {
         peer = peer.run_out_of_memory().await;
         peer.running.logged(outlook).await;
@@ -182,11 +184,17 @@ async fn a_peer_that_runs_out_of_memory_serves_its_last_good_plan_until_the_prov
 async fn a_write_that_killed_a_peer_is_undone_through_the_api() {
     let peer = Peer::start("", &routes("/first", 0)).await;
     eventually("an idle peer", || async { (!peer.is_marked()).then_some(()) }).await;
-    let large = routes("/large", 24);
-    tokio::select! {
-        () = async { peer.put("/api/config", &large).await; std::future::pending().await } => {}
-        () = within(LONG, "the compilation", || async { peer.is_marked().then_some(()) }) => {}
-    }
+    let large = routes("/large", 24).to_string();
+    let request = format!(
+        "PUT /api/config HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{large}",
+        peer.token,
+        large.len()
+    );
+    // The response is not read: on a busy machine, the validation outlasts the client's timeout.
+    let mut connection = TcpStream::connect(peer.running.address("traefik")).await.unwrap();
+    connection.write_all(request.as_bytes()).await.unwrap();
+    within(LONG, "the compilation", || async { peer.is_marked().then_some(()) }).await;
     let peer = peer.crash().await;
     peer.running.logged(STALE).await;
     assert_eq!(peer.status("web", "/first").await, 200);
@@ -239,7 +247,7 @@ async fn a_marker_that_cannot_be_written_delays_nothing() {
 #[tokio::test]
 async fn the_last_good_plan_outlasts_the_history() {
     let peer = Peer::start("", &routes("/first", 0)).await;
-    peer.publish(&routes("/large", 300));
+    peer.publish(&routes("/large", 100));
     let peer = peer.run_out_of_memory().await.run_out_of_memory().await;
     let saved = peer.running.path("data/plan-last-good");
     assert!(!saved.exists());
