@@ -331,20 +331,24 @@ async fn unfinished_uploads_are_bounded_with_webassembly() {
 
 #[tokio::test]
 async fn a_body_streams_while_it_is_copied() {
+    const HALF: usize = 50_000;
+    const ALL: usize = 2 * HALF;
+    let half = "x".repeat(HALF);
+    let chunk = format!("{HALF:x}\r\n{half}\r\n");
     // The status, the bytes at `other` after half of the body, and the bytes at both servers in the end.
     for (feature, status, early, [main, other]) in [
-        (retry(true), 500, 0, [12, 0]),
-        (failover(6), 200, 0, [6, 6]),
-        (mirroring(), 500, 3, [6, 6]),
+        (retry(true), 500, 0, [2 * ALL, 0]),
+        (failover(ALL.try_into().unwrap()), 200, 0, [ALL, ALL]),
+        (mirroring(), 500, HALF, [ALL, ALL]),
     ] {
         for (framing, first, rest) in [
-            ("Content-Length: 6", "abc", "def"),
-            ("Transfer-Encoding: chunked", "3\r\nabc\r\n", "3\r\ndef\r\n0\r\n\r\n"),
+            (format!("Content-Length: {ALL}"), &half, half.clone()),
+            ("Transfer-Encoding: chunked".to_owned(), &chunk, format!("{chunk}0\r\n\r\n")),
         ] {
             let site = Site::start(&feature, 500).await;
-            let mut client = site.begin(framing).await;
+            let mut client = site.begin(&framing).await;
             client.stream.write_all(first.as_bytes()).await.unwrap();
-            site.main.receives(3).await;
+            site.main.receives(HALF).await;
             site.other.receives(early).await;
             assert_eq!(finish(client, rest.as_bytes()).await.status, status, "{feature}");
             site.main.receives(main).await;

@@ -17,6 +17,6 @@ mod tests;
 
 pub use budget::{BUDGET, Budget, Exhausted, Lease, Purpose};
 pub use buffer::{Buffer, Prefix, Recorder};
-pub use reader::{Error, peek, read, read_all};
+pub use reader::{Error, peek, read, read_all, read_if_small};
 pub use replay::Replay;
 pub use stream_copy::tee;

@@ -2,7 +2,7 @@
 //!
 //! Traefik v3: HTTP middlewares, `Retry`. The timeout counts until an answer comes, not until the next try begins.
 //!
-//! Differs: a body is not read before the first attempt. It streams, and is copied only if `status` can retry its request.
+//! Differs: only a small body is read before the first attempt. Others stream, and are copied only if `status` can retry its request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use ::http::Method;
 use async_trait::async_trait;
 use http_body::Body as _;
 use pontoon_config::value;
-use pontoon_http::held::{Lease, Purpose, Replay};
+use pontoon_http::held::{self, Lease, Purpose, Replay};
 use pontoon_http::{NothingSent, ProxyError, Request, Response, Side};
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::Span;
@@ -111,6 +111,9 @@ impl Middleware for Retrier {
         let (parts, body, exchange) = request.parts_mut();
         let by_status = self.is_tried_for_its_status(&parts.method)
             && body.size_hint().lower() <= self.body_bytes_max as u64;
+        if !self.statuses.is_empty() {
+            held::read_if_small(body).await?;
+        }
         // A connection error needs no copy: nothing of the body has been sent.
         let limit = if by_status { self.body_bytes_max } else { 0 };
         let replay = Replay::new(body, limit, || Lease::new(exchange, Purpose::Optional));

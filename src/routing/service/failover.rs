@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use http_body::Body as _;
-use pontoon_http::held::{Lease, Purpose, Replay};
+use pontoon_http::held::{self, Lease, Purpose, Replay};
 use pontoon_http::length_limit::LengthLimit;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, Side, plain_text};
 
@@ -79,6 +79,7 @@ impl Failover {
     /// Asks the first service, and the second one if the answer is a failure.
     async fn try_main(&self, mut request: Request) -> Result<Response, ProxyError> {
         let (_, body, exchange) = request.parts_mut();
+        held::read_if_small(body).await?;
         let replay = Replay::new(body, COPY_BYTES_MAX, || Lease::new(exchange, Purpose::Optional));
         // The copy is for the second service: only the first may upgrade the connection.
         let mut copy = request.with_body(Body::Empty);

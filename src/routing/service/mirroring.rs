@@ -26,6 +26,8 @@ const COPIES_RESERVED: usize = 128;
 const BODY_BYTES_MAX: usize = 32 << 20;
 /// A mirror that takes longer is broken off.
 const COPY_TIME_MAX: Duration = Duration::from_mins(1);
+/// A copy that streams also waits for the client's upload.
+const STREAMED_COPY_TIME_MAX: Duration = Duration::from_mins(10);
 
 pub(crate) struct Mirroring {
     main: Arc<dyn Service>,
@@ -131,10 +133,12 @@ impl Mirroring {
         };
         // An exchange of its own: what mirrors do must not show in the log line of the request.
         let exchange = Exchange::new(Arc::clone(&exchange.connection), Instant::now());
+        let limit =
+            if matches!(body, Body::Stream(_)) { STREAMED_COPY_TIME_MAX } else { COPY_TIME_MAX };
         let request = Request::new(parts, body, Arc::new(exchange));
         tokio::spawn(async move {
             let _held = (slot, lease);
-            if timeout(COPY_TIME_MAX, run(&*mirror, request)).await.is_err() {
+            if timeout(limit, run(&*mirror, request)).await.is_err() {
                 debug!("mirroring: a mirror timed out");
             }
         });
@@ -158,7 +162,7 @@ impl Handler for Mirroring {
         self.main.has_guard()
     }
 
-    /// Differs: mirrors start after the response's headers, or at once if the request's body is still arriving; Traefik waits
+    /// Differs: mirrors start after the response's headers, or at once if the request's body streams; Traefik waits
     /// for the whole response. The metrics of a mirror's service do not count the copies that it gets.
     async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
         // A connection that is upgraded cannot be shared.
@@ -171,6 +175,9 @@ impl Handler for Mirroring {
             self.mirrors_body && body.size_hint().lower() > self.body_bytes_max as u64;
         if mirrors.is_empty() || is_too_large {
             return self.main.handle(request).await;
+        }
+        if self.mirrors_body {
+            held::read_if_small(body).await?;
         }
         let bytes = match body {
             _ if !self.mirrors_body => Bytes::new(),

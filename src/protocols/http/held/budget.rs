@@ -19,7 +19,7 @@ pub static BUDGET: Budget = Budget::new(DEFAULT_BYTES_MAX);
 
 const DEFAULT_BYTES_MAX: usize = 1 << 30;
 /// Required bodies up to this size are not counted, so that ordinary requests always pass, and take no lock.
-const UNCOUNTED_BYTES: usize = 64 << 10;
+pub(super) const UNCOUNTED_BYTES: usize = 64 << 10;
 /// Lower, because a copy can outlive the connection that would bound it.
 const UNCOUNTED_COPY_BYTES: usize = 4 << 10;
 /// Required bodies up to this size may use what larger ones and copies must leave free.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 
+use super::budget::UNCOUNTED_BYTES;
 use super::{Exhausted, Lease, Prefix, Recorder};
 use crate::{Body, BodyError, ProxyError};
 
@@ -41,7 +42,7 @@ pub async fn read(body: &mut Body, limit: usize, lease: Lease) -> Result<Prefix,
         let Some(frame) = body.frame().await else { break };
         match frame?.into_data() {
             Ok(data) => {
-                excess = Some(data.slice(recorder.push(&data)..)).filter(|it| !it.is_empty())
+                excess = Some(data.slice(recorder.push(&data)..)).filter(|it| !it.is_empty());
             }
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
@@ -74,4 +75,13 @@ pub async fn read_all(body: &mut Body, limit: usize, lease: Lease) -> Result<Opt
     }
     let Prefix { bytes, is_cut } = read(body, limit, lease).await?;
     Ok((!is_cut).then_some(bytes))
+}
+
+/// Reads a request body that announces a small size. Unlike a stream, the upstream client can then
+/// resend it after a `GOAWAY` or on a stale connection.
+pub async fn read_if_small(body: &mut Body) -> Result<(), ProxyError> {
+    if body.size_hint().exact().is_some_and(|size| size <= UNCOUNTED_BYTES as u64) {
+        read(body, UNCOUNTED_BYTES, Lease::default()).await.map_err(Error::of_client)?;
+    }
+    Ok(())
 }

@@ -97,3 +97,14 @@ async fn copies_are_complete_although_nobody_reads_the_original() {
     drop(body);
     assert!(is_intact(one).await && is_intact(other).await);
 }
+
+#[tokio::test]
+async fn only_a_body_that_announces_a_small_size_is_read_ahead() {
+    let sized = |length| Body::Empty.behind(vec![0; length].into(), None);
+    for (mut body, is_read) in
+        [(sized(64 << 10), true), (sized(FRAME), false), (sized(1).without_length(), false)]
+    {
+        read_if_small(&mut body).await.unwrap();
+        assert_eq!(matches!(body, Body::Full(_)), is_read);
+    }
+}
