@@ -402,7 +402,7 @@ impl Joiner {
                         }
                     }
                     ArriveResult::Unspecified | ArriveResult::Later => {
-                        _ = leaderless.insert(address)
+                        leaderless.insert(address);
                     }
                 },
                 Err(error) if error.is_unimplemented() => {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use self::database::{BATCHES, Database};
+use self::database::{BATCHES, OpenStore};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use self::snapshot::SnapshotFile;
 use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
@@ -45,7 +45,7 @@ pub(crate) type PendingFile = (PathBuf, Vec<u8>);
 pub(crate) struct Disk {
     directory: PathBuf,
     keyring: Arc<Keyring>,
-    open: RwLock<Option<Database>>,
+    open: RwLock<Option<OpenStore>>,
     closed: AtomicBool,
     /// It took nothing the last time, or only a copy is open: the database is reopened before it is written again.
     stale: AtomicBool,
@@ -59,7 +59,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn open(directory: &Path, keyring: Arc<Keyring>) -> Result<Self, Error> {
-        Ok(Self::with_open(directory, keyring, Database::new(directory)?))
+        Ok(Self::with_open(directory, keyring, OpenStore::new(directory)?))
     }
 
     /// Opens the store of a stopped peer, even if the count of its batches is damaged.
@@ -67,7 +67,7 @@ impl Disk {
         super::watermark::ignoring_damage(directory, || Self::open(directory, Arc::clone(keyring)))
     }
 
-    fn with_open(directory: &Path, keyring: Arc<Keyring>, open: Database) -> Self {
+    fn with_open(directory: &Path, keyring: Arc<Keyring>, open: OpenStore) -> Self {
         Self {
             directory: directory.to_owned(),
             keyring,
@@ -93,7 +93,7 @@ impl Disk {
                 opened => return opened,
             }
         }
-        let disk = Self::with_open(directory, keyring, Database::copy(directory)?);
+        let disk = Self::with_open(directory, keyring, OpenStore::copy(directory)?);
         *disk.pending_file.lock() = pending_file;
         Ok(disk)
     }
@@ -129,14 +129,14 @@ impl Disk {
             return Err(Error::Closed);
         }
         drop(open.take());
-        let mut opened = Database::new(directory);
+        let mut opened = OpenStore::new(directory);
         for _ in 0..OPEN_ATTEMPTS_MAX {
             // A thread of the old one may hold it for a moment.
             if !opened.as_ref().is_err_and(Error::is_locked) {
                 break;
             }
             std::thread::park_timeout(OPEN_RETRY_INTERVAL);
-            opened = Database::new(directory);
+            opened = OpenStore::new(directory);
         }
         match opened {
             Ok(new)
@@ -151,14 +151,14 @@ impl Disk {
             }
             Err(error) => {
                 // Whoever reads meanwhile waits where there is no copy, either.
-                *open = Database::copy(directory).ok();
+                *open = OpenStore::copy(directory).ok();
                 Err(error)
             }
         }
     }
 
     /// What is open; waits while it is reopened.
-    fn opened(&self) -> Result<RwLockReadGuard<'_, Option<Database>>, Error> {
+    fn opened(&self) -> Result<RwLockReadGuard<'_, Option<OpenStore>>, Error> {
         loop {
             let guard = self.open.read();
             if self.closed.load(Ordering::Acquire) {
@@ -176,7 +176,7 @@ impl Disk {
     fn with<T>(
         &self,
         action: &'static str,
-        call: impl FnOnce(&Database) -> Result<T, Failure>,
+        call: impl FnOnce(&OpenStore) -> Result<T, Failure>,
     ) -> Result<T, Error> {
         let guard = self.opened()?;
         let open = guard.as_ref().ok_or(Error::Closed)?;

@@ -34,7 +34,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A fragment whose receipt is awaited.
-struct InFlight {
+struct SentFragment {
     /// Bytes sent, up to its end.
     end: u64,
     at: Instant,
@@ -49,7 +49,7 @@ struct Window {
     size: u64,
     sent: u64,
     acknowledged: u64,
-    awaited: VecDeque<InFlight>,
+    awaited: VecDeque<SentFragment>,
     /// The round trip without queueing.
     base: Duration,
 }
@@ -75,7 +75,7 @@ impl Window {
         let acknowledge = self.sent - asked >= ACKNOWLEDGE_BYTES;
         if acknowledge {
             let (in_flight, alone) = (self.sent - self.acknowledged, self.awaited.is_empty());
-            self.awaited.push_back(InFlight { end: self.sent, at: now, in_flight, alone });
+            self.awaited.push_back(SentFragment { end: self.sent, at: now, in_flight, alone });
         }
         acknowledge
     }

@@ -17,7 +17,7 @@ const CACHE_BYTES: u64 = 8 << 20;
 /// The number of the newest batch, among what is not of the log.
 pub(super) const BATCHES: &str = "batches";
 
-pub(super) struct Database {
+pub(super) struct OpenStore {
     pub(super) database: sled::Db,
     pub(super) file: File,
     pub(super) batches: AtomicU64,
@@ -67,7 +67,7 @@ fn is_locked(folder: &Path) -> bool {
     }
 }
 
-impl Database {
+impl OpenStore {
     pub(super) fn new(directory: &Path) -> Result<Self, Error> {
         let path = directory.join(LOG_FOLDER);
         let (database, batches) = open_database(&path)?;
