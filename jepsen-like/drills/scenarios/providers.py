@@ -69,6 +69,17 @@ def http_empty_for_new_leader(world: World, victim: Host) -> None:
         edit_without(world, victim, "http")
 
 
+@drill()
+def http_turns_empty_for_leader(world: World, victim: Host) -> None:
+    """It looks like a deliberate deletion, which lasts until the handover."""
+    world.elect(victim)
+    # For its first 15 s, a leader suspects an empty source anyway.
+    world.watch(16)
+    with world.tolerating("http", NOT_FOUND, *world.hosts), world.endpoint.responding(200, "", only_for=victim.private):
+        wait(f"{victim.name} hands over", lambda: world.leader() is not victim)
+        world.wait_served("http")
+
+
 @drill("is unreachable or silent", traefik=True)
 def sources_silent(world: World, victim: Host) -> None:
     with ExitStack() as cuts:

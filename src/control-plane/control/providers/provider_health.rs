@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use crate::documents::Store;
 use crate::leadership::handover::{Ability, Dependencies};
 
-/// For this long, a new leader whose source has no routes checks whether the other peers see some.
+/// For this long after its election, or after its source has lost its last route, a leader checks whether other peers see routes.
 const EMPTY_IS_SUSPECT: Duration = Duration::from_secs(15);
 
 pub(crate) struct ProviderHealth {
     store: Store,
     providers: Vec<Arc<dyn Provider>>,
-    /// The latest run of each provider, with its start.
+    /// The latest run of each provider, and when it has started or last had routes.
     runs: Mutex<BTreeMap<&'static str, (watch::Receiver<Health>, Instant)>>,
 }
 
@@ -34,13 +34,16 @@ impl ProviderHealth {
     }
 
     fn is_failing(&self, provider: &str) -> bool {
-        let run = self.runs.lock().get(provider).map(|(health, start)| (*health.borrow(), *start));
-        let Some((health, start)) = run else { return false };
         let is_empty =
-            || self.store.document(provider).is_none_or(|it| count_routers(it.entries.keys()) == 0);
-        health != Health::Working
+            self.store.document(provider).is_none_or(|it| count_routers(it.entries.keys()) == 0);
+        let mut runs = self.runs.lock();
+        let Some((health, since)) = runs.get_mut(provider) else { return false };
+        if !is_empty {
+            *since = Instant::now();
+        }
+        *health.borrow() != Health::Working
             || source_errors::retained(provider).is_some_and(|retained| retained.routers > 0)
-            || (start.elapsed() < EMPTY_IS_SUSPECT && is_empty())
+            || (is_empty && since.elapsed() < EMPTY_IS_SUSPECT)
     }
 }
 
