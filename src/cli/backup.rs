@@ -123,6 +123,7 @@ fn print_preview(preview: &Preview, objects_max: usize) {
     let more = preview.objects.len() - lines.len() + preview.unlisted_objects;
     lines.extend((more > 0).then(|| format!("and {more} more objects")));
     lines.extend(preview.objects.is_empty().then(|| "the configuration is the same".to_owned()));
+    lines.extend(preview.skipped_objects.iter().map(|(provider, count)| format!("not restored, because the provider `{provider}` keeps its own routes: {count} of the backup's objects")));
     lines.extend(preview.restored_records.iter().map(|(kind, count)| format!("+ {kind}: {count}")));
     lines.extend(
         preview

@@ -11,6 +11,7 @@ use pontoon_cluster::{
     Applied, Cluster, Documents, RestoreAuthor, RestorePolicy as _, SERVER_STATES, is_internal,
 };
 use pontoon_control::plan::maintenance;
+use pontoon_control::providers::orphaned_documents;
 use serde::{Deserialize, Serialize};
 
 use crate::merge::{CREDENTIALS, Merge};
@@ -29,6 +30,8 @@ pub struct Preview {
     pub objects: Vec<String>,
     /// Further changed objects.
     pub unlisted_objects: usize,
+    /// For each provider that keeps its routes, how many objects of the backup it lacks or has in another version.
+    pub skipped_objects: BTreeMap<String, usize>,
     /// Credentials that become valid.
     pub restored_credentials: Vec<String>,
     /// Credentials of the backup that stay invalid.
@@ -92,6 +95,7 @@ fn compare(cluster: &Cluster, source: File) -> Result<Restoration, Error> {
     let current = cluster.replica().documents();
     let after = Backup { state: merge.merge(backup.state.clone(), &current), ..Backup::default() };
     preview.compare_objects(&current, &after);
+    preview.count_skipped(&backup, &after);
     preview.compare_credentials(&backup, &current, &after);
     preview.missing_files =
         installed::missing(&backup).iter().map(|file| file.command.to_owned()).collect();
@@ -125,6 +129,20 @@ impl Preview {
         self.objects.truncate(LISTED_MAX);
     }
 
+    fn count_skipped(&mut self, backup: &Backup, after: &Backup) {
+        for (name, saved) in backup
+            .state
+            .documents
+            .iter()
+            .filter(|(name, _)| orphaned_documents::provider_of(name).is_some())
+        {
+            let kept: BTreeMap<_, _> =
+                after.entries(name).iter().map(|(key, value)| (key, value)).collect();
+            let skipped = saved.iter().filter(|(key, value)| kept.get(key) != Some(&value)).count();
+            self.skipped_objects.extend((skipped > 0).then(|| (name.clone(), skipped)));
+        }
+    }
+
     fn compare_credentials(&mut self, backup: &Backup, current: &Documents, after: &Backup) {
         for (document, kind) in CREDENTIALS {
             let before = current.documents.get(document).cloned().unwrap_or_default();
@@ -132,7 +150,12 @@ impl Preview {
                 after.entries(document).iter().map(|(name, value)| (name, value)).collect();
             for (name, value) in backup.entries(document) {
                 if after.get(name) != Some(&value) {
-                    self.revoked_credentials.push(format!("{kind} {name}"));
+                    let cause = if after.contains_key(name) {
+                        " (the cluster has another of that name)"
+                    } else {
+                        ""
+                    };
+                    self.revoked_credentials.push(format!("{kind} {name}{cause}"));
                 } else if !before.entries.contains_key(name.as_str()) {
                     self.restored_credentials.push(format!("{kind} {name}"));
                 }
