@@ -167,6 +167,7 @@ async fn an_edit_on_a_stopped_peer_counts_and_a_lagging_deploy_does_not() {
     write(&peers, 0, "/two");
     peers.spawn(&[0]).await;
     peers.wait_proxied(1, "/two").await;
+    peers.wait_proxied(2, "/two").await;
     write(&peers, 0, "/three");
     peers.wait_proxied(1, "/three").await;
 
@@ -176,10 +177,27 @@ async fn an_edit_on_a_stopped_peer_counts_and_a_lagging_deploy_does_not() {
     wait_reported(&peers, 1).await;
     assert_eq!(peers.proxied(1, "/three").await, 200);
 
+    // The late deploy reaches all running peers, which know that it was replaced.
+    write(&peers, 2, "/two");
+    eventually("equal files", || async {
+        let status = peers.status(2).await;
+        (status["peers"][1]["files"] == status["peers"][2]["files"]).then_some(())
+    })
+    .await;
+    wait_reported(&peers, 2).await;
+    // Nothing signals that a change was not published. It would be within a second.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(peers.proxied(2, "/three").await, 200);
+
+    let backup = peers.folder.path().join("backup").display().to_string();
+    text(&peers.cli(1, &["cluster", "backup", &backup]).await);
+
     // The only peer with the active version is down, and a deploy still applies.
     write(&peers, 1, "/four");
     write(&peers, 2, "/four");
     peers.wait_proxied(1, "/four").await;
+    let preview = text(&peers.cli(1, &["cluster", "restore", &backup, "--dry-run"]).await);
+    assert!(preview.contains("`file` keeps its own routes: 1 of"), "{preview}");
 }
 
 #[tokio::test]

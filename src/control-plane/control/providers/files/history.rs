@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 const FILE: &str = "files.json";
+const SEEN_MAX: usize = 32;
 
 /// One version of a peer's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub(super) struct History {
     pub(super) settled: Option<String>,
     /// The last version that was active too, and the revision of the document then.
     pub(super) base: Option<(Version, Revision)>,
+    /// The digests of the versions that this peer has seen active, newest first.
+    pub(super) seen: Vec<String>,
 }
 
 /// What to do with files that differ from the active version.
@@ -52,6 +55,18 @@ impl History {
         if let Err(error) = written.and_then(|()| fs::rename(&temporary, data_dir.join(FILE))) {
             warn!(%error, "cannot record the version of the files, so an edit while this peer is stopped may not apply");
         }
+    }
+
+    pub(super) fn note_active(&mut self, digest: String) {
+        self.seen.retain(|seen| *seen != digest);
+        self.seen.insert(0, digest);
+        self.seen.truncate(SEEN_MAX);
+    }
+
+    /// Whether voters that are down must have `own` too. Files that a peer has come with are no edit, and a version that was
+    /// active before may be a late deploy.
+    pub(super) fn needs_all_voters(&self, own: &Version) -> bool {
+        self.settled.is_none() || !own.is_empty && self.seen.contains(&own.digest)
     }
 
     /// Whether `own` is neither a version that has been replaced, nor the lack of files that were never deployed or mounted.
@@ -115,8 +130,11 @@ mod tests {
 
     #[test]
     fn only_a_change_from_the_active_version_is_published_unasked() {
-        let history =
-            History { settled: Some("a".to_owned()), base: Some((version("a"), Revision(5))) };
+        let history = History {
+            settled: Some("a".to_owned()),
+            base: Some((version("a"), Revision(5))),
+            seen: Vec::new(),
+        };
         for (case, own, active, verdict) in [
             ("an edit", version("b"), 5, Publish),
             ("replaced files", version("a"), 6, Ignore),

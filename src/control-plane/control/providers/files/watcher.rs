@@ -148,10 +148,9 @@ impl<'a> Watcher<'a> {
             Verdict::AskPeers if self.files.cluster.linearizable().await.is_err() => {
                 return Some(Instant::now() + RETRY_DELAY);
             }
-            // Files that a peer has come with are no edit, so they do not replace those of a peer that is down.
             Verdict::AskPeers => match self
                 .files
-                .agreement(&own.version.digest, self.history.settled.is_none())
+                .agreement(&own.version.digest, self.history.needs_all_voters(&own.version))
                 .await
             {
                 Agreement::Unanimous => return self.publish(own).await,
@@ -186,10 +185,14 @@ impl<'a> Watcher<'a> {
     /// `active_at` is the revision of the document, if it equals the files.
     async fn settle(&mut self, own: &Own, active_at: Option<Revision>) {
         let base = active_at.map(|revision| (own.version.clone(), revision));
-        let history = History {
+        let mut history = History {
             settled: Some(own.version.digest.clone()),
             base: base.or_else(|| self.history.base.clone()),
+            seen: self.history.seen.clone(),
         };
+        if let Some(digest) = self.files.active_digest() {
+            history.note_active(digest);
+        }
         if history != self.history {
             self.history = history.clone();
             self.offer(own.version.clone());
