@@ -263,7 +263,7 @@ impl Gate {
         next: Next<'_>,
     ) -> Result<Response, ProxyError> {
         request.exchange().record().authenticators += 1;
-        let Authenticator { client, shown, base, .. } = authenticator;
+        let Authenticator { client, shown, base } = authenticator;
         let body = match self.body_bytes_max {
             None => Bytes::new(),
             Some(limit) => match keep_body(&mut request, limit).await? {

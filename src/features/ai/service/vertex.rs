@@ -116,7 +116,6 @@ pub(super) fn embedding_request(bytes: &Bytes) -> Result<Bytes, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_google::Identity;
     use pontoon_service::ai;
 
     fn url(region: &str, project: &str, base: &str, service: &str) -> Result<String, String> {

@@ -417,7 +417,7 @@ async fn a_sign_in_by_connection_lets_nobody_else_in() {
         let ask = async {
             for client in [&ann, &bob] {
                 let question = gate.question(&authenticator, client, Bytes::new());
-                authenticator.server.fetch(question, false, TIMEOUT, 0).await.unwrap();
+                authenticator.client.fetch(question, TIMEOUT, 0).await.unwrap();
             }
         };
         let (has_his_own, ()) = tokio::join!(serve, ask);
