@@ -190,7 +190,7 @@ async fn serve(
     // What the store holds is served before a leader is known.
     follower.first().await;
     tasks.spawn(follower.run());
-    staple(&startup, &store, &view, &tasks)?;
+    staple(&startup, &store, &view, &tasks);
     let providers = start_providers(&startup, plane, resolvers, features.dependencies, &tasks);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(&store, &view, &providers).await;
@@ -292,12 +292,11 @@ fn follow_identity(startup: &Startup, settings: &Settings, tasks: &Group) {
 }
 
 /// With `ocsp`: keeps certificates stapled.
-fn staple(startup: &Startup, store: &Store, view: &follow::View, tasks: &Group) -> Result<()> {
+fn staple(startup: &Startup, store: &Store, view: &follow::View, tasks: &Group) {
     if let Some(ocsp) = &startup.ocsp {
         let stapler = Stapler::new(ocsp.responder_overrides.clone());
         tasks.spawn(stapler.run(store.clone(), view.clone(), tasks.stop_token()));
     }
-    Ok(())
 }
 
 /// `hostResolver`. A mistake in it disables it, and nothing else.

@@ -78,11 +78,16 @@ impl Copies {
 /// Requests a second by name.
 pub type Rates = HashMap<String, f64>;
 
+/// Rates with the time at which they were gathered.
+type Ranking = (Instant, Arc<Gathered<Rates>>);
+
+type CachedRates = Ranking;
+
 /// What passes all peers together.
 pub struct ClusterTraffic {
     own: Arc<Traffic>,
     cluster: Option<Cluster>,
-    busiest: Mutex<HashMap<Kind, (Instant, Arc<Gathered<Rates>>)>>,
+    busiest: Mutex<HashMap<Kind, CachedRates>>,
     copies: Mutex<Copies>,
 }
 

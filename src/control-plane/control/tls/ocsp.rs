@@ -100,7 +100,7 @@ impl Stapler {
             self.forget_expired(clock::now());
             let round = self.round(Instant::now());
             if !round.is_empty() {
-                let answers = self.fetch_all(round);
+                let answers = Self::fetch_all(round);
                 let Some(answers) = stop.run_until_cancelled(answers).await else { return };
                 for (key, outcome) in answers {
                     self.record(key, outcome, Instant::now(), clock::now());
@@ -176,12 +176,11 @@ impl Stapler {
 
     /// Asks several at once.
     fn fetch_all(
-        &self,
         round: Vec<(Key, Arc<Question>, String)>,
     ) -> impl Future<Output = Vec<(Key, Outcome)>> + use<> {
         futures_util::stream::iter(round)
             .map(move |(key, question, responder)| async move {
-                (key, fetch_all(&question, &responder).await)
+                (key, fetch_one(&question, &responder).await)
             })
             .buffer_unordered(CONCURRENT_MAX)
             .collect()
@@ -220,7 +219,7 @@ impl Stapler {
 }
 
 /// Asks one responder, and judges its answer.
-async fn fetch_all(question: &Question, responder: &str) -> Outcome {
+async fn fetch_one(question: &Question, responder: &str) -> Outcome {
     let response = match fetch(question, responder).await {
         Ok(response) => response,
         Err(error) => {
