@@ -67,7 +67,7 @@ impl How {
                 }
             }
             Corruption::Zeros => {
-                bytes.iter_mut().skip(place).take(PAGE_BYTES).for_each(|byte| *byte = 0)
+                bytes.iter_mut().skip(place).take(PAGE_BYTES).for_each(|byte| *byte = 0);
             }
             Corruption::Torn => bytes.truncate(place),
             Corruption::Gone => {
