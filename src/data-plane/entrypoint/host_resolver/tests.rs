@@ -1,5 +1,6 @@
 //! Tests CNAME flattening and its cache against fixed records.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::runtime::Handle;
@@ -82,22 +83,17 @@ async fn too_many_lookups_are_not_waited_for() {
     );
 }
 
-#[test]
-fn the_memory_has_an_end() {
-    let (mut known, now) = (Cache::default(), Instant::now());
-    let (soon, late) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
-    for number in 0..HOSTS_MAX {
-        let end = if number % 2 == 0 { soon } else { late };
-        known.put(number.to_string().into(), "x".into(), now, end);
+#[tokio::test]
+async fn the_memory_has_an_end() {
+    let inner = book(1).0.0;
+    inner.store(&Arc::from("expired"), "x".into(), Duration::ZERO);
+    assert!(inner.cached("expired").is_none());
+    for number in 0..=HOSTS_MAX {
+        inner.store(&Arc::from(number.to_string()), "x".into(), TTL_MAX);
     }
-    known.put("new".into(), "x".into(), soon, late);
-    assert_eq!(known.0.len(), HOSTS_MAX / 2 + 1, "what has ended goes first");
-    assert!(known.get("1", soon).is_some() && known.get("new", soon).is_some());
-    assert!(known.get("1", late).is_none());
-    for number in 0..HOSTS_MAX * 2 {
-        known.put(format!("more-{number}").into(), "x".into(), now, late);
-        assert!(known.0.len() <= HOSTS_MAX);
-    }
+    assert!(inner.known.lock().iter().count() <= HOSTS_MAX);
+    assert!(inner.cached("0").is_none());
+    assert_eq!(inner.cached(&HOSTS_MAX.to_string()).as_deref(), Some("x"));
 }
 
 /// `hostResolver.resolvConfig`.
