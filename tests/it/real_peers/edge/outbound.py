@@ -220,8 +220,9 @@ class Outbound(unittest.TestCase):
         account = {"type": "external_account", "audience": "a", "subject_token_type": "t", "token_url": url("google")}
         account["credential_source"] = {"file": "../subject"}
         upstream = f"http://{REMOTE}:{self.proxy.port}"
+        health = {"path": "/health", "interval": "500ms"}
         services = {
-            "plain": {"loadBalancer": {"servers": [{"url": upstream}], "healthCheck": {"path": "/health"}}},
+            "plain": {"loadBalancer": {"servers": [{"url": upstream}], "healthCheck": health}},
             "tls": {"loadBalancer": {"servers": [{"url": f"https://localhost:{self.proxy.port}"}]}},
             "vertex": {"ai": {"targets": [{"provider": "vertex", "project": "p", "baseUrl": upstream}], "retries": 0}},
         }
