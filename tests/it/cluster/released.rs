@@ -204,7 +204,7 @@ async fn opens_whole(archive: &str) {
     let path = format!("/api/config/rollback?revision={}&wait=all", expected["revision"]);
     let answer = peers.call(2, "POST", &path).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
-    let document = ask(&peers, 0, &peers.read, "/api/config").await;
+    let document = ask(&peers, 0, &peers.admin, "/api/config").await;
     compare("the document of then", &expected["before"], &document);
     eventually("this release's level", || async {
         (peers.status(0).await["level"] == 5).then_some(())

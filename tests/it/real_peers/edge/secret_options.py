@@ -5,6 +5,7 @@ import datetime
 import gzip
 import hashlib
 import json
+import random
 import re
 import runpy
 import unittest
@@ -29,6 +30,7 @@ SUSPICIOUS = re.compile(
 # Every address in these tests is that of a mock. This one fails, so that errors are logged too.
 origin, collector = Server(lambda _: (500, b"", [])), Server(lambda _: (200, b"", []))
 OTLP = {"otlp": {"http": {"endpoint": collector.url}}}
+PEER = f"127.{random.randrange(128, 255)}.{random.randrange(255)}.1:7300"
 
 
 def self_signed():
@@ -66,7 +68,7 @@ SECTIONS = {
     r"metrics\.influxDB2": {"address": origin.url, "org": "a", "bucket": "a"},
     r"metrics\.(datadog|statsD)": {"address": origin.host},
     r"experimental\.\w+\.NAME": {"source": origin.url, "hash": "0" * 64, "moduleName": "a"},
-    r"cluster": {"name": "a", "address": "127.0.0.1:0", "dataDir": "data"},
+    r"cluster": {"name": "a", "address": PEER, "initialPeers.a": PEER, "dataDir": "data"},
 }
 
 
@@ -275,13 +277,14 @@ class Marks(WithRoles):
             section = needs(SECTIONS, path)
             self.assertTrue(section, f"SECTIONS lacks {path}")
             # A URL may be rejected, and then the other secrets would never be used. Some sections exclude others.
-            group = (mark == "url", bool(re.search(r"\.(grpc|distributedAcme|localPlugins)\.", path)))
+            group = (mark == "url", bool(re.search(r"\b(grpc|distributedAcme|localPlugins|cluster)\.", path)))
             runs[group] = {**section, **needs(NEEDS, path), **runs.get(group, {}), path: marker(path, mark)}
         common = {
             "entryPoints": ENTRY_POINTS,
             "api.insecure": True,
             "log.level": "DEBUG",
             "experimental.otlpLogs": True,
+            "experimental.knative": True,
         }
         environment = {"AWS_ENDPOINT_URL": origin.url, "AWS_EC2_METADATA_SERVICE_ENDPOINT": origin.url}
         for number, flat in enumerate(runs.values()):
