@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from contextlib import ExitStack
 from pathlib import Path
@@ -112,11 +113,14 @@ def data_damaged(world: World, victim: Host) -> None:
 
 
 def write_until_full(world: World, host: Host) -> None:
-    """The last block of the log may have room for some more writes."""
+    """The writes grow, because an older database first reuses the free segments in its file, of 8 MiB each."""
+    sizes = (min(2**step, 900_000) for step in itertools.count(8))
 
     def has_noticed() -> bool:
         world.expect("http")
         world.publish(world.sites["http"].source)
+        prefix = world.sites["http"].content + "x" * next(sizes)
+        world.endpoint.document["http"]["middlewares"]["padding"] = {"addPrefix": {"prefix": prefix}}
         return bool(re.search("space", host.problems()))
 
     wait(f"{host.name} reports its full disk", has_noticed)
