@@ -338,15 +338,11 @@ impl TraefikApi {
             ] => {
                 let kind = Kind::of(protocol, kind).ok_or(ProxyError::NotFound)?;
                 let id = decoded(id);
-                Ok(kind.find(report, &id).map_or_else(
-                    || missing(kind.word(), &id),
-                    |one| {
-                        json_response(
-                            StatusCode::OK,
-                            &shown(kind, one, self.detail(now, kind, one, query)),
-                        )
-                    },
-                ))
+                let Some(one) = kind.find(report, &id) else {
+                    return Ok(missing(kind.word(), &id));
+                };
+                let detail = self.detail(now, kind, one, query);
+                Ok(json_response(StatusCode::OK, &shown(kind, one, detail)))
             }
             _ => Err(ProxyError::NotFound),
         }

@@ -266,7 +266,7 @@ impl ApiState {
         let found = self.parts.login_roles.as_ref().zip(login);
         found.filter(|(roles, login)| {
             let records = self.replica().records();
-            let session = records.of(Kind::Logins).get(&*login.0.session);
+            let session = records.of(Kind::Logins).get(&login.0.session);
             roles.accepts(login) && session.is_some_and(|record| record.is_live(clock::now_ms()))
         })
     }

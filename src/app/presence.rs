@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use pontoon_api::ping::Readiness;
-use pontoon_control::tls::acme::txt_records;
 use pontoon_control::documents::Store;
+use pontoon_control::tls::acme::txt_records;
 use pontoon_presence::helper::Helper;
 use pontoon_presence::{Inputs, Presence, Service, TxtSource};
 use pontoon_startup::Startup;

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 Schema = dict[str, Any]
-# Returns the file of the release whose path ends this way. Releases differ in the directories above a crate.
+# Returns the file of the release whose path ends this way, since releases differ in their layout.
 Read = Callable[[str], str]
 
 URL, SECRET, CONDITION = "http://$ORIGIN", "0123456789abcdef" * 4, "Equals(`a`, `b`)"
@@ -116,7 +116,12 @@ STRUCTS = {
     "outside_networks": "OutsideNetworks",
     "by_marker": "ByMarker",
 }
-RUST_SCALARS = {"String|Secret|Duration": "string", "bool": "boolean", r"[ui](\d+|size)": "integer", "Value|Poke": "object"}
+RUST_SCALARS = {
+    "String|Secret|Duration": "string",
+    "bool": "boolean",
+    r"[ui](\d+|size)": "integer",
+    "Value|Poke": "object",
+}
 
 
 def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:

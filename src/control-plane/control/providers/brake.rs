@@ -13,8 +13,8 @@ use pontoon_provider::{Entries, Update};
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, info, warn};
 
-use crate::documents::Store;
 use super::publish::Publisher;
+use crate::documents::Store;
 
 /// The internal document with each provider's deadline, in milliseconds since 1970.
 const DEADLINES: &str = ".retained";
