@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-import re
+import json
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -112,7 +112,7 @@ def data_damaged(world: World, victim: Host) -> None:
     data_lost(world, victim)
 
 
-def write_until_full(world: World, host: Host) -> None:
+def write_until_full(world: World, host: Host, disks: int = 1) -> None:
     """The writes grow, because an older database first reuses the free segments in its file, of 8 MiB each."""
     sizes = (min(2**step, 900_000) for step in itertools.count(8))
 
@@ -121,9 +121,10 @@ def write_until_full(world: World, host: Host) -> None:
         world.publish(world.sites["http"].source)
         prefix = world.sites["http"].content + "x" * next(sizes)
         world.endpoint.document["http"]["middlewares"]["padding"] = {"addPrefix": {"prefix": prefix}}
-        return bool(re.search("space", host.problems()))
+        problems = json.loads(host.problems() or "[]")
+        return len({it["object"]["name"] for it in problems if "free space" in it.get("detail", "")}) >= disks
 
-    wait(f"{host.name} reports its full disk", has_noticed)
+    wait(f"{host.name} reports {disks} full disk(s)", has_noticed)
 
 
 @drill("The disk is full")
@@ -152,7 +153,8 @@ def all_disks_full(world: World, victim: Host) -> None:
     with world.behind(*world.hosts), ExitStack() as disks:
         for host in world.starting_with(victim):
             disks.enter_context(host.full_disk())
-        write_until_full(world, world.leader())
+        # Once a majority has failed, no more writes reach the last disk.
+        write_until_full(world, world.leader(), disks=2)
         for _ in range(10):
             require(any(host.is_ready() for host in world.hosts), "a load balancer would find no ready peer")
             world.watch(1)
