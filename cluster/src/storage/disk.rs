@@ -110,7 +110,8 @@ impl Disk {
         if !path.join("db").exists() {
             return Err(Error::Damaged { path });
         }
-        let wanted = FREE_BYTES_MIN + 2 * bytes as u64;
+        let release_bytes = self.open.read().as_ref().map_or(0, OpenStore::release_bytes);
+        let wanted = FREE_BYTES_MIN + 2 * bytes as u64 + release_bytes;
         let system = rustix::fs::statvfs(directory.as_path()).map_err(io::Error::from);
         let system = system.map_err(file_error("check the free space of", directory))?;
         if system.f_bavail.saturating_mul(system.f_frsize) < wanted {
@@ -127,6 +128,9 @@ impl Disk {
         let mut open = self.open.write();
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::Closed);
+        }
+        if let Some(old) = &*open {
+            old.release_file(directory)?;
         }
         drop(open.take());
         let mut opened = OpenStore::new(directory);
@@ -331,7 +335,7 @@ impl Disk {
                     None => batch.remove(key),
                 }
             }
-            open.database.apply_batch(batch)?;
+            open.apply(batch)?;
             open.database.flush()?;
             open.file.sync_data()?;
             open.witness.as_ref().map_or(Ok(()), |witness| witness.note(number))?;

@@ -138,6 +138,14 @@ def disk_full(world: World, victim: Host) -> None:
 
 
 @drill("The disk is full")
+def disk_full_during_large_write(world: World, victim: Host) -> None:
+    """A start allocates the rest of the database's segment, so the first write to fail is a large one."""
+    victim.restart()
+    with world.behind(victim), victim.full_disk():
+        write_until_full(world, victim)
+
+
+@drill("The disk is full")
 def disk_read_only(world: World, victim: Host) -> None:
     victim.stop()
     with world.behind(victim):

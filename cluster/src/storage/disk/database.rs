@@ -1,15 +1,15 @@
 //! Opens sled's database, and detects whether it has lost batches.
 
 use std::fs::{File, TryLockError};
-use std::io;
+use std::io::{self, Read as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::keys::{check, meta_key};
 use crate::storage::memory_copy::MemoryCopy;
 use crate::storage::watermark::{self, Watermark};
-use crate::storage::{Error, LOG_FOLDER, file_error};
+use crate::storage::{Error, LOG_FOLDER, file_error, replace_file_with};
 
 const SEGMENT_BYTES: usize = 8 << 20;
 /// Nothing is read twice but at the start: openraft gets the newest entries from memory.
@@ -23,7 +23,18 @@ pub(super) struct OpenStore {
     pub(super) batches: AtomicU64,
     /// None where only a copy is read.
     pub(super) witness: Option<Watermark>,
+    /// See [`Self::apply`].
+    is_stuck: AtomicBool,
     _stand_in: Option<MemoryCopy>,
+}
+
+impl Drop for OpenStore {
+    #[expect(clippy::mem_forget, reason = "sled flushes when its last handle is dropped")]
+    fn drop(&mut self) {
+        if *self.is_stuck.get_mut() {
+            std::mem::forget(self.database.clone());
+        }
+    }
 }
 
 /// Opens the database in `folder`, and says how many batches it has.
@@ -83,7 +94,55 @@ impl OpenStore {
         sync().map_err(file_error("sync", &path))?;
         let witness = Some(Watermark::open(directory.join(watermark::FILE), batches, &path)?);
         let batches = AtomicU64::new(batches);
-        Ok(Self { database, file, batches, witness, _stand_in: None })
+        Ok(Self {
+            database,
+            file,
+            batches,
+            witness,
+            is_stuck: AtomicBool::new(false),
+            _stand_in: None,
+        })
+    }
+
+    /// If sled cannot write the separate file of a large page, it neither releases its log buffer nor records the error. Every
+    /// later flush would then wait forever, so such a stuck database is never closed.
+    pub(super) fn apply(&self, batch: sled::Batch) -> sled::Result<()> {
+        self.database.apply_batch(batch).inspect_err(|_| {
+            self.is_stuck.store(self.database.context.global_error().is_ok(), Ordering::Release);
+        })
+    }
+
+    /// The free space that [`Self::release_file`] needs. It includes room for large pages, because each stuck database leaks
+    /// its buffers.
+    pub(super) fn release_bytes(&self) -> u64 {
+        if !self.is_stuck.load(Ordering::Acquire) {
+            return 0;
+        }
+        self.file.metadata().map_or(0, |file| file.len()) + 4 * SEGMENT_BYTES as u64
+    }
+
+    /// A stuck database keeps its file locked, so this replaces the file by a copy. Nothing may be read afterwards.
+    pub(super) fn release_file(&self, directory: &Path) -> Result<(), Error> {
+        if !self.is_stuck.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let path = directory.join(LOG_FOLDER).join("db");
+        let old = File::options()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(file_error("open", &path))?;
+        let segments = std::iter::from_fn(|| {
+            let mut segment = Vec::new();
+            let read = (&old).take(SEGMENT_BYTES as u64).read_to_end(&mut segment);
+            read.map(|bytes| (bytes > 0).then_some(segment))
+                .map_err(file_error("read", &path))
+                .transpose()
+        });
+        replace_file_with(&path, segments)?;
+        // Otherwise its space is freed only when this process ends.
+        drop(old.set_len(0));
+        Ok(())
     }
 
     /// A copy that can only be read.
@@ -99,7 +158,14 @@ impl OpenStore {
         // What is open stays readable, and a peer that is killed leaves nothing behind.
         memory_copy.remove();
         let batches = AtomicU64::new(batches);
-        Ok(Self { database, file, batches, witness: None, _stand_in: Some(memory_copy) })
+        Ok(Self {
+            database,
+            file,
+            batches,
+            witness: None,
+            is_stuck: AtomicBool::new(false),
+            _stand_in: Some(memory_copy),
+        })
     }
 }
 
