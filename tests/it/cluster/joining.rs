@@ -152,9 +152,12 @@ async fn a_peer_that_has_only_just_gone_silent_is_replaced() {
     let token = token(&peers, &[]).await;
     let victim = if peers.wait_leader(&ALL).await == 2 { 1 } else { 2 };
     let name = format!("edge-{}", victim + 1);
-    let (_, rejected) = join(&peers, &name, &token).await;
+    let directory = peers.folder.path().join("rebuilt").display().to_string();
+    let address = peer_addresses(1).remove(0);
+    let command = ["join", &token, "--name", &name, "--advertise", &address, "--dir", &directory];
+    let rejected = run(&command).await;
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("a running peer"), "{rejected:?}");
     peers.signal("STOP", &[victim]);
-    let (_, output) = join(&peers, &name, &token).await;
+    let output = run(&command).await;
     assert!(text(&output).contains(&format!("It joins as {name},")), "{output:?}");
 }

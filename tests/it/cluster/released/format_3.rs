@@ -201,7 +201,18 @@ async fn check_requests(peers: &Peers, peer: usize, expected: &Value) {
 
 async fn check_reads(peers: &Peers, peer: usize, responses: &Value) {
     for (path, wanted) in responses.as_object().unwrap() {
-        compare(path, wanted, &ask(peers, peer, &peers.admin, &format!("/api/{path}")).await);
+        let mut found = ask(peers, peer, &peers.admin, &format!("/api/{path}")).await;
+        if path == "config" {
+            // The old placeholder is a digest of the key, so a write accepts it only if the key has survived.
+            let object = wanted["http"]["middlewares"]["crowdsec"].to_string();
+            let written = peers.put(peer, "http/middlewares/crowdsec?dryRun=true", &object).await;
+            assert_eq!(written.status, 200, "{}", written.text());
+            let pointer = "/http/middlewares/crowdsec/plugin/bouncer/crowdsecLapiKey";
+            let key = found.pointer_mut(pointer).unwrap();
+            assert!(key.as_str().unwrap().starts_with("hidden:"), "{key}");
+            key.clone_from(wanted.pointer(pointer).unwrap());
+        }
+        compare(path, wanted, &found);
     }
 }
 
