@@ -67,7 +67,8 @@ impl StartupOptions {
 /// Removes hosts, addresses and rules from a configuration whose secrets are already redacted: a dump goes to strangers.
 pub(super) fn anonymize(mut value: Value) -> Value {
     each_leaf(&mut value, &mut |path, leaf| {
-        let is_shown = path.last().is_some_and(|name| SHOWN.contains(&name.as_str()));
+        let is_shown = path.last().is_some_and(|name| SHOWN.contains(&name.as_str()))
+            || path.get(2).is_some_and(|name| is_keyed_by_server(name));
         if !is_shown && leaf.as_str().is_some_and(|text| !is_duration(text)) {
             *leaf = REDACTED.into();
         }
@@ -75,13 +76,17 @@ pub(super) fn anonymize(mut value: Value) -> Value {
     for (name, field) in
         members(&mut value).flat_map(|it| members(it.1)).flat_map(|it| members(it.1))
     {
-        if name == "serverStatus" || name == "serverState" {
+        if is_keyed_by_server(name) {
             let servers = members(field).enumerate();
             *field =
                 servers.map(|(n, (_, status))| (format!("{REDACTED}{n}"), status.take())).collect();
         }
     }
     value
+}
+
+fn is_keyed_by_server(field: &str) -> bool {
+    matches!(field, "serverStatus" | "serverState")
 }
 
 fn members(value: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
