@@ -35,9 +35,9 @@ impl MemoryCopy {
     pub(super) fn new(folder: &Path, number: u64) -> io::Result<Self> {
         let locked = File::open(folder.join("db"))?;
         locked.try_lock().map_err(io::Error::from)?;
-        let address_check = DIRECTORIES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
+        let places = DIRECTORIES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
         let mut last = io::Error::from(io::ErrorKind::NotFound);
-        for place in address_check {
+        for place in places {
             let copy = place.join(format!("pontoon-{}-{number:x}", std::process::id()));
             match fs::DirBuilder::new().mode(0o700).create(&copy) {
                 Ok(()) => {
@@ -60,7 +60,10 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let unfinished = name.to_string_lossy().ends_with(".generating");
-        if entry.file_type()?.is_file() && !unfinished {
+        if entry.file_type()?.is_dir() {
+            fs::create_dir(to.join(&name))?;
+            copy_files(&entry.path(), &to.join(name))?;
+        } else if entry.file_type()?.is_file() && !unfinished {
             copy_file(&entry.path(), &to.join(name))?;
         }
     }

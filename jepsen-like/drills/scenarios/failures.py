@@ -157,6 +157,13 @@ def disk_read_only(world: World, victim: Host) -> None:
 
 
 @drill("The disk is full")
+def disk_read_only_after_large_writes(world: World, victim: Host) -> None:
+    """The database keeps large pages in files of their own."""
+    disk_full_during_large_write(world, victim)
+    disk_read_only(world, victim)
+
+
+@drill("The disk is full")
 def all_disks_full(world: World, victim: Host) -> None:
     with world.behind(*world.hosts), ExitStack() as disks:
         for host in world.starting_with(victim):

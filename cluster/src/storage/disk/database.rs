@@ -155,8 +155,16 @@ impl OpenStore {
         Watermark::compare(&directory.join(watermark::FILE), batches, &path)?;
         let file = memory_copy.folder.join("db");
         let file = File::open(&file).map_err(file_error("open", &file))?;
-        // What is open stays readable, and a peer that is killed leaves nothing behind.
-        memory_copy.remove();
+        // What is open stays readable, and a peer that is killed leaves nothing behind. But sled opens the files of large
+        // pages by name whenever it reads them.
+        if !memory_copy
+            .folder
+            .join("blobs")
+            .read_dir()
+            .is_ok_and(|mut files| files.next().is_some())
+        {
+            memory_copy.remove();
+        }
         let batches = AtomicU64::new(batches);
         Ok(Self {
             database,
