@@ -66,8 +66,8 @@ pub enum Repeat {
     Automatic { is_idempotent: bool },
     /// A middleware, which has checked its own conditions.
     Configured,
-    /// The `failover` service.
-    Fallback,
+    /// The `failover` service. `is_untried`: none of its fallback's servers has had the request.
+    Fallback { is_untried: bool },
 }
 
 /// How often a request may reach servers in total.
@@ -119,8 +119,8 @@ impl Attempts {
         let is_within_limit = self.limit.0.is_none_or(|limit| self.sent < limit);
         match repeat {
             Repeat::Configured => is_within_limit,
-            // `retry` with a single attempt does not disable a fallback.
-            Repeat::Fallback => is_within_limit || self.sent <= 1,
+            // Each fallback gets one attempt beyond the limit of a `retry`, which would otherwise cut off the last tiers of a chain.
+            Repeat::Fallback { is_untried } => is_within_limit || is_untried || self.sent <= 1,
             Repeat::Automatic { is_idempotent } => {
                 let is_safe = match self.last().map(|last| last.outcome) {
                     None | Some(Outcome::NotSent(_) | Outcome::Overtaken) => return true,
@@ -187,6 +187,7 @@ impl fmt::Display for Attempts {
 mod tests {
     use super::*;
 
+    const FALLBACK: Repeat = Repeat::Fallback { is_untried: false };
     const GET: Repeat = Repeat::Automatic { is_idempotent: true };
     const POST: Repeat = Repeat::Automatic { is_idempotent: false };
     const LOST: Outcome = Outcome::NoResponse(FailureKind::ConnectionLost);
@@ -233,12 +234,13 @@ mod tests {
         let outer = attempts.restrict(1);
         add(&mut attempts, &[REFUSED, REFUSED, LOST]);
         assert!(!attempts.allows(GET) && !attempts.allows(Repeat::Configured));
-        assert!(attempts.allows(Repeat::Fallback));
+        assert!(attempts.allows(FALLBACK));
         attempts.restore(outer);
         assert!(attempts.allows(Repeat::Configured));
         attempts.restrict(5);
         add(&mut attempts, &[LOST]);
-        assert!([GET, Repeat::Configured, Repeat::Fallback].iter().all(|it| !attempts.allows(*it)));
+        assert!([GET, Repeat::Configured, FALLBACK].iter().all(|it| !attempts.allows(*it)));
+        assert!(attempts.allows(Repeat::Fallback { is_untried: true }));
     }
 
     #[test]
@@ -249,7 +251,7 @@ mod tests {
         add(&mut attempts, &[Outcome::Status(503), LOST]);
         assert!(!attempts.allows(GET));
         attempts.restore(limit);
-        assert!(attempts.allows(Repeat::Fallback));
+        assert!(attempts.allows(FALLBACK));
     }
 
     #[test]

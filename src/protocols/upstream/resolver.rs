@@ -159,15 +159,6 @@ impl Name {
         Box::pin(self.entry.wait_until(move |_| self.entry.version() != version))
     }
 
-    /// Waits until the name has lost `address`, and keeps it refreshed meanwhile.
-    pub fn removed(&self, address: SocketAddr) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let _subscription = self.subscribe();
-            let Some(listing) = self.listing(address) else { return };
-            self.entry.wait_until(|_| listing.is_removed()).await;
-        })
-    }
-
     /// Keeps the name refreshed until the result is dropped.
     pub fn subscribe(&self) -> Subscription {
         Subscription::new(&self.entry)

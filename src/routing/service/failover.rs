@@ -94,48 +94,37 @@ impl Failover {
         !has(&*self.main, false) && has(&*self.fallback, true) && has(&*self.fallback, false)
     }
 
-    /// Each fallback gets one attempt beyond the limit of a `retry`, which would otherwise cut off the last tiers of a chain.
-    fn may_fall_back(&self, exchange: &Exchange) -> bool {
-        let attempts = exchange.record().attempts.clone();
-        attempts.allows(Repeat::Fallback)
-            || !self.fallback.has_server(&|server| attempts.has_tried(server.id()))
-    }
-
-    /// Asks the first service, and the second one if the answer is a failure.
+    /// Sends the request to the first service, and to the fallback after a failure. Without `errors`, the only failure is that
+    /// the first service goes down while the request waits in its queue, so neither the body nor an attempt is kept in reserve.
     async fn try_main(&self, mut request: Request) -> Result<Response, ProxyError> {
-        if self.is_only_fallback_untried(request.exchange()) {
+        let may_resend = !self.failures.is_empty();
+        if may_resend && self.is_only_fallback_untried(request.exchange()) {
             return self.fall_back(request).await;
         }
         let (_, body, exchange) = request.parts_mut();
-        held::read_if_small(body).await?;
-        let replay = Replay::new(body, COPY_BYTES_MAX, || Lease::new(exchange, Purpose::Optional));
+        if may_resend {
+            held::read_if_small(body).await?;
+        }
+        let copy_bytes_max = if may_resend { COPY_BYTES_MAX } else { 0 };
+        let replay = Replay::new(body, copy_bytes_max, || Lease::new(exchange, Purpose::Optional));
         // The copy is for the second service: only the first may upgrade the connection.
         let mut copy = request.with_body(Body::Empty);
-        let limit = copy.exchange().record().attempts.reserve_one();
+        let limit = may_resend.then(|| copy.exchange().record().attempts.reserve_one());
         let result = self.main.handle(request).await;
-        copy.exchange().record().attempts.restore(limit);
-        if self.is_failure(&result)
-            && self.may_fall_back(copy.exchange())
-            && let Some(body) = replay.rewind()
-        {
-            drop((result, replay));
-            copy.exchange().begin_repeat(Repeat::Fallback);
-            copy.replace_body(body);
-            return self.fall_back(copy).await;
+        if let Some(limit) = limit {
+            copy.exchange().record().attempts.restore(limit);
         }
-        result
-    }
-
-    /// Keeps the request for the fallback, in case the first service goes down while it waits in the queue.
-    async fn try_queue(&self, mut request: Request) -> Result<Response, ProxyError> {
-        let (_, body, exchange) = request.parts_mut();
-        let replay = Replay::new(body, 0, || Lease::new(exchange, Purpose::Optional));
-        let mut copy = request.with_body(Body::Empty);
-        let result = self.main.handle(request).await;
-        if self.is_failure(&result)
+        if !self.is_failure(&result) {
+            return result;
+        }
+        let attempts = copy.exchange().record().attempts.clone();
+        let is_untried = !self.fallback.has_server(&|server| attempts.has_tried(server.id()));
+        let repeat = Repeat::Fallback { is_untried };
+        if attempts.allows(repeat)
             && let Some(body) = replay.rewind()
         {
             drop((result, replay));
+            copy.exchange().begin_repeat(repeat);
             copy.replace_body(body);
             return self.fall_back(copy).await;
         }
@@ -169,7 +158,7 @@ impl Handler for Failover {
         }
         if self.failures.is_empty() {
             if self.main_has_queue {
-                return self.try_queue(request).await;
+                return self.try_main(request).await;
             }
             return self.main.handle(request).await;
         }
