@@ -74,6 +74,7 @@ request = b"\x82\x86\x84\x41\6a.test"  # GET, http, /, :authority
 write("http2_connection", frame(4, 0, 0, b"\0\4\0\1\0\0") + frame(1, 5, 1, request) + frame(6, 0, 0, bytes(8)))
 write("http2_connection", frame(4, 0, 0, b"") + frame(1, 4, 1, b"\x83" + request[1:]) + frame(0, 1, 1, b"body") + frame(8, 0, 0, b"\0\0\1\0"))
 get = b"\0\0\xd1\xd7\x50\6a.test\xc1"  # GET, https, :authority, /
+write("http3_streams", b"\4\2\6\1\7\1\0")
 write("http3_head", get)
 write("http3_head", get + b"\x54\1" + b"7" + b"\x55\3a=1" + b"\x22te\x08trailers")
 write("http3_head", b"\0\0\xd4\xd7\x50\x85\x1c\x64\x8a\x62\x7f\xc1")

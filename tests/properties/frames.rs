@@ -13,6 +13,8 @@ pub fn binary_frames(bytes: &[u8]) {
         b'g' => grpc_messages(bytes),
         b'm' => pontoon_middleware::fuzzing::sniffing(bytes),
         b'n' => pontoon_presence::fuzzing::neighbor(bytes),
+        b'q' => pontoon_entrypoint::fuzzing::connection_id(bytes),
+        b'r' => pontoon_upstream::fuzzing::relay_frames(bytes),
         b't' => pontoon_upstream::fuzzing::tls_records(bytes),
         b'w' => pontoon_middleware::fuzzing::grpc_web(bytes),
         b'z' => pontoon_provider::kv::fuzzing::zookeeper(bytes),

@@ -99,7 +99,7 @@ impl ConnectionIds {
     }
 
     /// Whether `id`, which `core` does not know, cannot be alive anywhere else.
-    fn may_reset(&self, id: &[u8], core: u8) -> bool {
+    pub(super) fn may_reset(&self, id: &[u8], core: u8) -> bool {
         match self.issuer(id) {
             Some(issuer) if issuer == self.policy.own => self.core(id) == Some(core),
             Some(issuer) => (self.policy.has_ended)(issuer),

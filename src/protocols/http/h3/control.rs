@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
 
-use super::frames::{self, Error, FrameReader, Head};
+use super::frames::{self, Chunks, Error, FrameReader, Head};
 use super::{Shared, code, varint};
 
 const CONTROL: u64 = 0x0;
@@ -96,7 +96,7 @@ pub(super) async fn receive(shared: Arc<Shared>, stream: RecvStream) -> Result<b
 }
 
 /// Settings first, then what clients may say about pushes, of which there are none.
-async fn control(frames: &mut FrameReader) -> Result<bool, Error> {
+pub(super) async fn control(frames: &mut FrameReader<impl Chunks>) -> Result<bool, Error> {
     let mut begun = false;
     loop {
         let head = critical(poll_fn(|cx| frames.poll_head(cx)).await)?.ok_or(CLOSED)?;
@@ -136,7 +136,11 @@ async fn control(frames: &mut FrameReader) -> Result<bool, Error> {
     }
 }
 
-async fn payload(frames: &mut FrameReader, head: Head, bytes_max: u64) -> Result<Vec<u8>, Error> {
+async fn payload(
+    frames: &mut FrameReader<impl Chunks>,
+    head: Head,
+    bytes_max: u64,
+) -> Result<Vec<u8>, Error> {
     if head.length > bytes_max {
         return Err(Error::Connection(code::EXCESSIVE_LOAD, "frame too large"));
     }
@@ -169,7 +173,7 @@ fn check_settings(bytes: &[u8]) -> Result<(), &'static str> {
 }
 
 /// There is no dynamic table, which a client may say again; it can have no entries.
-async fn encoder(frames: &mut FrameReader) -> Result<bool, Error> {
+pub(super) async fn encoder(frames: &mut FrameReader<impl Chunks>) -> Result<bool, Error> {
     const SET_CAPACITY_ZERO: u8 = 0b0010_0000;
     loop {
         match critical(poll_fn(|cx| frames.poll_byte(cx)).await)? {
@@ -181,7 +185,7 @@ async fn encoder(frames: &mut FrameReader) -> Result<bool, Error> {
 }
 
 /// Nothing of ours is there to be acknowledged; a client may say that it has cancelled a stream.
-async fn decoder(frames: &mut FrameReader) -> Result<bool, Error> {
+pub(super) async fn decoder(frames: &mut FrameReader<impl Chunks>) -> Result<bool, Error> {
     loop {
         let first = critical(poll_fn(|cx| frames.poll_byte(cx)).await)?.ok_or(CLOSED)?;
         if first & 0b1100_0000 != 0b0100_0000 {

@@ -69,9 +69,20 @@ pub(super) fn is_unexpected(kind: u64) -> bool {
     of_http2 || matches!(kind, CANCEL_PUSH | SETTINGS | PUSH_PROMISE | GOAWAY | MAX_PUSH_ID)
 }
 
+/// The bytes of a stream, in order.
+pub(super) trait Chunks {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ReadError>>;
+}
+
+impl Chunks for RecvStream {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ReadError>> {
+        pin!(self.read_chunk(usize::MAX, true)).poll(cx).map_ok(|chunk| Some(chunk?.bytes))
+    }
+}
+
 /// Reads frames from a QUIC stream.
-pub(super) struct FrameReader {
-    stream: RecvStream,
+pub(super) struct FrameReader<S = RecvStream> {
+    stream: S,
     /// Received, not taken yet.
     chunk: Bytes,
     /// The beginning of a frame's head, or of another integer.
@@ -81,14 +92,16 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    pub(super) fn new(stream: RecvStream) -> Self {
-        Self { stream, chunk: Bytes::new(), partial: Vec::new(), left: 0 }
-    }
-
     /// Tells the client to send no more.
     pub(super) fn stop(&mut self, code: VarInt) {
         // An error means that it has ended already.
         drop(self.stream.stop(code));
+    }
+}
+
+impl<S: Chunks> FrameReader<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, chunk: Bytes::new(), partial: Vec::new(), left: 0 }
     }
 
     /// Throws away what comes; ready at the end of the stream.
@@ -104,8 +117,8 @@ impl FrameReader {
     /// Whether there is more; then it is in `chunk`.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, Error>> {
         while self.chunk.is_empty() {
-            match ready!(pin!(self.stream.read_chunk(usize::MAX, true)).poll(cx))? {
-                Some(chunk) => self.chunk = chunk.bytes,
+            match ready!(self.stream.poll_next(cx))? {
+                Some(chunk) => self.chunk = chunk,
                 None => return Poll::Ready(Ok(false)),
             }
         }

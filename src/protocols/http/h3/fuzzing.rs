@@ -1,11 +1,59 @@
-//! Invariants that hold for any field section from an HTTP/3 client (`pontoon_fuzzing`).
+//! Invariants that hold for any stream and field section from an HTTP/3 client (`pontoon_fuzzing`).
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use ::http::header::{CONTENT_LENGTH, HOST};
 use ::http::{Method, Version};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::sync::Semaphore;
 
-use super::{head, qpack};
+use super::frames::{self, Chunks, Error, FrameReader, Section};
+use super::{control, head, qpack};
 
 const BYTES_MAX: u64 = 16 * 1024;
+
+impl Chunks for std::slice::Chunks<'_, u8> {
+    fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, quinn::ReadError>> {
+        Poll::Ready(Ok(self.next().map(Bytes::copy_from_slice)))
+    }
+}
+
+/// Each type of stream means the same however it is split, and the end of a critical one ends the connection.
+pub fn streams(bytes: &[u8]) {
+    let [whole, pieces, single] = [usize::MAX, 3, 1].map(|size| {
+        let reader = || FrameReader::new(bytes.chunks(size));
+        let critical = [
+            control::control(&mut reader()).now_or_never(),
+            control::encoder(&mut reader()).now_or_never(),
+            control::decoder(&mut reader()).now_or_never(),
+        ];
+        assert!(critical.iter().all(|end| matches!(end, Some(Err(Error::Connection(..))))));
+        let (budget, mut payloads) = (Arc::new(Semaphore::new(bytes.len())), Vec::new());
+        let end = read_payloads(reader(), &budget, &mut payloads).now_or_never();
+        assert_eq!(budget.available_permits(), bytes.len());
+        (format!("{critical:?} {end:?}"), payloads)
+    });
+    assert_eq!([&pieces, &single], [&whole; 2]);
+}
+
+async fn read_payloads(
+    mut reader: FrameReader<impl Chunks>,
+    budget: &Arc<Semaphore>,
+    payloads: &mut Vec<Bytes>,
+) -> Result<(), Error> {
+    while let Some(frame) = poll_fn(|cx| reader.poll_head(cx)).await? {
+        if matches!(frame.kind, frames::DATA | frames::HEADERS) {
+            let mut section = Section::new(budget.clone());
+            let payload = poll_fn(|cx| reader.poll_section(cx, &mut section)).await?;
+            assert_eq!(payload.len() as u64, frame.length);
+            payloads.push(payload);
+        }
+    }
+    Ok(())
+}
 
 /// A request's field section: what is taken names one host and one length, has nothing of HTTP/1's, and is the same
 /// when it is written down and read again.
@@ -67,6 +115,12 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #[test]
+        fn streams_of_http3_hold(bytes in prop::collection::vec(prop_oneof![4 => 0..8_u8, 1 => any::<u8>()], 0..40)) {
+            super::streams(&bytes);
+            super::streams(&[&[4, 0], &bytes[..]].concat());
+        }
+
         #[test]
         fn heads_of_http3_hold(
             others in prop::collection::vec(
