@@ -1,23 +1,26 @@
 //! API tokens that the cluster keeps, in the document `.tokens`, and `POST /api/cluster/token` for join tokens.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use pontoon_base::clock;
-use pontoon_cluster::{Expected, PatchDocument, Reply, Revision, Standing};
+use pontoon_cluster::{Expected, PatchDocument, REVOKED_TOKENS, Reply, Standing, level};
 use pontoon_config::value::Duration;
 use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
-use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{Problem, instant, timestamp};
 use pontoon_http::Response;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use super::certificates::timestamp;
 use super::json_response;
 use super::parts::{ApiState, Caller, RequestHead, interrupted, number};
-use super::tokens::{self, Role, Token};
+use super::tokens::{self, Role, Token, TokenLimits};
 
 const DOCUMENT: &str = pontoon_cluster::API_TOKENS;
 const TOKENS_MAX: usize = 1000;
+/// Precedes the stored role of a token with an expiry or limits, so that a release that cannot enforce them rejects it.
+const RESTRICTED: &str = "restricted ";
 
 /// An entry of the document; its key is the token's name.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +30,11 @@ struct Stored {
     sha256: String,
     created: String,
     by: String,
+    /// In seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limits: Option<Arc<TokenLimits>>,
 }
 
 /// The body of `POST /api/tokens`.
@@ -35,37 +43,149 @@ struct Stored {
 struct NewToken {
     name: String,
     role: String,
+    expires: Option<String>,
+    limits: Option<Arc<TokenLimits>>,
 }
 
-fn stored(store: &Store) -> Option<Vec<(String, Stored)>> {
+#[derive(Serialize, JsonSchema)]
+struct TokenRights {
+    name: String,
+    role: &'static str,
+    /// RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limits: Option<Arc<TokenLimits>>,
+}
+
+impl From<&Token> for TokenRights {
+    fn from(token: &Token) -> Self {
+        let (expires, limits) = (token.expires.map(instant), token.limits.clone());
+        Self { name: token.name.to_string(), role: token.role.as_str(), expires, limits }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct TokenSummary {
+    #[serde(flatten)]
+    rights: TokenRights,
+    /// `cluster` or `file`.
+    source: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct OwnToken {
+    #[serde(flatten)]
+    rights: TokenRights,
+    writable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    login: Option<OwnLogin>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct OwnLogin {
+    user: String,
+    logout_url: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CreatedToken {
+    #[serde(flatten)]
+    rights: TokenRights,
+    /// Shown only this once.
+    token: String,
+    peers: Vec<TokenPeer>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RevokedToken {
+    name: String,
+    peers: Vec<TokenPeer>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TokenPeer {
+    name: String,
+    applied: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JoinToken {
+    token: String,
+    uses: u32,
+    expires: String,
+}
+
+impl Stored {
+    fn token(&self, name: &str) -> Option<Token> {
+        let mut token = Token::new(name, self.role.trim_start_matches(RESTRICTED), &self.sha256)?;
+        (token.expires, token.limits) = (self.expires, self.limits.clone());
+        Some(token)
+    }
+}
+
+fn stored(store: &Store) -> Option<Vec<(Token, Stored)>> {
     let document = store.document(DOCUMENT)?;
-    let entries = document.entries.iter();
-    Some(
-        entries
-            .filter_map(|(name, entry)| {
-                Some((name.to_string(), serde_json::from_slice(&entry.bytes).ok()?))
-            })
-            .collect(),
-    )
+    let entries = document.entries.iter().filter_map(|(name, entry)| {
+        let stored: Stored = serde_json::from_slice(&entry.bytes).ok()?;
+        Some((stored.token(name)?, stored))
+    });
+    Some(entries.collect())
 }
 
 /// `None` until the first has been created. Revoking the last one does not open the API again.
 pub(super) fn all(store: &Store) -> Option<Vec<Token>> {
-    let token = |(name, stored): (String, Stored)| Token::new(&name, &stored.role, &stored.sha256);
-    Some(stored(store)?.into_iter().filter_map(token).collect())
+    Some(stored(store)?.into_iter().map(|(token, _)| token).collect())
+}
+
+/// Only the digest counts, because another peer's file may have the token under another name.
+pub(super) fn is_revoked(store: &Store, token: &Token) -> bool {
+    store.document(REVOKED_TOKENS).is_some_and(|document| {
+        let digest = token.sha256();
+        document.entries.keys().any(|key| key.ends_with(&digest))
+    })
 }
 
 impl ApiState {
+    /// `GET /api/tokens/self`. Blocks.
+    pub(super) fn own_token(&self, head: &RequestHead) -> Result<Response, Problem> {
+        let (rights, role, login) = if let Some(token) = self.token(&head.headers) {
+            (TokenRights::from(&token), token.role, None)
+        } else {
+            let found = self.valid_login(head.login.as_ref());
+            let found = found.and_then(|(roles, login)| Some((roles.role(login)?, &login.0)));
+            // It was valid a moment ago.
+            let (role, login) = found.ok_or_else(|| {
+                Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
+            })?;
+            let name = head.author.clone();
+            let rights = TokenRights { name, role: role.as_str(), expires: None, limits: None };
+            let login = OwnLogin { user: login.name.clone(), logout_url: login.logout.clone() };
+            (rights, role, Some(login))
+        };
+        let writable = self.parts.writable && role >= Role::Write;
+        Ok(json_response(StatusCode::OK, &OwnToken { rights, writable, login }))
+    }
+
     /// `GET /api/tokens`. Blocks.
     pub(super) fn list_tokens(&self) -> Response {
-        let replicated = stored(&self.parts.store).into_iter().flatten().map(|(name, it)| {
-            json!({ "name": name, "role": it.role, "source": "cluster", "created": it.created, "by": it.by })
-        });
-        let in_file = self.file_tokens();
-        let in_file = in_file
-            .iter()
-            .map(|it| json!({ "name": it.name, "role": it.role.as_str(), "source": "file" }));
-        json_response(StatusCode::OK, &replicated.chain(in_file).collect::<Value>())
+        let summary = |token: Token, stored: Option<Stored>| {
+            let source = if stored.is_some() { "cluster" } else { "file" };
+            let (created, by) = stored.map(|it| (it.created, it.by)).unzip();
+            let expired = token.expires.map(|_| token.is_expired());
+            TokenSummary { rights: (&token).into(), source, expired, created, by }
+        };
+        let replicated = stored(&self.parts.store).into_iter().flatten();
+        let mut all: Vec<_> = replicated.map(|(token, it)| summary(token, Some(it))).collect();
+        all.extend(self.file_tokens().into_iter().map(|token| summary(token, None)));
+        json_response(StatusCode::OK, &all)
     }
 
     /// `POST /api/tokens`
@@ -78,10 +198,20 @@ impl ApiState {
         let invalid = |error| {
             Problem::bad_request(format!(r#"the body must be {{"name": …, "role": …}}: {error}"#))
         };
-        let NewToken { name, role } = serde_json::from_slice(body).map_err(invalid)?;
-        if !tokens::is_name(&name) || name == "self" || Role::parse(&role).is_none() {
+        let NewToken { name, mut role, expires, limits } =
+            serde_json::from_slice(body).map_err(invalid)?;
+        let Some(parsed) = Role::parse(&role).filter(|_| tokens::is_name(&name) && name != "self")
+        else {
             let detail = "the name must be one word of at most 128 bytes other than `self`, and the role read, write or admin";
             return Err(Problem::bad_request(detail));
+        };
+        let expires = expires.as_deref().map(tokens::expiry).transpose();
+        let expires = expires.map_err(|error| Problem::bad_request(error.to_string()))?;
+        let validity = limits.iter().try_for_each(|it| it.validate(parsed));
+        validity.map_err(|error| Problem::bad_request(error.to_string()))?;
+        if expires.is_some() || limits.is_some() {
+            self.require_upgraded_peers("a token can expire or be limited").await?;
+            role.insert_str(0, RESTRICTED);
         }
         if self.parts.store.document(DOCUMENT).is_some_and(|it| it.entries.len() >= TOKENS_MAX) {
             return Err(Problem::new(
@@ -90,70 +220,90 @@ impl ApiState {
             ));
         }
         let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
-        let entry = Stored {
-            role: role.clone(),
-            sha256,
-            created: timestamp(clock::now()),
-            by: head.author.clone(),
-        };
-        let set = vec![(
-            name.clone(),
-            serde_json::to_vec(&entry).unwrap_or_default().into(),
-            Expected::Absent,
-        )];
-        let revision =
-            self.change_tokens(head, PatchDocument { set, ..PatchDocument::default() }).await?;
-        let exists = || {
+        let (created, by) = (timestamp(clock::now()), head.author.clone());
+        let entry = Stored { role, sha256, created, by, expires, limits };
+        let rights = TokenRights::from(&entry.token(&name).ok_or_else(interrupted)?);
+        let bytes = serde_json::to_vec(&entry).unwrap_or_default();
+        let set = vec![(name.clone(), bytes.into(), Expected::Absent)];
+        let patch = PatchDocument { set, ..PatchDocument::default() };
+        let peers = self.change_tokens(head, DOCUMENT, patch).await?.ok_or_else(|| {
             Problem::new(StatusCode::CONFLICT, format!("a token `{name}` exists: revoke it first"))
-        };
-        let peers = self.applied_by(revision.ok_or_else(exists)?).await?;
-        Ok(json_response(
-            StatusCode::CREATED,
-            &json!({ "name": name, "role": role, "token": token, "peers": peers }),
-        ))
+        })?;
+        Ok(json_response(StatusCode::CREATED, &CreatedToken { rights, token, peers }))
     }
 
     /// `DELETE /api/tokens/{name}`: responds once every reachable peer rejects the token.
     pub(super) async fn revoke_token(
-        &self,
+        self: Arc<Self>,
         head: &RequestHead,
         name: &str,
     ) -> Result<Response, Problem> {
         self.cluster()?;
         let delete = vec![(name.to_owned(), Expected::Present)];
-        let revision =
-            self.change_tokens(head, PatchDocument { delete, ..PatchDocument::default() }).await?;
-        let missing = || {
+        let patch = PatchDocument { delete, ..PatchDocument::default() };
+        let mut peers = self.change_tokens(head, DOCUMENT, patch).await?;
+        if peers.is_none() {
+            peers = self.revoke_file_token(head, name).await?;
+        }
+        let peers = peers.ok_or_else(|| {
             Problem::not_found(format!(
-                "the cluster has no token `{name}`; one from `api.tokenFile` is revoked by deleting its line on every peer"
+                "neither the cluster nor this peer's `api.tokenFile` has a valid token `{name}`"
             ))
-        };
-        let peers = self.applied_by(revision.ok_or_else(missing)?).await?;
-        Ok(json_response(StatusCode::OK, &json!({ "name": name, "peers": peers })))
+        })?;
+        Ok(json_response(StatusCode::OK, &RevokedToken { name: name.to_owned(), peers }))
     }
 
-    /// `None`: the entry is not as the patch expects it.
+    async fn revoke_file_token(
+        self: Arc<Self>,
+        head: &RequestHead,
+        name: &str,
+    ) -> Result<Option<Vec<TokenPeer>>, Problem> {
+        let state = self.clone();
+        let all = tokio::task::spawn_blocking(move || state.file_tokens()).await;
+        let all = all.map_err(|_error| interrupted())?;
+        let Some(token) = all.iter().find(|token| *token.name == *name) else { return Ok(None) };
+        self.require_upgraded_peers(
+            "delete the token's line on every peer: a command can revoke it",
+        )
+        .await?;
+        let key = format!("{name} {}", token.sha256());
+        let set = vec![(key, b"{}".to_vec().into(), Expected::Absent)];
+        let patch = PatchDocument { set, ..PatchDocument::default() };
+        self.change_tokens(head, REVOKED_TOKENS, patch).await
+    }
+
+    async fn require_upgraded_peers(&self, action: &str) -> Result<(), Problem> {
+        self.await_records().await;
+        if self.cluster()?.level() >= level::TOKEN_LIMITS {
+            return Ok(());
+        }
+        let detail = format!("{action} only when all peers have been upgraded");
+        Err(Problem::new(StatusCode::CONFLICT, detail))
+    }
+
+    /// Waits for all peers. `None`: the entry is not as the patch expects it.
     async fn change_tokens(
         &self,
         head: &RequestHead,
+        document: &str,
         patch: PatchDocument,
-    ) -> Result<Option<Revision>, Problem> {
-        let patch = PatchDocument { provider: DOCUMENT.to_owned(), ..patch };
-        match self.parts.store.patch(patch, &head.author).await? {
-            Reply::Stored { revision, .. } => Ok(Some(revision)),
-            Reply::Unchanged | Reply::Conflict { .. } => Ok(None),
+    ) -> Result<Option<Vec<TokenPeer>>, Problem> {
+        let patch = PatchDocument { provider: document.to_owned(), ..patch };
+        let is_owner = head.caller == Caller::Owner;
+        let author = if is_owner {
+            format!("local user on {}", self.parts.name)
+        } else {
+            head.author.clone()
+        };
+        let revision = match self.parts.store.patch(patch, &author).await? {
+            Reply::Stored { revision, .. } => revision,
+            Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),
             Reply::Refused { reason, .. } => {
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, reason))
+                return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, reason));
             }
-        }
-    }
-
-    async fn applied_by(&self, revision: Revision) -> Result<Value, Problem> {
+        };
         let peers = self.cluster()?.wait_all(revision, self.parts.timeout).await;
-        Ok(peers
-            .iter()
-            .map(|(name, applied)| json!({ "name": name, "applied": applied }))
-            .collect())
+        Ok(Some(peers.into_iter().map(|(name, applied)| TokenPeer { name, applied }).collect()))
     }
 
     /// `POST /api/cluster/token`
@@ -184,9 +334,6 @@ impl ApiState {
         let token = self.parts.admission.as_ref().ok_or_else(interrupted)?.invite(ttl, uses);
         let token = token.map_err(|error| Problem::new(StatusCode::CONFLICT, error.to_string()))?;
         let expires = timestamp(clock::now() + ttl);
-        Ok(json_response(
-            StatusCode::CREATED,
-            &json!({ "token": token, "uses": uses, "expires": expires }),
-        ))
+        Ok(json_response(StatusCode::CREATED, &JoinToken { token, uses, expires }))
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! An invalid line disables only its own token: it neither keeps a deleted token valid, nor locks everybody out.
 
+pub(crate) mod confinement;
+mod limits;
+
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,12 +12,19 @@ use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
+use pontoon_base::clock;
 use pontoon_config::value::text_of;
 use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{HostPattern, instant};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 use tracing::{error, info};
+
+pub(crate) use limits::Requirement;
+pub use limits::{InvalidLimits, TokenLimits};
 
 /// Largest token file in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -34,7 +44,7 @@ pub enum Role {
 }
 
 impl Role {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "read" => Self::Read,
             "write" => Self::Write,
@@ -58,12 +68,49 @@ pub(super) struct Token {
     pub(super) name: Arc<str>,
     pub(super) role: Role,
     digest: [u8; 32],
+    /// In seconds since 1970.
+    pub(super) expires: Option<i64>,
+    pub(super) limits: Option<Arc<TokenLimits>>,
 }
 
 impl Token {
     pub(super) fn new(name: &str, role: &str, sha256: &str) -> Option<Self> {
-        Some(Self { name: name.into(), role: Role::parse(role)?, digest: unhex(sha256)? })
+        let (role, digest) = (Role::parse(role)?, unhex(sha256)?);
+        Some(Self { name: name.into(), role, digest, expires: None, limits: None })
     }
+
+    pub(super) fn sha256(&self) -> String {
+        pontoon_base::hex::lower(&self.digest)
+    }
+
+    pub(super) fn is_expired(&self) -> bool {
+        self.expires.is_some_and(|time| time <= clock::now().as_secs().cast_signed())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "`{0}` is neither a duration, such as `12h` or `90d`, nor a future date, such as `2040-12-31`"
+)]
+pub struct InvalidExpiry(String);
+
+/// The end of a new token's validity, in seconds since 1970.
+pub fn expiry(text: &str) -> Result<i64, InvalidExpiry> {
+    let now = clock::now().as_secs().cast_signed();
+    let days = || Some(i64::from(text.strip_suffix('d')?.parse::<u16>().ok()?) * 86_400);
+    let seconds = || {
+        let duration = text.parse::<pontoon_config::value::Duration>().ok()?.positive()?;
+        // A bare number would mean seconds, where people think of days.
+        text.ends_with(char::is_alphabetic).then(|| duration.as_secs().cast_signed())
+    };
+    let time = parse_time(text).or_else(|| Some(now + days().or_else(seconds)?));
+    time.filter(|time| *time > now).ok_or_else(|| InvalidExpiry(text.to_owned()))
+}
+
+/// A time in RFC 3339, or the beginning of a day in UTC.
+fn parse_time(text: &str) -> Option<i64> {
+    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    Some(parse(text).or_else(|| parse(&format!("{text}T00:00:00Z")))?.unix_timestamp())
 }
 
 /// A new token, and its SHA-256 digest in hex digits. `None`: the system has no random numbers.
@@ -73,15 +120,34 @@ pub fn generate() -> Option<(String, String)> {
     Some((token, digest))
 }
 
-/// The one of `tokens` that the request carries, if it allows `role`.
+/// The one of `tokens` that the request carries, unless it has expired.
+pub(super) fn authenticate<'a>(
+    tokens: &'a [Token],
+    headers: &HeaderMap,
+) -> Result<&'a Token, Problem> {
+    let token = bearer(headers)
+        .and_then(|token| find(tokens, token))
+        .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
+    match token.expires.filter(|_| token.is_expired()) {
+        Some(time) => Err(unauthorized(&format!(
+            "token `{}` expired at {}: an admin can create a new one",
+            token.name,
+            instant(time)
+        ))),
+        None => Ok(token),
+    }
+}
+
+/// The request's token, if it allows `role` without limits.
 pub(super) fn check<'a>(
     tokens: &'a [Token],
     headers: &HeaderMap,
     role: Role,
 ) -> Result<&'a Token, Problem> {
-    let token = bearer(headers)
-        .and_then(|token| find(tokens, token))
-        .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
+    let token = authenticate(tokens, headers)?;
+    if let Some(limits) = &token.limits {
+        limits.require(&Requirement::Unlimited, &token.name)?;
+    }
     if token.role < role {
         let detail = format!(
             "token `{}` has the role {}, this endpoint requires {}",
@@ -147,7 +213,10 @@ impl Tokens {
         let mut tokens = self.current().to_vec();
         tokens.sort_by_key(|token| token.digest);
         let add = |hash: Sha256, token: &Token| {
-            hash.chain_update(token.digest).chain_update(token.role.as_str())
+            hash.chain_update(token.digest)
+                .chain_update(token.role.as_str())
+                .chain_update(token.expires.map(instant).unwrap_or_default())
+                .chain_update(token.limits.as_ref().map(ToString::to_string).unwrap_or_default())
         };
         pontoon_base::hex::lower(&tokens.iter().fold(Sha256::new(), add).finalize())
     }
@@ -270,7 +339,11 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
 
 fn parse_line(line: &str) -> Result<Token, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let [name, role, digest] = words[..] else {
+    let (words, restrictions) = words.split_at(words.len().min(3));
+    // A line that was copied with its label has no digest in this place.
+    let is_complete =
+        restrictions.is_empty() || words.last().is_some_and(|it| it.starts_with("sha256:"));
+    let (&[name, role, digest], true) = (words, is_complete) else {
         return Err("expected `name role sha256:HEX`, which `pontoon token` prints after `line for api.tokenFile:`".to_owned());
     };
     if !is_name(name) {
@@ -282,7 +355,34 @@ fn parse_line(line: &str) -> Result<Token, String> {
         .strip_prefix("sha256:")
         .and_then(unhex)
         .ok_or("the digest is not `sha256:` and 64 hex digits")?;
-    Ok(Token { name: name.into(), role, digest })
+    let (expires, limits) = parse_restrictions(restrictions)?;
+    let limits = (limits != TokenLimits::default()).then(|| Arc::new(limits));
+    limits.iter().try_for_each(|it| it.validate(role)).map_err(|error| error.to_string())?;
+    Ok(Token { name: name.into(), role, digest, expires, limits })
+}
+
+fn parse_restrictions(words: &[&str]) -> Result<(Option<i64>, TokenLimits), String> {
+    let (mut expires, mut limits) = (None, TokenLimits::default());
+    for word in words {
+        match word.split_once('=') {
+            Some(("expires", time)) => {
+                expires =
+                    Some(parse_time(time).ok_or("write `expires` as in `expires=2040-12-31`")?);
+            }
+            Some(("host", host)) => {
+                let host = HostPattern::try_from(host.to_owned());
+                limits.hosts.push(host.map_err(|error| error.to_string())?);
+            }
+            Some(("set", name)) => limits.sets.push(name.to_owned()),
+            Some(("middleware", name)) => limits.middlewares.push(name.to_owned()),
+            None if *word == "purge" => limits.purge = true,
+            _ => {
+                let known = "`expires=`, `set=`, `host=`, `middleware=` and `purge`";
+                return Err(format!("only {known} can follow the digest"));
+            }
+        }
+    }
+    Ok((expires, limits))
 }
 
 fn unhex(text: &str) -> Option<[u8; 32]> {
@@ -383,6 +483,25 @@ mod tests {
             check_file(&path).unwrap_err().to_string(),
             format!("{}:2: {EXPECTED}", path.display())
         );
+    }
+
+    #[test]
+    fn a_restriction_applies_or_disables_its_token() {
+        for (words, status) in [
+            ("expires=2999-01-01", None),
+            ("expires=2001-01-01T10:00:00+02:00", Some(401)),
+            ("set=shop host=shop.test middleware=sso@file", Some(403)),
+            ("purge", Some(403)),
+            ("expires=soon", Some(401)),
+            ("hosts=shop.test", Some(401)),
+            ("set=shop", Some(401)),
+        ] {
+            let (tokens, _) = parse(&format!("{} {words}", line("ann", "write", "a")));
+            let problem = check(&tokens, &headers("Bearer a"), Role::Read).err();
+            assert_eq!(problem.map(|it| it.status().as_u16()), status, "{words}");
+        }
+        assert!(["90d", "12h", "2999-01-01"].into_iter().all(|it| expiry(it).is_ok()));
+        assert!(["90", "0d", "-1h", "2001-01-01", ""].into_iter().all(|it| expiry(it).is_err()));
     }
 
     #[test]

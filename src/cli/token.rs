@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
-use pontoon_api::tokens::{generate, is_name};
+use pontoon_api::tokens::{self, TokenLimits, generate, is_name};
+use pontoon_feature::api::instant;
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -13,6 +14,8 @@ use super::output;
 
 const EXAMPLES: &str = "Examples:
   pontoon token create deploy --role write    valid on all peers at once
+  pontoon token create shop --set shop --host shop.example --expires 90d
+  pontoon token create cms --purge --host blog.example
   pontoon token list
   pontoon token revoke deploy
   pontoon token deploy --role write           prints a line for `api.tokenFile`
@@ -28,8 +31,45 @@ pub(super) struct Arguments {
     /// Role of the token
     #[arg(long, value_enum, default_value_t = Role::Write)]
     role: Role,
+    #[command(flatten)]
+    restrictions: Restrictions,
     #[command(subcommand)]
     command: Option<Command>,
+}
+
+#[derive(Args)]
+struct Restrictions {
+    /// When the token expires: after a duration such as 12h or 90d, or at a date such as 2040-12-31
+    #[arg(long, value_name = "WHEN")]
+    expires: Option<String>,
+    /// Limit the token to this set of `pontoon apply`; needs --host; can be repeated
+    #[arg(long = "set", value_name = "NAME", value_delimiter = ',')]
+    sets: Vec<String>,
+    /// Host that it may route or purge; `*.` stands for one label, `**.` for several; can be repeated
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
+    hosts: Vec<String>,
+    /// Middleware outside its sets that they may use, such as sso@file; can be repeated
+    #[arg(long = "middleware", value_name = "NAME", value_delimiter = ',')]
+    middlewares: Vec<String>,
+    /// Limit the token to purging the cache; with --set, allow both
+    #[arg(long)]
+    purge: bool,
+}
+
+impl Restrictions {
+    fn limits(&self, role: Role) -> anyhow::Result<Option<TokenLimits>> {
+        let limits = TokenLimits {
+            sets: self.sets.clone(),
+            hosts: self.hosts.iter().cloned().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            middlewares: self.middlewares.clone(),
+            purge: self.purge,
+        };
+        if limits == TokenLimits::default() {
+            return Ok(None);
+        }
+        limits.validate(tokens::Role::parse(role.as_str()).context("unknown role")?)?;
+        Ok(Some(limits))
+    }
 }
 
 #[derive(Subcommand)]
@@ -41,6 +81,8 @@ enum Command {
         /// Role of the token
         #[arg(long, value_enum, default_value_t = Role::Write)]
         role: Role,
+        #[command(flatten)]
+        restrictions: Restrictions,
         #[command(flatten)]
         api: Api,
     },
@@ -74,9 +116,17 @@ impl Role {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
-        None => for_file(arguments.name.as_deref().unwrap_or_default(), arguments.role)?,
-        Some(Command::Create { name, role, api }) => {
-            let body = json!({ "name": name, "role": role.as_str() });
+        None => for_file(
+            arguments.name.as_deref().unwrap_or_default(),
+            arguments.role,
+            &arguments.restrictions,
+        )?,
+        Some(Command::Create { name, role, restrictions, api }) => {
+            // Earlier releases reject unknown members, even empty ones.
+            let mut body = vec![("name", json!(name)), ("role", json!(role.as_str()))];
+            body.extend(restrictions.limits(*role)?.map(|limits| ("limits", json!(limits))));
+            body.extend(restrictions.expires.as_ref().map(|expires| ("expires", json!(expires))));
+            let body = Value::from_iter(body);
             let created = &api.json(&Call::json("POST", "/api/tokens", &body))?;
             output::line(created["token"].as_str().unwrap_or_default());
             report_late_peers(created, "accepts");
@@ -92,14 +142,19 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn for_file(name: &str, role: Role) -> anyhow::Result<()> {
+fn for_file(name: &str, role: Role, restrictions: &Restrictions) -> anyhow::Result<()> {
     anyhow::ensure!(
         is_name(name),
         "the name of a token must be one word of at most 128 bytes, without `#`"
     );
     let (token, sha256) = generate().context("no random numbers")?;
+    let mut words = vec![format!("{name} {} sha256:{sha256}", role.as_str())];
+    if let Some(expires) = &restrictions.expires {
+        words.push(format!("expires={}", instant(tokens::expiry(expires)?)));
+    }
+    words.extend(restrictions.limits(role)?.map(|limits| limits.to_string()));
     output::line(&format!("token: {token}"));
-    output::line(&format!("line for api.tokenFile: {name} {} sha256:{sha256}", role.as_str()));
+    output::line(&format!("line for api.tokenFile: {}", words.join(" ")));
     Ok(())
 }
 
@@ -114,10 +169,14 @@ fn report_late_peers(response: &Value, verb: &str) {
 }
 
 fn table(tokens: &Value) -> Vec<String> {
-    let mut rows = vec![["NAME", "ROLE", "SOURCE", "CREATED", "BY"].map(str::to_owned)];
+    let mut rows =
+        vec![["NAME", "ROLE", "SOURCE", "CREATED", "BY", "EXPIRES", "LIMITS"].map(str::to_owned)];
     rows.extend(tokens.as_array().into_iter().flatten().map(|token| {
-        ["name", "role", "source", "created", "by"]
-            .map(|field| token[field].as_str().unwrap_or("-").to_owned())
+        let text = |field: &str| token[field].as_str().unwrap_or("-").to_owned();
+        let expires = if token["expired"] == true { "expired".to_owned() } else { text("expires") };
+        let limits = serde_json::from_value::<TokenLimits>(token["limits"].clone());
+        let limits = limits.map_or_else(|_none| "-".to_owned(), |limits| limits.to_string());
+        [text("name"), text("role"), text("source"), text("created"), text("by"), expires, limits]
     }));
     output::table(&rows)
 }

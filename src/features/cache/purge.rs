@@ -56,6 +56,16 @@ pub struct Purge {
 }
 
 impl Purge {
+    /// Whether it concerns only the allowed hosts. Tags are shared by all hosts.
+    pub(crate) fn is_within(&self, is_allowed: impl Fn(&str) -> bool) -> bool {
+        let has_allowed_host =
+            |url: String| url.split_once('/').is_some_and(|(host, _)| is_allowed(host));
+        let mut urls = self.urls.iter().chain(&self.prefixes);
+        !self.all
+            && self.tags.is_empty()
+            && urls.all(|url| subject(url).is_ok_and(has_allowed_host))
+    }
+
     fn keys(&self) -> Result<BTreeSet<String>, Error> {
         let mut keys = BTreeSet::from_iter(self.all.then(|| ALL.to_owned()));
         for tag in self.tags.iter().map(|tag| tag.trim()) {

@@ -20,6 +20,7 @@ pub const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "HttpRouter")]
 pub struct Options {
     /// Entry points that the router listens on. Default: the default entry points.
     pub entry_points: Texts,
@@ -54,6 +55,7 @@ pub struct Options {
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "HttpRouterTls")]
 pub struct Tls {
     /// Name of an entry of `tls.options`. Default: `default`.
     pub options: String,

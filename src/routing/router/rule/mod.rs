@@ -230,6 +230,11 @@ impl Rule {
         hosts
     }
 
+    /// Whether only requests for one of [`Self::hosts`] can match.
+    pub fn requires_host(&self) -> bool {
+        self.tree.required(&|matcher| matches!(matcher, Matcher::Host(_)).then_some(())).is_some()
+    }
+
     /// What is valid, but most likely a mistake, each with its remedy.
     pub fn doubts(&self) -> Vec<String> {
         let mut found = Vec::new();

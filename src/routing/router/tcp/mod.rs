@@ -74,6 +74,14 @@ impl Rule {
         names
     }
 
+    /// Whether only connections for one of [`Self::server_names`] can match.
+    pub fn requires_server_name(&self) -> bool {
+        let named = |matcher: &Matcher| {
+            matches!(matcher, Matcher::HostSni(name) if *name != Name::Any).then_some(())
+        };
+        self.tree.required(&named).is_some()
+    }
+
     /// The priority of a router that sets none.
     pub fn default_priority(&self, text: &str) -> i64 {
         if self.is_catch_all() { -1 } else { length_of(text) }

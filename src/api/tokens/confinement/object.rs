@@ -1,0 +1,120 @@
+//! Whether one object, apart from its references, affects only the hosts of a token.
+//!
+//! Kinds are allowed by lists, so that a new one is rejected until somebody has reviewed it.
+
+use pontoon_router::{Rule, Syntax, tcp};
+use pontoon_tls::Pair;
+use pontoon_tls::certificate::names_of;
+use serde_json::Value;
+
+use super::Violation;
+use super::references::{select, texts};
+use crate::tokens::TokenLimits;
+
+/// Without `files` and `ai`, which use the peer's files and its cloud identity.
+pub(super) const SERVICES: &str =
+    "failover highestRandomWeight loadBalancer middlewares mirroring respond weighted";
+/// Without `ban`, whose bans apply to all hosts.
+pub(super) const MIDDLEWARES: &str = "addPrefix basicAuth buffering chain circuitBreaker compress \
+    contentType digestAuth encodedCharacters errors fixedStatus forwardAuth geoIP grpcWeb headers \
+    inFlightReq ipAllowList ipDenyList ipWhiteList passTLSClientCert plugin rateLimit \
+    redirectRegex redirectScheme replacePath replacePathRegex requestHeaderModifier requestId \
+    requestRedirect responseHeaderModifier responseTimeout retry rewriteBody serverName \
+    stripPrefix stripPrefixRegex tap urlRewrite";
+/// Other plugins share state between hosts, read files or run code.
+const PLUGINS: &str = "cache httpCache jwt";
+/// These use the peer's own identity, or the relay.
+const PRIVILEGED_OPTIONS: [&str; 3] = ["spiffe", "tls.spiffe", "loadBalancer.servers.*.owner"];
+
+pub(super) fn check(
+    limits: &TokenLimits,
+    kind: &str,
+    name: &str,
+    object: &Value,
+) -> Result<(), Violation> {
+    if name.contains('@') {
+        return Err(Violation::Unavailable("a name with `@`".to_owned()));
+    }
+    // The peer's own socket would treat the proxy as its owner, who can create tokens.
+    if names_socket(object) {
+        return Err(Violation::Unavailable("a Unix socket".to_owned()));
+    }
+    if let Some(path) = PRIVILEGED_OPTIONS.iter().find(|path| !select(object, path).is_empty()) {
+        return Err(Violation::Unavailable(format!("`{path}`")));
+    }
+    match kind {
+        "http/routers" | "tcp/routers" => router(limits, kind, object),
+        "http/services" | "tcp/services" => members_within(object, SERVICES),
+        "http/middlewares" => {
+            members_within(object, MIDDLEWARES)?;
+            object.get("plugin").map_or(Ok(()), |plugins| members_within(plugins, PLUGINS))
+        }
+        "tls/certificates" => certificate(limits, object),
+        "tls/options" if name != "default" => Ok(()),
+        "http/serversTransports" | "tcp/serversTransports" | "tcp/middlewares" => Ok(()),
+        _ => Err(Violation::Global),
+    }
+}
+
+fn names_socket(value: &Value) -> bool {
+    match value {
+        Value::String(text) => {
+            text.trim_start().get(..5).is_some_and(|start| start.eq_ignore_ascii_case("unix:"))
+        }
+        Value::Array(items) => items.iter().any(names_socket),
+        Value::Object(members) => members.values().any(names_socket),
+        _ => false,
+    }
+}
+
+fn members_within(object: &Value, allowed: &str) -> Result<(), Violation> {
+    let mut members = object.as_object().into_iter().flatten();
+    let other = members.find(|(name, _)| !allowed.split(' ').any(|it| it == *name));
+    other.map_or(Ok(()), |(name, _)| Err(Violation::Unavailable(format!("`{name}`"))))
+}
+
+pub(super) fn router(limits: &TokenLimits, kind: &str, router: &Value) -> Result<(), Violation> {
+    let is_tcp = kind == "tcp/routers";
+    if is_tcp && router.pointer("/tls/passthrough") != Some(&Value::Bool(true)) {
+        return Err(Violation::Termination);
+    }
+    let text = texts(router, "rule").next().unwrap_or_default();
+    // The default syntax is a startup option, which may differ between peers or change later.
+    let [current, legacy] = [Syntax::V3, Syntax::V2].map(|syntax| {
+        if is_tcp {
+            tcp::Rule::parse(text, syntax).map(|it| (it.requires_server_name(), it.server_names()))
+        } else {
+            Rule::parse(text, syntax).map(|it| (it.requires_host(), it.hosts()))
+        }
+    });
+    if let (Err(error), Err(_)) = (&current, &legacy) {
+        return Err(Violation::Unreadable(error.to_string()));
+    }
+    for (requires_host, hosts) in [current, legacy].into_iter().flatten() {
+        if !requires_host {
+            return Err(Violation::OpenRule);
+        }
+        // Even a host that can never match gets the router's TLS options, and a certificate.
+        all_covered(limits, hosts.iter().map(String::as_str))?;
+    }
+    let domains = texts(router, "tls.domains.*.main").chain(texts(router, "tls.domains.*.sans.*"));
+    all_covered(limits, domains)
+}
+
+fn certificate(limits: &TokenLimits, object: &Value) -> Result<(), Violation> {
+    let [chain, key] = ["certFile", "keyFile"].map(|it| texts(object, it).next().unwrap_or(""));
+    let pair =
+        Pair::from_pem(chain, key).map_err(|error| Violation::Unreadable(error.to_string()))?;
+    let names = pair.leaf().and_then(|leaf| names_of(&leaf)).ok_or(Violation::Global)?;
+    // A certificate is also served for its common name, unless that is only a description.
+    let common_name = Some(pair.common_name()).filter(|it| !it.is_empty() && !it.contains(' '));
+    all_covered(limits, names.iter().chain(&common_name).map(String::as_str))
+}
+
+pub(super) fn all_covered<'a>(
+    limits: &TokenLimits,
+    hosts: impl IntoIterator<Item = &'a str>,
+) -> Result<(), Violation> {
+    let other = hosts.into_iter().find(|host| !limits.covers(host));
+    other.map_or(Ok(()), |host| Err(Violation::Host(host.to_owned())))
+}

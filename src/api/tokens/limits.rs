@@ -1,0 +1,96 @@
+//! What a limited token may call. Every endpoint that is not named here rejects it.
+
+use std::fmt;
+
+use http::StatusCode;
+use pontoon_feature::api::{HostPattern, Problem};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Role;
+
+const ENTRIES_MAX: usize = 1000;
+
+/// Restricts a token to sets and hosts, or to purging.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TokenLimits {
+    /// The sets that it may apply, roll back and delete.
+    pub sets: Vec<String>,
+    /// The hosts that those sets may route, and whose URLs it may purge.
+    pub hosts: Vec<HostPattern>,
+    /// Middlewares outside the sets that they may use, such as `sso@file`.
+    pub middlewares: Vec<String>,
+    /// Whether it may purge the cache.
+    pub purge: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidLimits {
+    #[error("a limited token must have the role `write`")]
+    Role,
+    #[error("a limited token needs a set (`--set NAME`), or the right to purge (`--purge`)")]
+    NoPermission,
+    #[error("name the hosts of the sets (`--host NAME`): otherwise they could route any host")]
+    NoHosts,
+    #[error(transparent)]
+    Set(#[from] pontoon_sets::InvalidName),
+    #[error("write the middleware `{0}` as one word with its provider, such as `sso@file`")]
+    Middleware(String),
+    #[error("a token can have at most {ENTRIES_MAX} sets, hosts and middlewares together")]
+    TooMany,
+}
+
+/// What an endpoint requires of a limited token.
+pub(crate) enum Requirement {
+    AnyToken,
+    Set(String),
+    Purge,
+    Unlimited,
+}
+
+impl TokenLimits {
+    pub fn validate(&self, role: Role) -> Result<(), InvalidLimits> {
+        if role != Role::Write {
+            return Err(InvalidLimits::Role);
+        }
+        if self.sets.is_empty() && !self.purge {
+            return Err(InvalidLimits::NoPermission);
+        }
+        if !self.sets.is_empty() && self.hosts.is_empty() {
+            return Err(InvalidLimits::NoHosts);
+        }
+        if self.sets.len() + self.hosts.len() + self.middlewares.len() > ENTRIES_MAX {
+            return Err(InvalidLimits::TooMany);
+        }
+        self.sets.iter().try_for_each(|set| pontoon_sets::check_name(set))?;
+        let invalid = self.middlewares.iter().find(|it| !it.contains('@') || !super::is_name(it));
+        invalid.map_or(Ok(()), |name| Err(InvalidLimits::Middleware(name.clone())))
+    }
+
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        self.hosts.iter().any(|pattern| pattern.covers(host))
+    }
+
+    pub(crate) fn require(&self, requirement: &Requirement, token: &str) -> Result<(), Problem> {
+        let denied = match requirement {
+            Requirement::Set(name) if !self.sets.contains(name) => format!("the set `{name}`"),
+            Requirement::Purge if !self.purge => "purging".to_owned(),
+            Requirement::Unlimited => "this endpoint".to_owned(),
+            Requirement::AnyToken | Requirement::Set(_) | Requirement::Purge => return Ok(()),
+        };
+        let detail = format!("token `{token}` is limited to `{self}`, which excludes {denied}");
+        Err(Problem::new(StatusCode::FORBIDDEN, detail))
+    }
+}
+
+/// The words of a line in `api.tokenFile`.
+impl fmt::Display for TokenLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words: Vec<_> = self.sets.iter().map(|set| format!("set={set}")).collect();
+        words.extend(self.hosts.iter().map(|host| format!("host={host}")));
+        words.extend(self.middlewares.iter().map(|name| format!("middleware={name}")));
+        words.extend(self.purge.then(|| "purge".to_owned()));
+        f.write_str(&words.join(" "))
+    }
+}
