@@ -26,11 +26,19 @@ pub const MEMBERS: &str = ".members";
 pub const RETIRED: &str = ".retired";
 /// The tokens of the API, by name.
 pub const API_TOKENS: &str = ".tokens";
+/// The tokens of `api.tokenFile` that an operator has revoked. A key is the name, a space and the digest.
+pub const REVOKED_TOKENS: &str = ".revoked-tokens";
+/// The peers that an operator has taken out of traffic, by name.
+pub const DRAINED: &str = ".drained";
+/// The routers that are in maintenance, by name.
+pub const MAINTENANCE: &str = ".maintenance";
+/// The last ban that an operator has added or lifted. Bans are records, which have no history of their own.
+pub const LAST_BAN: &str = ".last-ban";
 /// The keys of clients that were created through the API, by name.
 pub const CLIENT_KEYS: &str = ".keys";
 
 /// Whether a document holds what peers keep for themselves (certificate orders, ticket keys …), and no configuration:
-/// its name begins with a dot. Apart from [`SERVER_STATES`] and [`MEMBERS`] it has no history, so that what is replaced is gone.
+/// its name begins with a dot. Unless it records what operators do, it has no history, so that what is replaced is gone.
 pub fn is_internal(name: &str) -> bool {
     name.starts_with('.')
 }
@@ -142,8 +150,8 @@ fn cost(key: &str, bytes: &[u8]) -> usize {
 }
 
 impl Store {
-    pub(super) fn alone() -> Self {
-        Self { bounds: Bounds::ALONE, ..Self::default() }
+    pub(super) fn into_standalone(self) -> Self {
+        Self { bounds: Bounds::ALONE, ..self }
     }
 
     pub fn new(documents: BTreeMap<String, Arc<Document>>) -> Self {

@@ -39,6 +39,14 @@ pub struct History {
     is_standalone: bool,
 }
 
+/// Bans are kept with the changes of providers, because scripts add many, which must not displace the configuration.
+fn is_by_people(provider: &str) -> bool {
+    matches!(
+        provider,
+        PEOPLE | crate::API_TOKENS | crate::REVOKED_TOKENS | crate::MAINTENANCE | crate::DRAINED
+    )
+}
+
 fn cost(change: &Change) -> usize {
     let old = |key: &KeyChange| key.previous.as_ref().map_or(0, |entry| entry.bytes.len());
     let keys = change.keys.iter().map(|key| key.key.len() + CHANGE_OVERHEAD + old(key));
@@ -82,8 +90,8 @@ impl History {
         history
     }
 
-    pub(super) fn standalone() -> Self {
-        Self { is_standalone: true, ..Self::default() }
+    pub(super) fn into_standalone(self) -> Self {
+        Self { is_standalone: true, ..self }
     }
 
     pub fn floors(&self) -> [Revision; 2] {
@@ -104,14 +112,15 @@ impl History {
     }
 
     fn ring(&self, provider: &str) -> &Ring {
-        if provider == PEOPLE { &self.people } else { &self.providers }
+        if is_by_people(provider) { &self.people } else { &self.providers }
     }
 
     /// Adds the newest change. `apart`: what providers do pushes nothing out that people wrote; not so before level 3, where all
     /// peers keep the newest of all together.
     pub fn push(&mut self, change: Change, apart: bool) {
-        let is_short = self.is_standalone && change.provider != PEOPLE;
-        let ring = if change.provider == PEOPLE { &mut self.people } else { &mut self.providers };
+        let is_short = self.is_standalone && !is_by_people(&change.provider);
+        let ring =
+            if is_by_people(&change.provider) { &mut self.people } else { &mut self.providers };
         ring.bytes += cost(&change);
         ring.changes.push_back(Arc::new(change));
         if apart {
@@ -172,7 +181,7 @@ mod tests {
     #[test]
     fn only_a_standalone_peer_keeps_fewer_changes_of_providers() {
         for (mut history, kept) in
-            [(History::standalone(), [150, 100]), (History::default(), [150, 150])]
+            [(History::default().into_standalone(), [150, 100]), (History::default(), [150, 150])]
         {
             for (number, provider) in (1..=300).zip([PEOPLE, "file"].into_iter().cycle()) {
                 let (revision, provider) = (Revision(number), provider.to_owned());

@@ -14,7 +14,7 @@ use super::command::Operation;
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
-/// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; aliases of `CrowdSec` keys |
+/// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub const OWN: u32 = 5;
@@ -50,6 +50,21 @@ pub(crate) const CONDITIONAL_RESTORE: u32 = 5;
 
 /// A peer whose release understands this level publishes edits of its files, and leaves those of other peers alone.
 pub const FILE_EDITS: u32 = 5;
+
+/// A peer of this level relays for others. That needs no replicated state, so the cluster's level does not matter.
+pub const RELAY: u32 = 5;
+
+/// From this level on the history has tokens, maintenance and the bans of operators.
+pub const AUDIT: u32 = 5;
+
+/// From this level on tokens can expire and be limited, and those of `api.tokenFile` can be revoked.
+pub const TOKEN_LIMITS: u32 = 5;
+
+/// From this level on the document [`crate::PEOPLE`] may have entries about named sets, whose keys begin with a dot.
+pub const SETS: u32 = 5;
+
+/// From this level on all peers steer clients away from a drained one.
+pub const DRAINED_PEERS: u32 = 5;
 
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {

@@ -28,8 +28,8 @@ use self::documents::Context;
 pub use self::documents::Store;
 
 pub use self::documents::{
-    API_TOKENS, CLIENT_KEYS, Change, ChangeKind, Document, Documents, Entry, KeyChange, MEMBERS,
-    PEOPLE, RETIRED, SERVER_STATES, is_internal,
+    API_TOKENS, CLIENT_KEYS, Change, ChangeKind, DRAINED, Document, Documents, Entry, KeyChange,
+    LAST_BAN, MAINTENANCE, MEMBERS, PEOPLE, RETIRED, REVOKED_TOKENS, SERVER_STATES, is_internal,
 };
 
 pub use self::history::Compacted;
@@ -81,8 +81,14 @@ pub struct State {
 impl State {
     /// That of a peer without others.
     pub fn alone() -> Self {
-        let store = Store::alone();
-        Self { level: level::OWN, store, history: History::standalone(), ..Self::default() }
+        Self::default().into_standalone()
+    }
+
+    /// This state with the level and the limits of a peer without others.
+    #[must_use]
+    pub fn into_standalone(self) -> Self {
+        let (store, history) = (self.store.into_standalone(), self.history.into_standalone());
+        Self { level: level::OWN, store, history, ..self }
     }
 
     pub fn level(&self) -> u32 {
@@ -306,6 +312,8 @@ impl State {
 fn has_history(provider: &str, level: u32) -> bool {
     !is_internal(provider)
         || (matches!(provider, SERVER_STATES | MEMBERS) && level >= level::OPERATIONS)
+        || (matches!(provider, API_TOKENS | REVOKED_TOKENS | MAINTENANCE | LAST_BAN | DRAINED)
+            && level >= level::AUDIT)
 }
 
 /// The documents of a state, as a backup holds them.

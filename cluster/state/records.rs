@@ -261,6 +261,11 @@ impl Records {
         self.of_mut(kind).insert(key, record);
     }
 
+    /// Removes a record from a mirror of the state.
+    pub fn unload(&mut self, kind: Kind, key: &str) {
+        self.of_mut(kind).remove(key);
+    }
+
     /// Carries out all writes, or none.
     pub(super) fn write(&mut self, writes: &[Write], revision: Revision, now_ms: u64) -> Reply {
         self.0.iter_mut().for_each(|table| table.expire(now_ms));

@@ -6,11 +6,12 @@ use http::StatusCode;
 use pontoon_cluster::{Expected, PatchDocument, Reply};
 use pontoon_config::decode::nearest_of;
 use pontoon_control::plan::maintenance::{DOCUMENT, notices};
+use pontoon_control::providers::hosts;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_middleware::maintenance::Notice;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::parts::{ApiRequest, ApiState};
 use super::{certificates, json_response};
@@ -22,6 +23,23 @@ const NOTICE_BYTES_MAX: usize = 16 << 10;
 struct MaintenanceRequest {
     message: String,
     allow: Vec<String>,
+}
+
+/// A router that is in maintenance.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MaintenanceNotice {
+    router: String,
+    message: String,
+    /// Clients that still reach the service.
+    allow: Vec<String>,
+    by: String,
+    since: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MaintenanceSwitch {
+    router: String,
+    maintenance: bool,
 }
 
 /// The one of `known` that `name` stands for. Its provider can be left out if there is no doubt.
@@ -43,8 +61,10 @@ fn resolve(name: &str, known: &BTreeSet<String>) -> Result<Option<String>, Probl
 impl ApiState {
     pub(super) fn maintenance(&self) -> Response {
         let document = self.parts.store.document(DOCUMENT).unwrap_or_default();
-        let shown = |(router, Notice { message, allow, by, since })| json!({"router": router, "message": message, "allow": allow, "by": by, "since": since});
-        json_response(StatusCode::OK, &notices(&document).map(shown).collect::<Value>())
+        let shown = notices(&document).map(|(router, Notice { message, allow, by, since })| {
+            MaintenanceNotice { router: router.to_string(), message, allow, by, since }
+        });
+        json_response(StatusCode::OK, &shown.collect::<Vec<_>>())
     }
 
     /// Routers as they are written, not the copies that entry points make.
@@ -57,7 +77,9 @@ impl ApiState {
                 source.routers.keys().map(move |short| format!("{short}@{provider}"))
             })
             .collect();
-        resolve(name, &known)?.ok_or_else(|| {
+        let merged =
+            hosts::State::stored(&self.parts.store.documents()).merged_name("http/routers", name);
+        resolve(merged.as_deref().unwrap_or(name), &known)?.ok_or_else(|| {
             let nearest = nearest_of(
                 name,
                 known.iter().flat_map(|it| [it.as_str(), it.split('@').next().unwrap_or_default()]),
@@ -102,7 +124,7 @@ impl ApiState {
                 .with_progress(
                     &asked.head.query,
                     revision,
-                    json!({"router": router, "maintenance": is_on}),
+                    MaintenanceSwitch { router, maintenance: is_on },
                 )
                 .await,
         ))

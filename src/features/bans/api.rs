@@ -7,16 +7,16 @@ use std::time::Duration;
 use http::StatusCode;
 use pontoon_config::value;
 use pontoon_feature::api::{
-    Access, Call, Outcome, Problem, Route, blocking, gathered_response, json_response, page_of,
-    timestamp,
+    Access, Call, Outcome, Partial, Problem, Route, Written, blocking, gathered_response,
+    json_response, page_of, timestamp,
 };
 use pontoon_http::Response;
 use pontoon_peers::Gathered;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::manual::{self, Entry, Error};
-use crate::{Bans, index};
+use crate::{Bans, audit, index};
 
 const ADDRESSES_MAX: usize = 10_000;
 const DEFAULT_DURATION: Duration = Duration::from_hours(24);
@@ -31,14 +31,40 @@ struct NewBans {
     reason: String,
 }
 
-fn to_json(entry: &Entry) -> Value {
-    json!({
-        "address": index::text(entry.network),
-        "reason": entry.reason,
-        "until": timestamp(entry.until),
-        "middleware": Some(&entry.middleware).filter(|name| !name.is_empty()),
-        "stored": entry.is_stored,
-    })
+#[derive(Serialize, JsonSchema)]
+struct ActiveBan {
+    /// An address or a network.
+    address: String,
+    reason: String,
+    until: String,
+    /// Null for a ban by an operator.
+    middleware: Option<String>,
+    /// It is in the replicated state.
+    stored: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AddedBans {
+    addresses: Vec<String>,
+    until: String,
+    warnings: Vec<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LiftedBans {
+    removed: usize,
+}
+
+impl From<Entry> for ActiveBan {
+    fn from(entry: Entry) -> Self {
+        Self {
+            address: index::text(entry.network),
+            reason: entry.reason,
+            until: timestamp(entry.until),
+            middleware: Some(entry.middleware).filter(|name| !name.is_empty()),
+            stored: entry.is_stored,
+        }
+    }
 }
 
 /// As in Go, or a number of days such as `7d`.
@@ -59,10 +85,13 @@ pub(crate) fn routes(bans: &Arc<Bans>) -> Vec<Route> {
     vec![
         Route::new("GET", "/api/bans", Access::Read, bans, |bans, call| {
             blocking(move || Ok(list(&bans, &call)))
-        }),
-        Route::new("POST", "/api/bans", Access::Write, bans, add),
-        Route::new("DELETE", "/api/bans/{address}", Access::Write, bans, remove),
-        Route::new("DELETE", "/api/bans/{address}/{bits}", Access::Write, bans, remove),
+        })
+        .returns::<Vec<ActiveBan>>(),
+        Route::new("POST", "/api/bans", Access::Write, bans, add).returns::<Written<AddedBans>>(),
+        Route::new("DELETE", "/api/bans/{address}", Access::Write, bans, remove)
+            .returns::<Partial<Written<LiftedBans>>>(),
+        Route::new("DELETE", "/api/bans/{address}/{bits}", Access::Write, bans, remove)
+            .returns::<Partial<Written<LiftedBans>>>(),
     ]
 }
 
@@ -80,7 +109,7 @@ fn list(bans: &Bans, call: &Call) -> Response {
                     .any(|text| text.contains(search))
         }
     });
-    page_of(all, &call.query, |entry| to_json(&entry))
+    page_of(all, &call.query, ActiveBan::from)
 }
 
 async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
@@ -104,7 +133,8 @@ async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
     let until = timestamp(pontoon_base::clock::now() + duration);
     let warnings = Vec::from_iter((!bans.are_enforced()).then_some(NOT_ENFORCED));
     let addresses: Vec<_> = networks.into_iter().map(index::text).collect();
-    let body = json!({"addresses": addresses, "until": until, "warnings": warnings});
+    audit::record(&call, "added", &addresses, Some(&reason)).await;
+    let body = AddedBans { addresses, until, warnings };
     Ok(json_response(StatusCode::OK, &call.applied(revision, body).await))
 }
 
@@ -116,7 +146,8 @@ async fn remove(bans: Arc<Bans>, call: Call) -> Outcome {
         Error::NotBanned(_) => Problem::from(error).with_missing_peers(&missing),
         error => error.into(),
     })?;
-    Ok(gathered_response(call.applied(revision, json!({"removed": removed})).await, &missing))
+    audit::record(&call, "lifted", &[index::text(network)], None).await;
+    Ok(gathered_response(call.applied(revision, LiftedBans { removed }).await, &missing))
 }
 
 impl From<Error> for Problem {

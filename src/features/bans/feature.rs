@@ -8,7 +8,7 @@ use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
 use pontoon_startup::Startup;
 
-use crate::{Bans, Middlewares, api};
+use crate::{Bans, Middlewares, api, exempt, trusted_proxies};
 
 #[async_trait]
 impl Feature for Bans {
@@ -19,6 +19,10 @@ impl Feature for Bans {
     async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
         self.start_sharing(&context.replica, &context.tasks).await;
         Ok(())
+    }
+
+    fn reload(&self, startup: &Startup) {
+        self.proxies.store(Arc::new(exempt(&trusted_proxies(startup))));
     }
 
     fn routes(self: Arc<Self>) -> Vec<Route> {

@@ -5,6 +5,7 @@
 //! in an index (`index.rs`), and operators change them through `manual.rs`.
 
 mod api;
+mod audit;
 mod feature;
 mod filter;
 pub mod index;
@@ -43,7 +44,7 @@ pub struct Bans {
     has_provisional: AtomicBool,
     /// The tally has changed.
     news: Notify,
-    proxies: Networks,
+    proxies: ArcSwap<Networks>,
     peers: ArcSwap<Networks>,
     /// Each [`Jail`] holds a copy.
     jails: Arc<()>,
@@ -52,21 +53,19 @@ pub struct Bans {
 impl Bans {
     /// `proxies` are those that entry points trust.
     pub fn new(proxies: &Networks) -> Arc<Self> {
-        // An entry point that trusts everybody must not make everybody immune.
-        let proxies = proxies.as_slice().iter().copied().filter(|network| network.prefix_len() > 0);
         Arc::new(Self {
             index: Index::new(Kind::Bans),
             tally: Mutex::default(),
             has_provisional: AtomicBool::new(false),
             news: Notify::new(),
-            proxies: proxies.collect(),
+            proxies: ArcSwap::from_pointee(exempt(proxies)),
             peers: ArcSwap::default(),
             jails: Arc::default(),
         })
     }
 
     pub fn is_trusted_proxy(&self, address: IpAddr) -> bool {
-        self.proxies.contains(address)
+        self.proxies.load().contains(address)
     }
 
     fn is_exempt(&self, address: IpAddr) -> bool {
@@ -87,6 +86,11 @@ impl Bans {
         }
         result
     }
+}
+
+/// An entry point that trusts everybody must not make everybody immune.
+fn exempt(proxies: &Networks) -> Networks {
+    proxies.as_slice().iter().copied().filter(|network| network.prefix_len() > 0).collect()
 }
 
 /// Of all entry points. An invalid entry stops the start elsewhere.

@@ -111,6 +111,7 @@ impl Bans {
             }
             if self
                 .proxies
+                .load()
                 .as_slice()
                 .iter()
                 .chain(peers.as_slice())

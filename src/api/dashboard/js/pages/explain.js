@@ -4,6 +4,7 @@ import {EXACT, h} from '../element.js';
 import {badge, icon} from '../icons.js';
 import {isolate, link, number, rule} from '../text.js';
 import {flowView} from '../flow.js';
+import {maintenanceNotice} from '../maintenance.js';
 
 export const title = () => 'Test a URL';
 /** The form stays when the URL is refused. */
@@ -45,6 +46,7 @@ const cached = one => (one.middlewares ?? []).flatMap(({name, cache = []}) =>
 const answer = (one, url) => h('section', {class: 'answer'},
   h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
     : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
+  one.maintenance && maintenanceNotice(one.maintenance),
   one.disabled ? h('p', {}, badge('bad', isolate(`It is disabled, and responds with 503: ${one.disabled}`))) : one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), cached(one), others(one));
 

@@ -5,6 +5,8 @@ import {figures} from '../figures.js';
 import {faults, load as object, optionsOf, source, writable, stateIcon} from '../objects.js';
 import {name, qualified, written} from '../text.js';
 import {flowOf, flowView} from '../flow.js';
+import {icon} from '../icons.js';
+import {maintenanceNotice, maintenanceSwitch} from '../maintenance.js';
 import {remove} from '../remove.js';
 
 export const title = at => at.name;
@@ -28,7 +30,10 @@ const open = ({rule = '', tls}) => {
 };
 
 export const view = ({router, flow, service, rates, series}, at) => [
-  h('div', {class: 'tools'}, h('h1', {}, stateIcon(router, at, 'routers'), ' ', name(router.name)), at.protocol === 'http' && open(router), writable(router, at, 'routers', remove)),
+  h('div', {class: 'tools'}, h('h1', {}, flow.maintenance ? icon('warn', 'in maintenance') : stateIcon(router, at, 'routers'), ' ', name(router.name)),
+    at.protocol === 'http' && open(router), writable(router, at, 'routers', remove),
+    at.protocol === 'http' && router.provider !== 'internal' && maintenanceSwitch(flow.origin ?? router.name, flow.maintenance)),
+  flow.maintenance && maintenanceNotice(router.name),
   faults(router, 'If it has a guard, it rejects its requests. Otherwise they go to the next matching router, or get 404.'),
   flowView(flow, router, at, {rates, service}),
   series && figures(series),
