@@ -27,7 +27,8 @@ pub use pontoon_state::map::{Difference, Iter, Map};
 pub use pontoon_state::value::Value;
 pub use pontoon_state::{
     API_TOKENS, CLIENT_KEYS, Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange,
-    MEMBERS, PEOPLE, RETIRED, SERVER_STATES, SESSIONS_MAX, Scope, Session, Sessions, is_internal,
+    DRAINED, LAST_BAN, MAINTENANCE, MEMBERS, PEOPLE, RETIRED, REVOKED_TOKENS, SERVER_STATES, SESSIONS_MAX,
+    Scope, Session, Sessions, is_internal,
 };
 pub use pontoon_state::{known_fault, level, records};
 
@@ -49,6 +50,7 @@ pub use self::peer::restore::{
     Author as RestoreAuthor, Error as RestoreError, Policy as RestorePolicy,
 };
 pub use self::peer::start::Error;
+pub use self::peer::succession::Inheritance;
 pub use self::protocol::status::{
     Leadership, PeerReport, PeerStatus, Role, Standing, Start, Status,
 };
@@ -60,6 +62,7 @@ pub use self::transport::admission::AdmissionError;
 pub use self::transport::invitation::{
     Invitation, JoinHandler, JoinRequest, MalformedToken, Terms,
 };
+pub use self::transport::relay::{RelayConnector, RelayHandler, RelayPort};
 pub use self::transport::tls::Error as TlsError;
 
 /// The name of the peer whose data a directory holds, if there is one.

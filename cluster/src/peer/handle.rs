@@ -39,7 +39,7 @@ impl Cluster {
     ///
     /// The future is boxed so that all of Raft is compiled here, and not again in each crate that awaits it.
     pub fn start(options: Options) -> BoxFuture<'static, Result<Self, Error>> {
-        Box::pin(async { start::start(options).await.map(|inner| Self(Arc::new(inner))) })
+        Box::pin(async { start::start(options, None).await.map(|inner| Self(Arc::new(inner))) })
     }
 
     /// Starts a peer on the current runtime, with a simulated machine. `options.address` is not used.
@@ -59,13 +59,17 @@ impl Cluster {
         &self,
         call: impl Future<Output = T> + Send + 'static,
     ) -> impl Future<Output = Option<T>> {
-        let task = (!self.0.stop.is_cancelled()).then(|| self.0.handle.spawn(call));
+        let is_running = !self.0.stop.is_cancelled() || self.0.succession.is_forwarding();
+        let task = is_running.then(|| self.0.handle.spawn(call));
         async move { task?.await.ok() }
     }
 
     /// Writes. Answered when a majority has it on disk and this peer has applied it.
     pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
+            let Some(_local) = self.0.succession.begin_local_call() else {
+                return self.0.succession.propose(command).await;
+            };
             let core = Arc::clone(&self.0.core);
             let result = self.run(async move { core.proposals.propose(command).await }).await;
             result.unwrap_or(Err(ProposeError::Shutdown))
@@ -75,6 +79,9 @@ impl Cluster {
     /// Waits until [`Replica::documents`] holds all that was written before this call, anywhere.
     pub fn linearizable(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
         Box::pin(async move {
+            let Some(_local) = self.0.succession.begin_local_call() else {
+                return self.0.succession.linearizable().await;
+            };
             let core = Arc::clone(&self.0.core);
             let result = self.run(async move { core.reads.linearizable().await }).await;
             result.unwrap_or(Err(ReadError::Shutdown))
@@ -147,6 +154,11 @@ impl Cluster {
         self.0.join_endpoint.handler.get_or_init(|| handler);
     }
 
+    /// The relay's share of the peer port. A simulated peer has none.
+    pub fn relay_port(&self) -> Option<Arc<crate::RelayPort>> {
+        self.0.relay_port.clone()
+    }
+
     /// A key for `purpose`, the same at all peers whose first secret is the same.
     pub fn derived_key(&self, purpose: &str) -> Result<[u8; 32], SecretError> {
         self.0.keyring.derive(purpose)
@@ -169,11 +181,7 @@ impl Cluster {
         revision: Revision,
         timeout: Duration,
     ) -> BoxFuture<'_, Vec<(String, bool)>> {
-        Box::pin(async move {
-            let core = Arc::clone(&self.0.core);
-            let waited = async move { core.reports.wait_all(revision, timeout, false).await };
-            self.run(waited).await.unwrap_or_default()
-        })
+        Box::pin(self.wait(revision, timeout, false))
     }
 
     /// As [`Self::wait_all`], without the peers that report that they receive no updates: they take no traffic.
@@ -182,16 +190,28 @@ impl Cluster {
         revision: Revision,
         timeout: Duration,
     ) -> BoxFuture<'_, Vec<(String, bool)>> {
-        Box::pin(async move {
-            let core = Arc::clone(&self.0.core);
-            let waited = async move { core.reports.wait_all(revision, timeout, true).await };
-            self.run(waited).await.unwrap_or_default()
-        })
+        Box::pin(self.wait(revision, timeout, true))
+    }
+
+    pub(super) async fn wait(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+        skip_troubled: bool,
+    ) -> Vec<(String, bool)> {
+        let Some(_local) = self.0.succession.begin_local_call() else {
+            let peers = self.0.succession.wait(revision, timeout, skip_troubled).await;
+            return peers.unwrap_or_else(|| vec![(self.0.core.base.identity.name.clone(), false)]);
+        };
+        let core = Arc::clone(&self.0.core);
+        let waited = async move { core.reports.wait_all(revision, timeout, skip_troubled).await };
+        self.run(waited).await.unwrap_or_default()
     }
 
     /// The cluster as this peer sees it.
     pub fn status(&self) -> Status {
-        self.0.core.reports.status()
+        let released = self.0.succession.last_status.lock().clone();
+        released.unwrap_or_else(|| self.0.core.reports.status())
     }
 
     /// The feature level: all members understand what came with it. It rises during an upgrade and never falls. What
@@ -245,12 +265,12 @@ impl Cluster {
 
     /// Why this peer no longer applies the cluster's log, if that is so.
     pub fn trouble(&self) -> Option<String> {
-        self.0.core.health.trouble()
+        self.0.succession.trouble_or(|| self.0.core.health.trouble())
     }
 
     /// Why this peer must not take traffic: its trouble, unless no quorum exists that could offer newer state.
     pub fn unready(&self) -> Option<String> {
-        self.0.core.health.unready()
+        self.0.succession.trouble_or(|| self.0.core.health.unready())
     }
 
     /// The shortest recent round trip to the farthest peer that this one reaches.
@@ -310,44 +330,56 @@ impl Cluster {
     /// Hands leadership over, stops the peer, and lets go of its port and files. Every later call says so.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.resign();
-            let transfer = Arc::clone(&self.0.core.transfer);
-            drop(
-                tokio::time::timeout(
-                    HANDOVER_TIMEOUT,
-                    self.run(async move { transfer.resign().await }),
-                )
-                .await,
-            );
-            let inner = Arc::clone(&self.0);
-            self.0.stop.cancel();
-            let core = Arc::clone(&self.0.core);
-            let close = move || inner.backend.close();
-            let acceptor = self.0.acceptor.lock().take();
-            let stop = async move {
-                if let Some(acceptor) = acceptor {
-                    drop(acceptor.await);
-                }
-                if core.base.log.has_trouble() {
-                    // What waits for room would wait for ever.
-                    drop(core.base.host.run(Work::Compute, close.clone()).await);
-                } else if let Err(error) = core.base.log.flush().await {
-                    tracing::warn!(%error, "cannot store the commit index");
-                }
-                if let Err(error) = core.base.raft.shutdown().await {
-                    tracing::warn!(%error, "raft did not stop cleanly");
-                }
-                if let Err(error) = core.base.host.run(Work::Compute, close).await {
-                    tracing::warn!(%error, "the store did not close");
-                }
-            };
-            let stopped = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.handle.spawn(stop)).await;
-            if stopped.is_err() {
-                tracing::warn!("shutdown timed out");
+            if !self.0.stop.is_cancelled() {
+                self.transfer_leadership().await;
+                self.close().await;
             }
             if let Some(runtime) = self.0.runtime.lock().take() {
                 runtime.shutdown_background();
             }
         })
+    }
+
+    pub(super) async fn transfer_leadership(&self) {
+        self.resign();
+        let transfer = Arc::clone(&self.0.core.transfer);
+        drop(
+            tokio::time::timeout(
+                HANDOVER_TIMEOUT,
+                self.run(async move { transfer.resign().await }),
+            )
+            .await,
+        );
+    }
+
+    /// Stops Raft, and closes the peer port and the store. Calls to other peers still work.
+    pub(super) async fn close(&self) {
+        let inner = Arc::clone(&self.0);
+        self.0.stop.cancel();
+        drop(self.0.listener.lock().take());
+        let core = Arc::clone(&self.0.core);
+        let close = move || inner.backend.close();
+        let acceptor = self.0.acceptor.lock().take();
+        let stop = async move {
+            if let Some(acceptor) = acceptor {
+                drop(acceptor.await);
+            }
+            if core.base.log.has_trouble() {
+                // What waits for room would wait for ever.
+                drop(core.base.host.run(Work::Compute, close.clone()).await);
+            } else if let Err(error) = core.base.log.flush().await {
+                tracing::warn!(%error, "cannot store the commit index");
+            }
+            if let Err(error) = core.base.raft.shutdown().await {
+                tracing::warn!(%error, "raft did not stop cleanly");
+            }
+            if let Err(error) = core.base.host.run(Work::Compute, close).await {
+                tracing::warn!(%error, "the store did not close");
+            }
+        };
+        let stopped = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.handle.spawn(stop)).await;
+        if stopped.is_err() {
+            tracing::warn!("shutdown timed out");
+        }
     }
 }

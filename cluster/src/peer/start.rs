@@ -1,6 +1,7 @@
 //! Opens the store and the peer port, and starts Raft and the background tasks.
 
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::compaction;
 use super::components::Components;
 use super::platform::Platform;
 use super::server::serve;
+use super::succession::{Inheritance, Succession};
 use crate::common::host::{Host, System};
 use crate::common::metrics::Counters;
 use crate::common::options::Options;
@@ -42,6 +44,7 @@ use crate::storage::writer::{Storage, Writer};
 use crate::transport::admission::JoinEndpoint;
 use crate::transport::client::Links;
 use crate::transport::refusals::Refusals;
+use crate::transport::relay::RelayPort;
 use crate::transport::sockets;
 use crate::transport::tls::{self, Tls};
 
@@ -51,6 +54,8 @@ const KEPT_ENTRIES_MAX: u64 = 1000;
 /// For this many election timeouts at a time, a leader without a quorum sends no heartbeats. The followers that it still
 /// reaches need two before they campaign, and some time for the election.
 const QUIET_ELECTIONS: u64 = 3;
+const LOCK_RETRIES_MAX: u32 = 250;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a peer did not start.
 #[derive(Debug, thiserror::Error)]
@@ -93,9 +98,13 @@ pub(crate) struct Inner {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) keyring: Arc<Keyring>,
     pub(super) join_endpoint: Arc<JoinEndpoint>,
+    pub(super) relay_port: Option<Arc<RelayPort>>,
     pub(super) runtime: Mutex<Option<Runtime>>,
     /// The task that holds the peer port.
     pub(super) acceptor: Mutex<Option<JoinHandle<()>>>,
+    /// A duplicate of the peer port's socket, for the next process.
+    pub(super) listener: Mutex<Option<OwnedFd>>,
+    pub(super) succession: Succession,
     pub(super) handle: Handle,
     pub(super) stop: CancellationToken,
 }
@@ -154,7 +163,10 @@ impl Drop for Threads {
 }
 
 /// Starts a peer on threads of its own.
-pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
+pub(crate) async fn start(
+    options: Options,
+    inheritance: Option<Inheritance>,
+) -> Result<Inner, Error> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(THREADS)
         .thread_name("cluster")
@@ -164,7 +176,7 @@ pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
     let handle = runtime.handle().clone();
     let mut threads = Threads(Some(runtime));
     let stop = CancellationToken::new();
-    let running = handle.spawn(run_on_system(options, stop.clone())).await;
+    let running = handle.spawn(run_on_system(options, inheritance, stop.clone())).await;
     match running.unwrap_or_else(|error| Err(Error::Raft(error.to_string()))) {
         Ok(inner) => {
             *inner.runtime.lock() = threads.0.take();
@@ -193,6 +205,7 @@ pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inn
             counters,
             refusals,
             read_only: false,
+            predecessor_level: None,
             join_endpoint: Arc::default(),
             stop,
         },
@@ -216,21 +229,36 @@ struct Opened {
     refusals: Arc<Refusals>,
     /// The store could only be opened for reading.
     read_only: bool,
+    predecessor_level: Option<u32>,
     join_endpoint: Arc<JoinEndpoint>,
     stop: CancellationToken,
 }
 
-async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inner, Error> {
+async fn run_on_system(
+    options: Options,
+    inheritance: Option<Inheritance>,
+    stop: CancellationToken,
+) -> Result<Inner, Error> {
     let secrets = secret::parse(&options.secrets)?;
     config(&options, &timing(&options))?;
     let tls = Tls::new(&secrets)?;
     let (keyring, join_endpoint) =
         (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.join_endpoint));
     let address = options.address;
-    let listener =
-        TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    let (inherited, predecessor_level) = inheritance.map(|it| (it.listener, it.level)).unzip();
+    let failed = |source| Error::Listen { address, source };
+    let listener = listen(address, inherited).await.map_err(failed)?;
+    let duplicate = listener.as_fd().try_clone_to_owned().map_err(failed)?;
     let (identity, pending_file) = open_identity(&options, &System)?;
-    let disk = Disk::open_or_copy(&options.data_dir, Arc::clone(&keyring), pending_file)?;
+    // The predecessor has closed the store, but a thread of sled may hold its lock for a moment longer.
+    let mut retries = if predecessor_level.is_some() { LOCK_RETRIES_MAX } else { 0 };
+    let disk = loop {
+        match Disk::open_or_copy(&options.data_dir, Arc::clone(&keyring), pending_file.clone()) {
+            Err(error) if error.is_locked() && retries > 0 => retries -= 1,
+            opened => break opened?,
+        }
+        tokio::time::sleep(LOCK_RETRY_DELAY).await;
+    };
     let read_only = disk.is_stale();
     if !read_only {
         disk.reseal()?;
@@ -238,17 +266,39 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
     let counters = Arc::new(Counters::default());
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
     let (incoming, acceptor) =
-        sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone());
+        sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone())
+            .map_err(Error::Threads)?;
+    let relay_port = Some(Arc::clone(&tls.relay));
     let platform = Platform {
         host: Arc::new(System),
         backend: Arc::new(disk),
         incoming,
         dialer: Arc::new(tls),
     };
-    let opened = Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop };
-    let inner = run(options, platform, opened).await?;
+    let opened = Opened {
+        identity,
+        keyring,
+        counters,
+        refusals,
+        read_only,
+        predecessor_level,
+        join_endpoint,
+        stop,
+    };
+    let mut inner = run(options, platform, opened).await?;
+    inner.relay_port = relay_port;
     *inner.acceptor.lock() = Some(acceptor);
+    *inner.listener.lock() = Some(duplicate);
     Ok(inner)
+}
+
+/// Uses the inherited socket, unless the address has changed.
+async fn listen(address: SocketAddr, inherited: Option<OwnedFd>) -> std::io::Result<TcpListener> {
+    let inherited = inherited.map(std::net::TcpListener::from);
+    match inherited.filter(|it| it.local_addr().is_ok_and(|bound| bound == address)) {
+        Some(listener) => TcpListener::from_std(listener),
+        None => TcpListener::bind(address).await,
+    }
 }
 
 fn timing(options: &Options) -> Timing {
@@ -257,7 +307,8 @@ fn timing(options: &Options) -> Timing {
 
 async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
     let Platform { host, backend, dialer, incoming } = platform;
-    let Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop } = opened;
+    let Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop, .. } =
+        opened;
     let timing = Arc::new(timing(&options));
     let config = Arc::new(config(&options, &timing)?);
     let storage = Storage { backend, host, counters };
@@ -307,13 +358,28 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         contacts,
         lead: Arc::new(lead),
     }));
+    if let Some(level) = opened.predecessor_level {
+        core.reports.change_predecessor(|it| it.level = Some(level));
+    }
     let handle = Handle::current();
-    let serving = serve(Arc::clone(&core), incoming, refusals).boxed();
+    let serving = serve(Arc::clone(&core), incoming, refusals, stop.clone()).boxed();
     for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
         handle.spawn(stop.clone().run_until_cancelled_owned(task));
     }
-    let (runtime, acceptor) = Default::default();
-    Ok(Inner { core, backend, keyring, join_endpoint, runtime, acceptor, handle, stop })
+    let (listener, succession, runtime, acceptor) = Default::default();
+    Ok(Inner {
+        listener,
+        succession,
+        core,
+        backend,
+        keyring,
+        join_endpoint,
+        relay_port: None,
+        runtime,
+        acceptor,
+        handle,
+        stop,
+    })
 }
 
 /// What runs until the peer stops.

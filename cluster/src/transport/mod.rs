@@ -6,6 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod invitation;
 pub(crate) mod paced;
 pub(crate) mod refusals;
+pub(crate) mod relay;
 pub(crate) mod sockets;
 pub(crate) mod tls;
 

@@ -15,6 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, version::TLS13};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, TrustAnchor};
 
 use super::admission::{self, JoinEndpoint};
+use super::relay::RelayPort;
 use crate::common::secret::{self, Secret};
 
 /// The name in every peer's certificate: the secret is what counts, not the name.
@@ -48,6 +49,7 @@ pub(crate) struct Tls {
     /// For machines with a join token, which have no certificate yet.
     pub(crate) admission: Arc<ServerConfig>,
     pub(crate) join_endpoint: Arc<JoinEndpoint>,
+    pub(crate) relay: Arc<RelayPort>,
 }
 
 fn authority(secret: &Secret) -> Result<(CertificateParams, KeyPair), Error> {
@@ -140,6 +142,7 @@ impl Tls {
         server.alpn_protocols = vec![b"h2".to_vec()];
         let client = client(roots, chain, key)?;
         Ok(Self {
+            relay: Arc::new(RelayPort::new(server.clone(), client.clone())),
             server: Arc::new(server),
             client: Arc::new(client),
             admission: Arc::new(admission),

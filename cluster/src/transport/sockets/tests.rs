@@ -25,7 +25,7 @@ async fn calls(address: std::net::SocketAddr, client: Arc<ClientConfig>) -> io::
 
 #[tokio::test]
 async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counted() {
-    let runtime = tokio::runtime::Handle::current();
+    let runtime = Handle::current();
     let (own, foreign) = (new_secret(), new_secret());
     let tls = Tls::new(&own).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -34,7 +34,9 @@ async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counte
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
     let (secured, mut accepted) = mpsc::channel(1);
     let stop = CancellationToken::new();
-    let accepting = accept(listener, tls.clone(), secured, refusals, stop.clone());
+    let accepting =
+        Arc::new(Acceptor { tls: tls.clone(), secured, refusals, raft: runtime.clone() })
+            .run(listener, stop.clone());
     let accepting = runtime.spawn(accepting);
 
     let refused = [
@@ -44,7 +46,7 @@ async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counte
     ];
     let tries = refused.len() as u64;
     for (client, reason) in refused {
-        let heard = tokio::time::timeout(LIMIT, calls(address, client)).await.expect("in time");
+        let heard = timeout(LIMIT, calls(address, client)).await.expect("in time");
         let heard = heard.unwrap_err();
         let heard = heard.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
         assert_eq!(heard, Some(&rustls::Error::AlertReceived(reason)));
@@ -55,11 +57,11 @@ async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counte
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(LIMIT, counted).await.expect("each try is counted");
+    timeout(LIMIT, counted).await.expect("each try is counted");
     assert!(accepted.try_recv().is_err(), "none of them was heard");
 
     let call = runtime.spawn(calls(address, tls.client));
-    let peer = tokio::time::timeout(LIMIT, accepted.recv()).await.expect("in time");
+    let peer = timeout(LIMIT, accepted.recv()).await.expect("in time");
     assert!(peer.is_some(), "a peer is heard");
     stop.cancel();
     accepting.await.unwrap();
@@ -69,22 +71,25 @@ async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counte
 /// Who has no secret and says nothing held all places for a handshake, and no peer could connect any more.
 #[tokio::test]
 async fn strangers_who_say_nothing_keep_no_peer_away() {
-    let runtime = tokio::runtime::Handle::current();
+    let runtime = Handle::current();
     let tls = Tls::new(&new_secret()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let refusals = Arc::new(Refusals::new(Arc::default()));
     let (secured, mut accepted) = mpsc::channel(1);
     let stop = CancellationToken::new();
-    let accepting = runtime.spawn(accept(listener, tls.clone(), secured, refusals, stop.clone()));
+    let accepting = runtime.spawn(
+        Arc::new(Acceptor { tls: tls.clone(), secured, refusals, raft: runtime.clone() })
+            .run(listener, stop.clone()),
+    );
 
     let mut silent = Vec::new();
-    for _ in 0..2 * HANDSHAKES_MAX {
+    for _ in 0..2 * BURST_MAX {
         silent.push(TcpStream::connect(address).await.unwrap());
     }
     let call = runtime.spawn(calls(address, tls.client));
     // Less than it takes until a silent one is given up.
-    let peer = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, accepted.recv()).await;
+    let peer = timeout(HANDSHAKE_TIMEOUT / 2, accepted.recv()).await;
     assert!(peer.expect("in time").is_some(), "a peer is heard");
     stop.cancel();
     accepting.await.unwrap();
