@@ -332,6 +332,7 @@ impl Inner {
             routed_to: record.routed_to.as_ref(),
             server_url: record.server_url.as_ref(),
             server_address: record.server_address.as_ref(),
+            via: record.via.as_ref(),
             username: record.username.as_deref(),
             retry_attempts: record.retry_attempts,
             attempts: record.attempts.has_several().then_some(&record.attempts),

@@ -52,6 +52,8 @@ pub struct Record {
     pub server_url: Option<Arc<str>>,
     /// `ServiceAddr`: its host and port.
     pub server_address: Option<Arc<str>>,
+    /// The peer that has relayed the connection to it.
+    pub via: Option<Arc<str>>,
     /// `ClientUsername`
     pub username: Option<String>,
     /// How many `forwardAuth` middlewares have been asked.

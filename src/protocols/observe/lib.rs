@@ -30,7 +30,7 @@ pub use access_log::{is_access_log_format, subject_and_issuer};
 
 pub use metrics::{Certificate, Kind, Number, ServerUp, Source, family};
 
-pub use observers::{Error, Observers};
+pub use observers::{Error, Observers, Prepared, Sections};
 
 pub use outlet::{Outlet, OutletError, Reply};
 
@@ -92,6 +92,8 @@ pub struct Summary<'a> {
     pub server_url: Option<&'a Arc<str>>,
     /// Its host and port.
     pub server_address: Option<&'a Arc<str>>,
+    /// The peer that has relayed the connection to the server.
+    pub via: Option<&'a Arc<str>>,
     pub username: Option<&'a str>,
     /// Tries after the first.
     pub retry_attempts: u32,

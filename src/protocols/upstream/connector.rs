@@ -1,4 +1,4 @@
-//! Makes connections: name lookup, TCP, egress proxy, TLS.
+//! Makes connections: name lookup, TCP, relay, egress proxy, TLS.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -27,7 +27,9 @@ use super::descriptors::{self, Account, Permit};
 use super::dial::Dialer;
 use super::io_timeout::TimeoutStream;
 use super::outbound::Proxy;
-use super::resolver::{self, Listing, Name, Registration};
+use super::peer::sockets::Watched;
+use super::peer::{self, PeerStream};
+use super::resolver::{self, Listing, Name, Registration, Subscription};
 use super::tls::Configs;
 use super::tls_records::Records;
 
@@ -74,11 +76,11 @@ impl ConnectError {
 /// A connection to a server.
 #[derive(Debug)]
 pub enum Stream {
-    Plain(TcpStream, Claim),
+    Plain(Watched<TcpStream>, Claim),
     Tls(Box<TlsStream<Records>>),
     Unix(UnixStream, Claim),
-    /// TLS to the server, inside TLS to an egress proxy.
-    NestedTls(Box<TlsStream<Stream>>),
+    /// Through another peer.
+    Relayed(Box<Watched<PeerStream>>, Claim),
     /// One of them, which may not be silent for ever.
     Limited(Box<TimeoutStream>),
 }
@@ -86,20 +88,49 @@ pub enum Stream {
 /// What a socket holds until it is closed.
 #[derive(Debug, Default)]
 pub struct Claim {
-    _permit: Permit,
-    registration: Option<Registration>,
+    pub(super) permit: Permit,
+    #[expect(dead_code, reason = "holding it keeps the name refreshed")]
+    pub(super) subscription: Option<Subscription>,
+    pub(super) validity: Validity,
+}
+
+/// Whether a connection may get further requests.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Validity {
+    /// The server's name still has this address, or the relaying peer is not stopping.
+    pub(super) remote: Option<Listing>,
+    /// New connections would still take the same path.
+    pub(super) path: Option<Listing>,
+}
+
+impl Validity {
+    #[inline]
+    pub(super) fn has_ended(&self) -> bool {
+        self.remote.as_ref().is_some_and(Listing::is_removed)
+            || self.path.as_ref().is_some_and(Listing::is_removed)
+    }
 }
 
 impl Stream {
-    /// Whether the server's name still has this address. `None` without a name.
-    pub(super) fn listing(&self) -> Option<&Listing> {
-        let claim = match self {
-            Self::Plain(_, claim) | Self::Unix(_, claim) => claim,
-            Self::Tls(stream) => &stream.get_ref().0.claim,
-            Self::NestedTls(stream) => return stream.get_ref().0.listing(),
-            Self::Limited(limited) => return limited.stream.listing(),
-        };
-        claim.registration.as_ref().map(|registration| &registration.listing)
+    pub(super) fn validity(&self) -> &Validity {
+        match self {
+            Self::Plain(_, claim) | Self::Unix(_, claim) | Self::Relayed(_, claim) => {
+                &claim.validity
+            }
+            Self::Tls(stream) => stream.get_ref().0.stream.validity(),
+            Self::Limited(limited) => limited.stream.validity(),
+        }
+    }
+
+    /// Keeps `permit` until the connection is closed.
+    pub(super) fn hold(&mut self, permit: Permit) {
+        match self {
+            Self::Plain(_, claim) | Self::Unix(_, claim) | Self::Relayed(_, claim) => {
+                claim.permit = permit
+            }
+            Self::Tls(stream) => stream.get_mut().0.stream.hold(permit),
+            Self::Limited(limited) => limited.stream.hold(permit),
+        }
     }
 }
 
@@ -135,6 +166,7 @@ pub(super) struct Target {
     /// A Unix socket, which is connected to in the place of all of this.
     pub(super) socket: Option<Box<Path>>,
     pub(super) proxy: Option<Arc<Proxy>>,
+    pub(super) path: Option<peer::Path>,
 }
 
 impl Target {
@@ -147,7 +179,18 @@ impl Target {
     ) -> Self {
         let address = host.parse().ok().map(|ip| SocketAddr::new(ip, port));
         let (name, account, host) = (Name::new(host, port), Account::default(), host.to_owned());
-        Self { scheme, host, port, address, name, account, server_name, socket: None, proxy: None }
+        Self {
+            scheme,
+            host,
+            port,
+            address,
+            name,
+            account,
+            server_name,
+            socket: None,
+            proxy: None,
+            path: None,
+        }
     }
 
     /// A server at a Unix socket.
@@ -157,6 +200,19 @@ impl Target {
 
     pub(super) fn bound_to(&self, address: SocketAddr) -> Self {
         Self { address: Some(address), account: Account::default(), ..self.clone() }
+    }
+
+    pub(super) fn with_path(&self, path: peer::Path) -> Self {
+        Self { path: Some(path), account: Account::default(), ..self.clone() }
+    }
+
+    pub(super) fn path_for(&self, placement: peer::Placement<'_>) -> Option<peer::Path> {
+        peer::Path::new(peer::Protocol::Tcp, &self.host, self.port, placement)
+    }
+
+    /// The name whose addresses are balanced. That of a server with an owner means something only there.
+    pub(super) fn balanced_name(&self) -> Option<&Name> {
+        self.name.as_ref().filter(|_| !self.path.as_ref().is_some_and(peer::Path::has_owner))
     }
 
     /// Connects within `dial` and, for `https`, shakes hands.
@@ -182,12 +238,12 @@ impl Target {
         if let Some(path) = &self.socket {
             let connected = timeout(SOCKET_TIMEOUT, UnixStream::connect(path)).await;
             let connected = connected.map_err(|_elapsed| ConnectError::Timeout)?;
-            let claim = Claim { _permit: permit, registration: None };
+            let claim = Claim { permit, ..Claim::default() };
             return Ok(Stream::Unix(connected.map_err(ConnectError::of_io)?, claim));
         }
-        let (tcp, claim) = self.dial(permit, dial).await.map_err(ConnectError::of_io)?;
-        prepare(&tcp).map_err(ConnectError::of_io)?;
-        Ok(Stream::Plain(tcp, claim))
+        let stream = self.dial(permit, dial).await.map_err(ConnectError::of_io)?;
+        prepare(&stream).map_err(ConnectError::of_io)?;
+        Ok(stream)
     }
 
     /// Performs the TLS handshake, if any, and chooses the HTTP version.
@@ -204,37 +260,38 @@ impl Target {
         };
         let config = if http1_only { &tls.http1 } else { &tls.any };
         let (connector, name) = (TlsConnector::from(config.clone()), name.clone());
-        if let Stream::Plain(tcp, claim) = stream {
-            let (stream, protocol) = handshake(Records::new(tcp, claim), connector, name).await?;
-            return Ok((Stream::Tls(stream), protocol));
+        let (stream, protocol) = handshake(Records::new(stream), connector, name).await?;
+        Ok((Stream::Tls(stream), protocol))
+    }
+
+    /// Opens the connection, directly or through a peer. `limit` includes the lookup.
+    pub(super) async fn dial(&self, permit: Permit, limit: Option<Duration>) -> io::Result<Stream> {
+        if let Some(path) = &self.path {
+            return path.connect(self, permit, limit).boxed().await;
         }
-        let (stream, protocol) = handshake(stream, connector, name).await?;
-        Ok((Stream::NestedTls(stream), protocol))
+        let (tcp, claim) = within(limit, self.open(&permit)).await?;
+        Ok(Stream::Plain(Watched::new(tcp, None), Claim { permit, ..claim }))
     }
 
-    /// Opens the TCP connection. `limit` includes the lookup.
-    pub(super) async fn dial(
-        &self,
-        permit: Permit,
-        limit: Option<Duration>,
-    ) -> io::Result<(TcpStream, Claim)> {
-        let timed_out = |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "connecting timed out");
-        let (tcp, registration) = match limit {
-            Some(limit) => timeout(limit, self.open(&permit)).await.map_err(timed_out)??,
-            None => self.open(&permit).await?,
-        };
-        Ok((tcp, Claim { _permit: permit, registration }))
-    }
-
-    async fn open(&self, permit: &Permit) -> io::Result<(TcpStream, Option<Registration>)> {
+    pub(super) async fn open(&self, permit: &Permit) -> io::Result<(TcpStream, Claim)> {
         let Some(name) = &self.name else {
             let address = self.address.ok_or(io::ErrorKind::InvalidInput)?;
-            return Ok((TcpStream::connect(address).await?, None));
+            return Ok((TcpStream::connect(address).await?, Claim::default()));
         };
         let dialer = Dialer { name, bound: self.address, permit };
-        let (tcp, registration) = dialer.connect().boxed().await?;
-        Ok((tcp, Some(registration)))
+        let (tcp, Registration { subscription, listing }) = dialer.connect().boxed().await?;
+        let validity = Validity { remote: Some(listing), path: None };
+        Ok((tcp, Claim { subscription: Some(subscription), validity, ..Claim::default() }))
     }
+}
+
+pub(super) async fn within<T>(
+    limit: Option<Duration>,
+    connecting: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let Some(limit) = limit else { return connecting.await };
+    let timed_out = |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "connecting timed out");
+    timeout(limit, connecting).await.map_err(timed_out)?
 }
 
 /// A plain TCP connection for a library that would otherwise resolve `host` itself. The caller limits the time and the number.
@@ -258,17 +315,18 @@ pub fn stage_of(error: &io::Error) -> ConnectStage {
     }
 }
 
-fn prepare(tcp: &TcpStream) -> io::Result<()> {
+pub(super) fn prepare(stream: &Stream) -> io::Result<()> {
+    let Some(tcp) = stream.plain_tcp() else { return Ok(()) };
     tcp.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     SockRef::from(tcp).set_tcp_keepalive(&keepalive)
 }
 
-async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
+async fn handshake(
+    stream: Records,
     connector: TlsConnector,
     name: ServerName<'static>,
-) -> Result<(Box<TlsStream<S>>, Protocol), ConnectError> {
+) -> Result<(Box<TlsStream<Records>>, Protocol), ConnectError> {
     let stream = timeout(TLS_HANDSHAKE_TIMEOUT, connector.connect(name, stream))
         .await
         .map_err(|_elapsed| ConnectError::Timeout)?
@@ -294,23 +352,27 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
 unsafe impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Plain(socket, _) => Some(socket),
-            Self::Tls(_) | Self::Unix(..) | Self::NestedTls(_) | Self::Limited(_) => None,
+            Self::Plain(socket, _) => Some(&**socket),
+            Self::Tls(_) | Self::Unix(..) | Self::Relayed(..) | Self::Limited(_) => None,
         }
     }
 
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Plain(socket, _) => Some(socket),
-            Self::Tls(stream) => Some(stream.get_ref().0.tcp()),
-            Self::Unix(..) | Self::NestedTls(_) => None,
+            Self::Plain(socket, _) => Some(&**socket),
+            Self::Tls(stream) => stream.get_ref().0.stream.tcp(),
+            Self::Relayed(stream, _) => Some(stream.get_ref().0),
+            Self::Unix(..) => None,
             Self::Limited(limited) => limited.stream.tcp(),
         }
     }
 
     fn unbuffered_tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Tls(stream) if stream.get_ref().1.wants_read() => self.tcp(),
+            Self::Tls(stream) if stream.get_ref().1.wants_read() => {
+                stream.get_ref().0.stream.unbuffered_tcp()
+            }
+            Self::Relayed(stream, _) if stream.get_ref().1.wants_read() => self.tcp(),
             _ => self.plain_tcp(),
         }
     }
@@ -318,8 +380,12 @@ unsafe impl Socket for Stream {
     fn encode(&mut self, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
         match self {
             Self::Plain(..) => batch::copy(parts, out),
-            Self::Tls(stream) => batch::encrypt(stream.get_mut().1, parts, out),
-            Self::Unix(..) | Self::NestedTls(_) | Self::Limited(_) => false,
+            Self::Tls(stream) => {
+                let (records, tls) = stream.get_mut();
+                records.stream.plain_tcp().is_some() && batch::encrypt(tls, parts, out)
+            }
+            Self::Relayed(stream, _) => batch::encrypt(stream.get_mut().1, parts, out),
+            Self::Unix(..) | Self::Limited(_) => false,
         }
     }
 }
@@ -331,7 +397,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(stream).poll_read(cx, buffer),
+            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_read(cx, buffer),
             Self::Tls(stream) => match Pin::new(stream.as_mut()).poll_read(cx, buffer) {
                 Poll::Ready(Err(error))
                     if error.kind() == io::ErrorKind::UnexpectedEof
@@ -342,7 +408,16 @@ impl AsyncRead for Stream {
                 polled => polled,
             },
             Self::Unix(stream, _) => Pin::new(stream).poll_read(cx, buffer),
-            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
+            // The peer passes on the server's end as `close_notify`, so any other end is its own.
+            Self::Relayed(stream, _) => {
+                Pin::new(&mut ***stream).poll_read(cx, buffer).map_err(|error| {
+                    if error.kind() == io::ErrorKind::UnexpectedEof {
+                        io::ErrorKind::ConnectionReset.into()
+                    } else {
+                        error
+                    }
+                })
+            }
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
         }
     }
@@ -355,10 +430,10 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Unix(stream, _) => Pin::new(stream).poll_write(cx, bytes),
-            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
+            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_write(cx, bytes),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
         }
     }
@@ -369,10 +444,10 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_write_vectored(cx, slices),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
             Self::Unix(stream, _) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
+            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_write_vectored(cx, slices),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
         }
     }
@@ -382,27 +457,27 @@ impl AsyncWrite for Stream {
             Self::Plain(stream, _) => stream.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
             Self::Unix(stream, _) => stream.is_write_vectored(),
-            Self::NestedTls(stream) => stream.is_write_vectored(),
+            Self::Relayed(stream, _) => stream.is_write_vectored(),
             Self::Limited(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(stream).poll_flush(cx),
+            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
             Self::Unix(stream, _) => Pin::new(stream).poll_flush(cx),
-            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
+            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_flush(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(stream).poll_shutdown(cx),
+            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Unix(stream, _) => Pin::new(stream).poll_shutdown(cx),
-            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
+            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_shutdown(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
         }
     }

@@ -29,6 +29,7 @@ use super::connector::{Scheme, Target};
 use super::descriptors::Account;
 use super::hedged_connect::Dial;
 use super::outgoing::{ConnectionChoice, Established, Outgoing};
+use super::peer::{self, Placement, server_name};
 use super::pinned;
 use super::pool::{Lease, Pool, Requirement};
 use super::resolver::{Name, srv_domain};
@@ -200,9 +201,49 @@ impl Server {
         Self { pool: Arc::new(self.pool.unpooled()), ..self.clone() }
     }
 
-    /// `None` for an IP address or a Unix socket.
+    /// `None` for an IP address, a Unix socket, or a server with an owner.
     pub fn name(&self) -> Option<&Name> {
-        self.target().name.as_ref()
+        self.target().balanced_name()
+    }
+
+    /// `None` for a name that it is not bound to an address of, or a Unix socket.
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        self.target().address
+    }
+
+    /// This server as the peers of a cluster reach it. An owner becomes part of its name.
+    pub fn placed(mut self, placement: Placement<'_>) -> Result<Self, BuildError> {
+        if self.target().socket.is_some() {
+            let problem = "a Unix socket cannot have an `owner`";
+            let error =
+                placement.owner.map(|_| BuildError::Url { url: self.url.to_string(), problem });
+            return error.map_or(Ok(self), Err);
+        }
+        if placement.owner.is_some() {
+            self.url = server_name(&self.url, placement.owner).into();
+            self.endpoint = server_name(&self.endpoint, placement.owner).into();
+            self.id = ServerId::new(&self.url, &self.endpoint);
+        }
+        let path = self.target().path_for(placement);
+        Ok(self.with_path(path.as_ref()))
+    }
+
+    /// This server, reached like another one on the same host.
+    #[must_use]
+    pub fn with_path(self, path: Option<&peer::Path>) -> Self {
+        let Some(path) = path else { return self };
+        Self { pool: self.transport.pool_with_path(self.target(), path), ..self }
+    }
+
+    #[inline]
+    pub fn path(&self) -> Option<&peer::Path> {
+        self.target().path.as_ref()
+    }
+
+    /// The peer that relays its connections.
+    #[inline]
+    fn via(&self) -> Option<Arc<str>> {
+        self.path()?.with_via(|peer| core_local::name(peer.name()))
     }
 
     /// This server at one address of its name, with a separate pool. `Host` and SNI stay the same.
@@ -219,7 +260,7 @@ impl Server {
         Self { account: Some(account), ..self }
     }
 
-    /// As configured.
+    /// As configured, with its owner.
     pub fn url(&self) -> &Arc<str> {
         &self.url
     }
@@ -268,6 +309,10 @@ impl Server {
         let is_pooled_only = matches!(over, ConnectionChoice::Ready);
         outgoing.interruption = None;
         let mut result = self.forward(outgoing, over).await;
+        // Only now, because connecting may have found a detour.
+        if let Some(via) = self.via() {
+            outgoing.request.exchange().record().via = Some(via);
+        }
         // An empty pool is not a failed attempt.
         if !(is_pooled_only && result.as_ref().is_err_and(ProxyError::nothing_sent)) {
             let attempt = self.attempt(outgoing.outcome(&result));
@@ -293,6 +338,7 @@ impl Server {
     pub(super) fn record_attempt(&self, record: &mut Record, at: Instant) {
         record.server_url = Some(core_local::name(&self.url));
         record.server_address = Some(core_local::name(&self.address));
+        record.via = None;
         record.asked = Some(at);
     }
 

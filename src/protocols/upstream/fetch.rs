@@ -164,6 +164,11 @@ impl Server {
             if let Some(origin) = origin {
                 let next = Self::new(&origin, false, true, server.transport().clone())
                     .map_err(|_error| refused("it is not a valid server URL"))?;
+                // An address with an owner must not be dialed here, also after a redirect.
+                let path = self
+                    .path()
+                    .filter(|_| next.target().host.eq_ignore_ascii_case(&self.target().host));
+                let next = next.with_path(path);
                 let loses_tls = server.target().scheme == Scheme::Https
                     && next.target().scheme != Scheme::Https;
                 if loses_tls || next.address() != server.address() {

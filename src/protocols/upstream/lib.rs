@@ -17,6 +17,7 @@ mod options;
 pub mod outbound;
 mod outgoing;
 mod outlet;
+pub mod peer;
 mod pinned;
 mod pool;
 pub mod relay;

@@ -3,7 +3,7 @@
 //! HTTP/1 connections wait idle in LIFO order, so that those which are not needed can expire. HTTP/2 connections are
 //! shared by requests. A server may turn out to speak either: ALPN says so on each new connection.
 //!
-//! A connection whose address has left the server's name finishes its requests, and gets no more.
+//! A connection whose address has left the server's name, or whose path has changed, finishes its requests, and gets no more.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,12 +15,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::connector::{ConnectError, Protocol, Scheme, Stream, Target};
+use super::connector::{ConnectError, Protocol, Scheme, Stream, Target, Validity};
 use super::descriptors::{Account, SHORTAGE, SHORTAGE_IDLE_TIMEOUT, Wait};
 use super::h1::Connection;
 use super::h2::{self, Multiplexed};
 use super::io_timeout;
-use super::resolver::Listing;
 use super::tls::Configs;
 
 /// Times that a request waits for a connection which others then have filled, before it makes one of its own.
@@ -197,13 +196,13 @@ impl Pool {
         match protocol {
             Protocol::Http1 => Ok(Lease::Http1(Connection::new(stream), home.clone())),
             Protocol::Http2 => {
-                let listing = stream.listing().cloned();
+                let validity = stream.validity().clone();
                 let mut shared =
                     Multiplexed::open(stream, started.elapsed(), settings.http2).await?;
                 let lease = shared.lease(Instant::now()).ok_or_else(|| {
                     ConnectError::Refused("the connection closed immediately".into())
                 })?;
-                home.lock().http2.push((shared, listing));
+                home.lock().http2.push((shared, validity));
                 home.watch_expiry();
                 Ok(Lease::Http2(lease))
             }
@@ -284,7 +283,7 @@ pub(super) struct LocalPool {
 
 struct State {
     http1: Idle<Connection<Stream>>,
-    http2: Vec<(Multiplexed, Option<Listing>)>,
+    http2: Vec<(Multiplexed, Validity)>,
     /// What the last new connection turned out to speak.
     speaks: Option<Protocol>,
     /// A dial that others wait for.
@@ -328,9 +327,7 @@ impl State {
     }
 
     fn drop_unusable_http2(&mut self) {
-        self.http2.retain(|(shared, listing)| {
-            shared.open_for_requests() && !listing.as_ref().is_some_and(Listing::is_removed)
-        });
+        self.http2.retain(|(shared, validity)| shared.open_for_requests() && !validity.has_ended());
     }
 
     /// Closes what the upstream has closed, and what has been unused for `timeout`; gives when to look again.
@@ -350,7 +347,7 @@ impl State {
 }
 
 fn is_usable(connection: &mut Connection<Stream>) -> bool {
-    connection.is_alive() && !connection.stream().listing().is_some_and(Listing::is_removed)
+    connection.is_alive() && !connection.stream().validity().has_ended()
 }
 
 impl LocalPool {

@@ -21,6 +21,9 @@ use tokio::time::{Instant, Sleep, sleep};
 /// Read at once.
 const BUFFER_BYTES: usize = 64 * 1024;
 
+/// How often a half-closed connection from a peer is checked for whether the peer has closed it since.
+const HALF_CLOSED_CHECK: Duration = Duration::from_secs(5);
+
 thread_local! {
     /// Taken while a connection reads, empty then.
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -41,6 +44,21 @@ pub async fn copy_bidirectional(
     server: &mut (dyn Stream + '_),
     cut: Option<Duration>,
 ) {
+    copy(client, server, cut, false).await;
+}
+
+/// Copies for another peer, which decides how long the connection lasts. It ends when the peer has closed both directions, even
+/// if the server hangs.
+pub async fn copy_for_peer(peer: &mut (dyn Stream + '_), server: &mut (dyn Stream + '_)) {
+    copy(peer, server, Some(HALF_CLOSED_CHECK), true).await;
+}
+
+async fn copy(
+    client: &mut (dyn Stream + '_),
+    server: &mut (dyn Stream + '_),
+    cut: Option<Duration>,
+    is_peer: bool,
+) {
     let (mut up, mut down) = (Direction::default(), Direction::default());
     // A client's FIN without `close_notify` is a half-close, as in Go. The stream to an upstream tells that by itself.
     up.ends_without_notify = true;
@@ -56,9 +74,18 @@ pub async fn copy_bidirectional(
             let has_ended = up.state == State::Ended || down.state == State::Ended;
             let Some(cut) = cut.filter(|_| has_ended && !up.stopped) else { return Poll::Pending };
             let timer = timer.get_or_insert_with(|| Box::pin(sleep(cut)));
+            // A peer announces a half-close with `close_notify`.
+            let is_closed = is_peer && up.lacks_notify;
             // A time that has passed needs no timer.
-            if timer.deadline() > Instant::now() {
+            if !is_closed && timer.deadline() > Instant::now() {
                 ready!(timer.as_mut().poll(cx));
+            }
+            if is_peer
+                && !is_closed
+                && (!up.is_drained || client.tcp().is_some_and(|tcp| tcp.peer_addr().is_ok()))
+            {
+                timer.as_mut().reset(Instant::now() + cut);
+                continue;
             }
             // What has been read is still delivered.
             (up.stopped, down.stopped) = (true, true);
@@ -93,6 +120,8 @@ struct Direction {
     unflushed: bool,
     stopped: bool,
     ends_without_notify: bool,
+    /// The source has ended without `close_notify`.
+    lacks_notify: bool,
     /// The source was read to its end.
     is_drained: bool,
     /// A write has found the destination reset. That consumes the error, so reading from there then looks like an end.
@@ -202,11 +231,12 @@ impl Direction {
         buffer: &mut [u8],
     ) -> Poll<io::Result<State>> {
         let mut space = ReadBuf::new(buffer);
-        if let Err(error) = ready!(Pin::new(from).poll_read(cx, &mut space))
-            && !(self.ends_without_notify && error.kind() == io::ErrorKind::UnexpectedEof)
-        {
-            tracing::debug!(%error, "tunnel aborted");
-            return Poll::Ready(Ok(State::Breaking));
+        if let Err(error) = ready!(Pin::new(from).poll_read(cx, &mut space)) {
+            self.lacks_notify = error.kind() == io::ErrorKind::UnexpectedEof;
+            if !(self.ends_without_notify && self.lacks_notify) {
+                tracing::debug!(%error, "tunnel aborted");
+                return Poll::Ready(Ok(State::Breaking));
+            }
         }
         let read = space.filled();
         if read.is_empty() {

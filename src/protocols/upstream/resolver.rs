@@ -90,17 +90,22 @@ impl From<Error> for io::Error {
 /// Ties a connection to its address, and keeps the name refreshed while the connection is open.
 #[derive(Debug)]
 pub(crate) struct Registration {
-    _subscription: Subscription,
+    pub(crate) subscription: Subscription,
     pub(crate) listing: Listing,
 }
 
-/// Whether a name still has one of its addresses.
+/// Whether a name still has one of its addresses, or a path to a server is still in use.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Listing(Arc<AtomicBool>);
 
 impl Listing {
     pub(crate) fn is_removed(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+
+    /// Marks its clones as removed, and starts anew.
+    pub(crate) fn renew(&mut self) {
+        std::mem::take(self).set_removed(true);
     }
 
     fn set_removed(&self, is_removed: bool) {
@@ -201,7 +206,7 @@ impl Name {
 
     pub(crate) fn register(&self, address: SocketAddr) -> Registration {
         let listing = self.listing(address).unwrap_or_default();
-        Registration { _subscription: self.subscribe(), listing }
+        Registration { subscription: self.subscribe(), listing }
     }
 }
 

@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::Options;
 use super::connector::{Scheme, Stream, Target};
 use super::descriptors::{Account, Wait};
+use super::peer::{Path, Placement};
 use super::resolver::{Name, server_address, srv_domain};
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
@@ -110,9 +111,32 @@ impl StreamServer {
         Ok(Self { target, account: None, transport })
     }
 
-    /// `None` for an IP address.
+    /// `None` for an IP address, or a server with an owner.
     pub fn name(&self) -> Option<&Name> {
-        self.target.name.as_ref()
+        self.target.balanced_name()
+    }
+
+    /// `None` for a name that it is not bound to an address of.
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        self.target.address
+    }
+
+    /// This server as the peers of a cluster reach it.
+    #[must_use]
+    pub fn placed(self, placement: Placement<'_>) -> Self {
+        let path = self.target.path_for(placement);
+        self.with_path(path.as_ref())
+    }
+
+    /// This server, reached like another one on the same host.
+    #[must_use]
+    pub fn with_path(self, path: Option<&Path>) -> Self {
+        let Some(path) = path else { return self };
+        Self { target: Arc::new(self.target.with_path(path.clone())), ..self }
+    }
+
+    pub fn path(&self) -> Option<&Path> {
+        self.target.path.as_ref()
     }
 
     /// This server at one address of its name.
@@ -136,14 +160,17 @@ impl StreamServer {
                 Err(error) => wait.retry(error, &self.target).await?,
             }
         };
-        let (mut tcp, claim) = self.target.dial(permit, self.transport.dial_timeout).await?;
-        self.transport.prepare(&tcp)?;
-        if !first.is_empty() {
-            tcp.write_all(first).await?;
+        let mut stream = self.target.dial(permit, self.transport.dial_timeout).await?;
+        if let Stream::Plain(tcp, _) = &stream {
+            self.transport.prepare(tcp)?;
         }
-        let Some(name) = &self.target.server_name else { return Ok(Stream::Plain(tcp, claim)) };
+        if !first.is_empty() {
+            stream.write_all(first).await?;
+            stream.flush().await?;
+        }
+        let Some(name) = &self.target.server_name else { return Ok(stream) };
         let connector = TlsConnector::from(self.transport.tls.clone());
-        let shaking = connector.connect(name.clone(), Records::new(tcp, claim));
+        let shaking = connector.connect(name.clone(), Records::new(stream));
         let stream = timeout(TLS_HANDSHAKE_TIMEOUT, shaking)
             .await
             .map_err(|_elapsed| timed_out("TLS handshake"))??;
@@ -205,7 +232,7 @@ mod tests {
         let Stream::Plain(tcp, _) = server.unwrap().connect(b"PROXY").await.unwrap() else {
             panic!("TLS was not asked for");
         };
-        assert_eq!(SockRef::from(&tcp).tcp_keepalive_time().unwrap(), Duration::from_secs(5));
+        assert_eq!(SockRef::from(&*tcp).tcp_keepalive_time().unwrap(), Duration::from_secs(5));
         let mut seen = [0; 5];
         listener.accept().await.unwrap().0.read_exact(&mut seen).await.unwrap();
         assert_eq!(&seen, b"PROXY");

@@ -1,4 +1,4 @@
-//! Tracks TLS record boundaries on a TCP stream, to detect truncation.
+//! Tracks TLS record boundaries on a stream, to detect truncation.
 //!
 //! Many servers close without `close_notify`. As in Go, that is a normal end between two records, and an error within one.
 
@@ -7,29 +7,23 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
-use super::connector::Claim;
+use super::connector::Stream;
 
 /// Bytes of a record's header: RFC 8446, section 5.1.
 const HEADER: u8 = 5;
 
-/// A server's socket, whose records are counted as they are read.
+/// A connection to a server, whose records are counted as they are read.
 #[derive(Debug)]
 pub struct Records {
-    tcp: TcpStream,
-    pub(super) claim: Claim,
+    pub(super) stream: Stream,
     place: RecordPosition,
 }
 
 impl Records {
-    /// `tcp`, of which no TLS was read yet.
-    pub(super) fn new(tcp: TcpStream, claim: Claim) -> Self {
-        Self { tcp, claim, place: RecordPosition::default() }
-    }
-
-    pub(super) fn tcp(&self) -> &TcpStream {
-        &self.tcp
+    /// No TLS has been read from `stream` yet.
+    pub(super) fn new(stream: Stream) -> Self {
+        Self { stream, place: RecordPosition::default() }
     }
 
     /// Whether all records received so far are complete.
@@ -76,7 +70,7 @@ impl AsyncRead for Records {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.place.advance(buffer.filled().get(before..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }
@@ -88,7 +82,7 @@ impl AsyncWrite for Records {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tcp).poll_write(cx, bytes)
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -96,19 +90,19 @@ impl AsyncWrite for Records {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tcp).poll_write_vectored(cx, slices)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.tcp.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

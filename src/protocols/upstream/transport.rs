@@ -19,7 +19,7 @@ use super::resolver::srv_domain;
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
 use super::trust_store::TrustStore;
-use super::{Certificate, Options, h2, io_timeout};
+use super::{Certificate, Options, h2, io_timeout, peer};
 
 /// Why a transport or a server cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,8 +55,8 @@ pub struct Transport {
     pools: Mutex<HashMap<PoolKey, Weak<Pool>>>,
 }
 
-/// The scheme, host and port of a URL, and the address that the pool is bound to.
-type PoolKey = (Scheme, String, u16, Option<SocketAddr>);
+/// The scheme, host and port of a URL, the address that the pool is bound to, and the ID of its path.
+type PoolKey = (Scheme, String, u16, Option<SocketAddr>, Option<usize>);
 
 impl Transport {
     /// Builds a transport that connects directly, without SPIFFE.
@@ -187,7 +187,7 @@ impl Transport {
                     .map_err(|_error| "the host is not a valid certificate name: set serverName")?,
             ),
         };
-        Ok(self.shared_pool((scheme, host.to_owned(), port, None), || {
+        Ok(self.shared_pool((scheme, host.to_owned(), port, None, None), || {
             let proxy = self.route.proxy(scheme, host, port);
             Target { proxy, ..Target::new(scheme, host, port, server_name) }
         }))
@@ -195,8 +195,20 @@ impl Transport {
 
     /// The pool for one address of the name of `target`.
     pub(super) fn bound_pool(&self, target: &Target, address: SocketAddr) -> Arc<Pool> {
-        let key = (target.scheme, target.host.clone(), target.port, Some(address));
+        let key = (
+            target.scheme,
+            target.host.clone(),
+            target.port,
+            Some(address),
+            target.path.as_ref().map(peer::Path::id),
+        );
         self.shared_pool(key, || target.bound_to(address))
+    }
+
+    /// The pool of `target` when it is reached by `path`.
+    pub(super) fn pool_with_path(&self, target: &Target, path: &peer::Path) -> Arc<Pool> {
+        let key = (target.scheme, target.host.clone(), target.port, None, Some(path.id()));
+        self.shared_pool(key, || target.with_path(path.clone()))
     }
 
     fn shared_pool(&self, key: PoolKey, target: impl FnOnce() -> Target) -> Arc<Pool> {

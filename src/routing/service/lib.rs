@@ -37,8 +37,9 @@ use pontoon_upstream as upstream;
 
 pub use options::Cookie;
 
-pub use options::{Concurrency, LoadBalancer, Options, SAME_SITES};
+pub use options::{Concurrency, LoadBalancer, Options, SAME_SITES, Server};
 
+pub use pontoon_upstream::peer::{Owner, server_name, without_owner};
 pub use state::{AddressStatus, ServerStatus, State};
 
 pub use sticky::Sticky;
@@ -86,6 +87,11 @@ pub trait Service: Handler {
     /// What of its options has no effect, where it works all the same.
     fn warnings(&self) -> &[String] {
         &[]
+    }
+
+    /// How this peer reaches its own servers, if it has any.
+    fn paths(&self) -> Option<Arc<dyn endpoints::Paths>> {
+        None
     }
 
     /// The service itself, for the one that replaces it. A wrapper gives what it wraps.

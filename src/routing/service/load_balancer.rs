@@ -63,7 +63,7 @@ impl LoadBalancer {
         if let Some((check, schedule)) = check.zip(policy.schedule) {
             for server in &mut servers {
                 let probe = HttpProbe::new(check, &server.name, schedule.timeout, transport)?;
-                server.probe = Some(Arc::new(probe));
+                server.probe = Some(Arc::new(probe.with_path(server.upstream.path())));
             }
         }
         let skipped =
@@ -71,6 +71,9 @@ impl LoadBalancer {
         let mut ignored = Concurrency::warnings(options.concurrency.as_ref(), options.slow_start);
         if policy.slow_start.is_some() && policy.strategy == Strategy::Hrw {
             ignored.push("option `slowStart` has no effect with the strategy `hrw`");
+        }
+        if policy.prefers_local && policy.strategy == Strategy::Hrw {
+            ignored.push("option `preferLocal` has no effect with the strategy `hrw`");
         }
         let hash_by = options.nginx_upstream_hash_by.as_str();
         Ok(Self {
@@ -165,6 +168,7 @@ fn policy(options: &options::LoadBalancer, service: &str) -> Result<Policy, Buil
             .as_ref()
             .map(|passive| Passive::new(passive, check.is_some())),
         limit: options.concurrency.as_ref().and_then(Concurrency::limit),
+        prefers_local: options.prefer_local,
         slow_start: options.slow_start.and_then(Duration::positive),
     })
 }
@@ -228,6 +232,10 @@ impl Service for LoadBalancer {
 
     fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    fn paths(&self) -> Option<Arc<dyn endpoints::Paths>> {
+        Some(self.endpoints.paths())
     }
 
     fn as_any(&self) -> &dyn Any {

@@ -2,11 +2,13 @@
 //!
 //! Traefik v3: HTTP services. Same names, same defaults; a default that Traefik's API shows is shown here too.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use pontoon_config::secret::Mark;
 use pontoon_config::value::Duration;
 use pontoon_options::options;
+use pontoon_upstream::peer::{Owner, qualified_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +110,10 @@ pub struct LoadBalancer {
     pub concurrency: Option<Concurrency>,
     /// Time in which the share of a new or recovered server grows to its full weight. Default: none. Pontoon extension.
     pub slow_start: Option<Duration>,
+    /// Uses servers on other machines only while none on this one is available. Default: false. Pontoon extension.
+    pub prefer_local: bool,
+    /// Lets a peer that reaches none of the servers relay through one that does. Default: true. Pontoon extension.
+    pub relay_fallback: Option<bool>,
     /// Forwards the client's `Host` header; if false, the server's host is sent. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
@@ -148,6 +154,15 @@ pub struct Server {
     /// Keeps its sessions and gets no new ones. Providers say so of what is about to end; there is nothing to set.
     #[schemars(skip)]
     pub(crate) fenced: bool,
+    /// The machine on which the address has its meaning; other peers relay through it. Default: none. Pontoon extension.
+    pub owner: Option<Owner>,
+}
+
+impl Server {
+    /// Its name in statuses: the address, and the owner if it has one.
+    pub fn name(&self) -> Cow<'_, str> {
+        qualified_name(&self.url, self.owner.as_ref())
+    }
 }
 
 /// `sticky` of a `loadBalancer`: one of the two.

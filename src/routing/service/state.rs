@@ -7,13 +7,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::health::ProbeResult;
 
 /// What a server may be given.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(rename = "ServerState")]
 pub enum State {
     /// Everything, while it is healthy.
     #[default]
@@ -72,7 +74,7 @@ impl AdminState {
 /// How a server is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerStatus {
-    /// URL or address, as configured.
+    /// URL or address as configured, with its owner.
     pub server: Arc<str>,
     /// What health checks say.
     pub healthy: bool,
@@ -82,6 +84,8 @@ pub struct ServerStatus {
     pub checked: Option<ProbeResult>,
     /// What its name resolves to; empty for a literal address.
     pub addresses: Vec<AddressStatus>,
+    /// The peer that relays this peer's connections to it.
+    pub via: Option<Arc<str>>,
 }
 
 /// The health of one address of a server.

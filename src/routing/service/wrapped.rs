@@ -84,6 +84,10 @@ impl<H: Handler + 'static> Service for WithMiddlewares<H> {
         self.service.checkers()
     }
 
+    fn paths(&self) -> Option<Arc<dyn crate::endpoints::Paths>> {
+        self.service.paths()
+    }
+
     fn warnings(&self) -> &[String] {
         self.service.warnings()
     }

@@ -2,12 +2,15 @@
 //!
 //! Traefik v3: TCP. Same keys, same defaults; serialised as Traefik's API shows them.
 
+use std::borrow::Cow;
+
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{Domain, Duration, FileOrContent};
 use pontoon_options::options;
 use pontoon_service::Concurrency;
 use pontoon_tls::options::{KeyPair, Spiffe};
 use pontoon_upstream::PeerCertSan;
+use pontoon_upstream::peer::{Owner, qualified_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -118,6 +121,10 @@ pub struct LoadBalancer {
     pub concurrency: Option<Concurrency>,
     /// Time in which a new or recovered server's share of new connections grows to the full one. Default: none. Pontoon extension.
     pub slow_start: Option<Duration>,
+    /// Uses servers on other machines only while none on this one is available. Default: false. Pontoon extension.
+    pub prefer_local: bool,
+    /// Lets a peer that reaches none of the servers relay through one that does. Default: true. Pontoon extension.
+    pub relay_fallback: Option<bool>,
 }
 
 /// A server of a TCP service.
@@ -130,6 +137,15 @@ pub struct Server {
     pub address: String,
     /// Connects to the server with TLS. Default: false.
     pub tls: bool,
+    /// The machine on which the address has its meaning; other peers relay through it. Default: none. Pontoon extension.
+    pub owner: Option<Owner>,
+}
+
+impl Server {
+    /// Its name in statuses: the address, and the owner if it has one.
+    pub fn name(&self) -> Cow<'_, str> {
+        qualified_name(&self.address, self.owner.as_ref())
+    }
 }
 
 /// The PROXY protocol towards servers.

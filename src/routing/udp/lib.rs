@@ -6,8 +6,8 @@ mod activity;
 pub mod options;
 mod server;
 mod service;
+mod tunnel;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use pontoon_upstream::resolver::Name;
 use tokio::time::timeout;
 
 pub use pontoon_upstream::descriptors::is_local as is_local_error;
-pub use server::{Lease, Server};
+pub use server::{Lease, Server, ServerId};
 pub use service::{BuildError, Candidates, Lookup, NoServer, Service, build};
+pub use tunnel::Tunnel;
 
 /// How long a session waits for a lookup before it uses the servers that have addresses already.
 const LOOKUP_GRACE: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ pub struct Route {
 
 impl Route {
     /// The server for a session. An ejected one is chosen only if there is no other.
-    pub async fn choose(&self, excluded: &[SocketAddr]) -> Option<Server> {
+    pub async fn choose(&self, excluded: &[ServerId]) -> Option<Server> {
         let pick = || match self.service.pick(Candidates::Working, excluded) {
             Err(NoServer::Unavailable) => self.service.pick(Candidates::All, excluded),
             decided => decided,

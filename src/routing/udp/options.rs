@@ -2,8 +2,11 @@
 //!
 //! Traefik v3: UDP. Same keys, same defaults; serialised as Traefik's API shows them.
 
+use std::borrow::Cow;
+
 use pontoon_config::value::Duration;
 use pontoon_options::options;
+use pontoon_upstream::peer::{Owner, qualified_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +44,10 @@ pub struct LoadBalancer {
     pub servers: Vec<Server>,
     /// Time in which a new or recovered server's share of new sessions grows to the full one. Default: none. Pontoon extension.
     pub slow_start: Option<Duration>,
+    /// Uses servers on other machines only while none on this one is available. Default: false. Pontoon extension.
+    pub prefer_local: bool,
+    /// Lets a peer that reaches none of the servers relay through one that does. Default: true. Pontoon extension.
+    pub relay_fallback: Option<bool>,
 }
 
 /// A server of a UDP service.
@@ -51,6 +58,15 @@ pub struct LoadBalancer {
 pub struct Server {
     /// `host:port`, or the name of SRV records.
     pub address: String,
+    /// The machine on which the address has its meaning; other peers relay through it. Default: none. Pontoon extension.
+    pub owner: Option<Owner>,
+}
+
+impl Server {
+    /// Its name in statuses: the address, and the owner if it has one.
+    pub fn name(&self) -> Cow<'_, str> {
+        qualified_name(&self.address, self.owner.as_ref())
+    }
 }
 
 /// `weighted` of a UDP service.

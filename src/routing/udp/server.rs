@@ -12,18 +12,33 @@ use pontoon_http::outcomes::Subject;
 use pontoon_http::{Failure, FailureKind};
 use pontoon_service::endpoints::{Endpoint, EndpointSet, Upstream};
 use pontoon_upstream::descriptors::{Account, Permit};
+use pontoon_upstream::peer::{Path, Placement, Protocol};
 use pontoon_upstream::resolver::{Name, Subscription, Target, server_address};
 use tokio::time::Instant;
 
+use crate::Tunnel;
 use crate::activity::{Activity, SILENT_SESSIONS_MIN};
 
 /// A service whose servers have not replied for this long counts as one-way.
 const ONE_WAY_AFTER: Duration = Duration::from_mins(1);
 
+/// Identifies an endpoint: equal addresses with different owners are different servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ServerId {
+    address: SocketAddr,
+    owned_path: Option<usize>,
+}
+
+impl ServerId {
+    pub(crate) fn new(address: SocketAddr, path: Option<&Path>) -> Self {
+        Self { address, owned_path: path.filter(|path| path.has_owner()).map(Path::id) }
+    }
+}
+
 /// What a service keeps across changes of its configuration and its addresses.
 pub(crate) struct ServiceState {
     account: Account,
-    activities: Mutex<HashMap<SocketAddr, Weak<Activity>>>,
+    activities: Mutex<HashMap<ServerId, Weak<Activity>>>,
 }
 
 impl ServiceState {
@@ -32,16 +47,16 @@ impl ServiceState {
         Arc::new(Self { account, activities: Mutex::default() })
     }
 
-    fn activity(&self, address: SocketAddr) -> Arc<Activity> {
+    fn activity(&self, server: ServerId) -> Arc<Activity> {
         let mut all = self.activities.lock();
-        if let Some(known) = all.get(&address).and_then(Weak::upgrade) {
+        if let Some(known) = all.get(&server).and_then(Weak::upgrade) {
             return known;
         }
         if is_sweep_due(all.len()) {
             all.retain(|_, activity| activity.strong_count() > 0);
         }
         let activity = Arc::default();
-        all.insert(address, Arc::downgrade(&activity));
+        all.insert(server, Arc::downgrade(&activity));
         activity
     }
 }
@@ -53,20 +68,33 @@ pub(crate) struct Destination {
     /// `None` for a name without addresses.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) activity: Arc<Activity>,
+    path: Option<Path>,
     service: Arc<ServiceState>,
 }
 
 impl Destination {
-    pub(crate) fn parse(address: &str, service: &Arc<ServiceState>) -> Option<Self> {
+    pub(crate) fn parse(
+        address: &str,
+        placement: Placement<'_>,
+        service: &Arc<ServiceState>,
+    ) -> Option<Self> {
         let (host, port) = server_address(address)?;
         let literal = host.parse().map(|ip| SocketAddr::new(ip, port));
         let address = literal.or_else(|_| address.parse()).ok();
+        let path = Path::new(Protocol::Udp, host, port, placement);
         Some(Self {
             name: if address.is_none() { Name::new(host, port) } else { None },
             address,
-            activity: address.map(|address| service.activity(address)).unwrap_or_default(),
+            activity: address
+                .map(|address| service.activity(ServerId::new(address, path.as_ref())))
+                .unwrap_or_default(),
+            path,
             service: service.clone(),
         })
+    }
+
+    pub(crate) fn id(&self) -> Option<ServerId> {
+        Some(ServerId::new(self.address?, self.path.as_ref()))
     }
 }
 
@@ -76,8 +104,16 @@ impl Upstream for Destination {
     }
 
     fn bind(&self, target: &Target) -> Self {
-        let activity = self.service.activity(target.address);
+        let activity = self.service.activity(ServerId::new(target.address, self.path.as_ref()));
         Self { address: Some(target.address), activity, ..self.clone() }
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.path.as_ref()
+    }
+
+    fn socket_address(&self) -> Option<SocketAddr> {
+        self.address
     }
 
     fn subject(service: Arc<str>, address: Arc<str>) -> Subject {
@@ -110,6 +146,25 @@ impl Server {
 
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    pub fn id(&self) -> ServerId {
+        ServerId::new(self.address, self.endpoint.upstream.path())
+    }
+
+    /// The tunnel to `address`, or `None` if this peer may send there directly.
+    pub async fn open_tunnel(&self, address: SocketAddr) -> io::Result<Option<Box<Tunnel>>> {
+        let Some(path) = self.endpoint.upstream.path() else { return Ok(None) };
+        let Some(peer) = path.via() else { return path.verify().await.map(|()| None) };
+        Ok(Some(Box::new(Box::pin(Tunnel::open(path, peer, address)).await?)))
+    }
+
+    /// Fails if it is a container of this peer that no longer has its address.
+    pub async fn verify(&self) -> io::Result<()> {
+        match self.endpoint.upstream.path() {
+            Some(path) if path.is_local() => path.verify().await,
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// The address of the other IP version, if its name has both.
@@ -146,6 +201,11 @@ impl Server {
             io::ErrorKind::ConnectionRefused => FailureKind::ConnectionRefused,
             _ => FailureKind::ConnectFailed,
         };
+        if let Some(path) =
+            self.endpoint.upstream.path().filter(|_| kind == FailureKind::ConnectFailed)
+        {
+            path.suspect();
+        }
         self.endpoint.upstream.activity.record_refusal(Instant::now());
         self.record_failure(&Failure::new(kind, format!("sending to {}: {error}", self.address)));
     }

@@ -3,19 +3,21 @@
 //! Differs: a server whose address is not `host:port` disables its service, where Traefik leaves the server out.
 
 use std::any::Any;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pontoon_config::reason::Reason;
 use pontoon_config::value::Duration;
 use pontoon_service::State;
 use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
-use pontoon_service::endpoints::{self, Affinity, Endpoint, EndpointSet, Policy, Upstream as _};
+use pontoon_service::endpoints::{
+    self, Affinity, Endpoint, EndpointSet, Paths, Policy, Upstream as _,
+};
+use pontoon_upstream::peer::Placement;
 use pontoon_upstream::resolver::Name;
 use tokio::time::Instant;
 
 use super::server::{Destination, ServiceState};
-use super::{Server, options};
+use super::{Server, ServerId, options};
 
 /// The servers that a session may get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,10 +39,10 @@ pub enum NoServer {
 /// Picks the server of a session.
 pub trait Service: Send + Sync {
     /// The server for the next session, among those that have an address.
-    fn pick(&self, candidates: Candidates, excluded: &[SocketAddr]) -> Result<Server, NoServer>;
+    fn pick(&self, candidates: Candidates, excluded: &[ServerId]) -> Result<Server, NoServer>;
 
-    /// The server at `address`, if the service still has it.
-    fn find(&self, address: SocketAddr) -> Option<Server>;
+    /// The server with this ID, if the service still has it and its owner is not lost.
+    fn find(&self, id: ServerId) -> Option<Server>;
 
     /// Adds the names whose addresses are missing or outdated.
     fn unresolved_names(&self, names: &mut Vec<Name>);
@@ -50,6 +52,11 @@ pub trait Service: Send + Sync {
 
     /// Obeys what an operator decided about one of its own servers. Sessions that it has go on.
     fn set_server_state(&self, _server: &str, _state: State) {}
+
+    /// How this peer reaches its own servers, if it has any.
+    fn paths(&self) -> Option<Arc<dyn Paths>> {
+        None
+    }
 
     /// The service itself, for the one that replaces it.
     fn as_any(&self) -> &dyn Any;
@@ -73,6 +80,8 @@ pub enum BuildError {
     NoType(String),
     #[error("error parsing server address {0}: write `host:port`")]
     Server(String),
+    #[error("the server {0} has an `owner`, so it needs an IP address instead of a name")]
+    OwnedName(String),
     #[error("the weight of the service \"{name}\" is negative: {weight}")]
     Weight { name: String, weight: i64 },
     /// A service that it refers to cannot be had.
@@ -122,28 +131,33 @@ impl LoadBalancer {
     ) -> Result<Self, BuildError> {
         let state = previous.map_or_else(|| ServiceState::new(name), |it| it.state.clone());
         let mut servers = Vec::new();
-        for options::Server { address } in &options.servers {
-            let destination = Destination::parse(address, &state)
+        for server in &options.servers {
+            let options::Server { address, owner } = server;
+            let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
+            let destination = Destination::parse(address, placement, &state)
                 .ok_or_else(|| BuildError::Server(address.clone()))?;
-            servers.push(endpoints::Server::new(address.as_str().into(), destination));
+            if owner.is_some() && destination.address.is_none() {
+                return Err(BuildError::OwnedName(address.clone()));
+            }
+            servers.push(endpoints::Server::new(server.name().into(), destination));
         }
         let slow_start = options.slow_start.and_then(Duration::positive);
-        let policy = Policy { slow_start, ..Policy::default() };
+        let policy =
+            Policy { slow_start, prefers_local: options.prefer_local, ..Policy::default() };
         let endpoints = EndpointSet::new(name, servers, policy, previous.map(|it| &*it.endpoints));
         Ok(Self { endpoints: Arc::new(endpoints), state })
     }
 }
 
 impl Service for LoadBalancer {
-    fn pick(&self, candidates: Candidates, excluded: &[SocketAddr]) -> Result<Server, NoServer> {
+    fn pick(&self, candidates: Candidates, excluded: &[ServerId]) -> Result<Server, NoServer> {
         let (endpoints, now) = (self.endpoints.current(), Instant::now());
         if endpoints.all().is_empty() {
             return Err(NoServer::Empty);
         }
         let is_skipped = |endpoint: &Endpoint<Destination>| {
-            let Destination { address, activity, .. } = &endpoint.upstream;
-            address.is_none_or(|address| excluded.contains(&address))
-                || (candidates == Candidates::Working && activity.is_ejected(now))
+            endpoint.upstream.id().is_none_or(|id| excluded.contains(&id))
+                || (candidates == Candidates::Working && endpoint.upstream.activity.is_ejected(now))
         };
         let choice = endpoints.choose(Affinity::default(), &is_skipped);
         let endpoint = choice.map_err(|_why| NoServer::Unavailable)?.ticket.endpoint;
@@ -151,9 +165,12 @@ impl Service for LoadBalancer {
         Server::new(&self.endpoints, endpoint).ok_or(NoServer::Unavailable)
     }
 
-    fn find(&self, address: SocketAddr) -> Option<Server> {
+    fn find(&self, id: ServerId) -> Option<Server> {
         let endpoints = self.endpoints.current();
-        let endpoint = endpoints.all().iter().find(|it| it.upstream.address == Some(address))?;
+        let endpoint = endpoints
+            .all()
+            .iter()
+            .find(|it| it.upstream.id() == Some(id) && !it.has_lost_owner())?;
         Server::new(&self.endpoints, endpoint)
     }
 
@@ -176,6 +193,10 @@ impl Service for LoadBalancer {
 
     fn set_server_state(&self, server: &str, state: State) {
         self.endpoints.set_state(server, state);
+    }
+
+    fn paths(&self) -> Option<Arc<dyn Paths>> {
+        Some(self.endpoints.paths())
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -209,7 +230,7 @@ impl Weighted {
 
 impl Service for Weighted {
     /// A child whose servers fail passes its turn on. One that has none keeps its share, as the Gateway API requires.
-    fn pick(&self, candidates: Candidates, excluded: &[SocketAddr]) -> Result<Server, NoServer> {
+    fn pick(&self, candidates: Candidates, excluded: &[ServerId]) -> Result<Server, NoServer> {
         let mut tried = Vec::new();
         while let Some(index) = self.turns.next(&|index| !tried.contains(&index)) {
             match self.children.get(index).map(|child| child.pick(candidates, excluded)) {
@@ -221,8 +242,8 @@ impl Service for Weighted {
         Err(NoServer::Unavailable)
     }
 
-    fn find(&self, address: SocketAddr) -> Option<Server> {
-        self.children.iter().find_map(|child| child.find(address))
+    fn find(&self, id: ServerId) -> Option<Server> {
+        self.children.iter().find_map(|child| child.find(id))
     }
 
     fn unresolved_names(&self, names: &mut Vec<Name>) {
@@ -278,7 +299,7 @@ mod tests {
     }
 
     fn server(service: &Arc<dyn Service>, port: u16) -> Server {
-        service.find(format!("[::1]:{port}").parse().unwrap()).unwrap()
+        service.find(ServerId::new(format!("[::1]:{port}").parse().unwrap(), None)).unwrap()
     }
 
     /// The ports that so many sessions get.
@@ -320,7 +341,7 @@ mod tests {
             assert!(picks(&service, 4).contains(&1), "that is too little evidence");
             leave_unanswered(1);
             assert_eq!(picks(&service, 4), [2; 4]);
-            let last = service.pick(Candidates::All, &[other.address()]).unwrap();
+            let last = service.pick(Candidates::All, &[other.id()]).unwrap();
             assert_eq!(last.address(), silent.address());
         }
     }

@@ -1,4 +1,4 @@
-//! A session's socket to one server. It sends the client's datagrams, and forwards the replies.
+//! A session's socket or tunnel to one server. It sends the client's datagrams, and forwards the replies.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _};
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_udp::{Lease, Server};
+use pontoon_udp::{Lease, Server, Tunnel};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -40,32 +40,46 @@ pub(super) struct Link {
     pub(super) silence: Silence,
     /// Kept until a reply arrives, for another server in case that this one refuses it.
     pub(super) last_sent: Option<Datagram>,
-    socket: UdpSocket,
-    overflows: Overflows,
+    channel: Channel,
     listener: Arc<Listener>,
     client: Client,
     _lease: Lease,
 }
 
+enum Channel {
+    Direct(UdpSocket, Overflows),
+    Relayed(Box<Tunnel>),
+}
+
+impl Channel {
+    fn direct(address: SocketAddr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking(), None)?;
+        enlarge_session(&socket);
+        socket.connect(&address.into())?;
+        let socket = UdpSocket::from_std(socket.into())?;
+        let overflows = Overflows::new(&socket);
+        Ok(Self::Direct(socket, overflows))
+    }
+}
+
 impl Link {
-    pub(super) fn open(
+    pub(super) async fn open(
         server: &Server,
         address: SocketAddr,
         listener: &Arc<Listener>,
         client: Client,
     ) -> io::Result<Self> {
         let lease = server.lease()?;
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking(), None)?;
-        enlarge_session(&socket);
-        socket.connect(&address.into())?;
-        let socket = UdpSocket::from_std(socket.into())?;
+        let channel = match server.open_tunnel(address).await? {
+            Some(tunnel) => Channel::Relayed(tunnel),
+            None => Channel::direct(address)?,
+        };
         let link = Self {
             server: server.clone(),
             address,
             silence: Silence::default(),
             last_sent: None,
-            overflows: Overflows::new(&socket),
-            socket,
+            channel,
             listener: listener.clone(),
             client,
             _lease: lease,
@@ -77,24 +91,31 @@ impl Link {
     /// "Host unreachable" is the only sign that a one-way server's machine is down. It may be transient, so it must not end a
     /// dialog.
     fn report_soft_errors(&self, is_enabled: bool) {
+        let Channel::Direct(socket, _) = &self.channel else { return };
         let (level, option) = match self.address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_RECVERR),
             SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVERR),
         };
-        drop(set_option(&self.socket, level, option, is_enabled.into()));
+        drop(set_option(socket, level, option, is_enabled.into()));
     }
 
-    /// Bypasses tokio, which does not know yet that a new socket is writable.
-    pub(super) fn try_send(&self, bytes: &[u8]) -> io::Result<()> {
-        SockRef::from(&self.socket).send(bytes).map(drop)
+    /// Sends a datagram once, without counting a failure.
+    pub(super) async fn send_once(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.channel {
+            // Bypasses tokio, which does not know yet that a new socket is writable.
+            Channel::Direct(socket, _) => SockRef::from(&*socket).send(bytes).map(drop),
+            Channel::Relayed(tunnel) => Box::pin(tunnel.send(bytes))
+                .await
+                .map_err(|error| io::Error::new(ErrorKind::ConnectionRefused, error)),
+        }
     }
 
     /// Sends a datagram, or counts it as dropped, and returns whether it was sent. An error is the server's refusal of an
     /// earlier one, and leaves this one to the caller.
-    pub(super) async fn send(&self, bytes: &[u8]) -> io::Result<bool> {
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let mut deadline = None;
         loop {
-            let Err(error) = self.try_send(bytes) else { return Ok(true) };
+            let Err(error) = self.send_once(bytes).await else { return Ok(true) };
             if is_refusal(&error) {
                 return Err(error);
             }
@@ -113,10 +134,11 @@ impl Link {
     }
 
     /// Waits for a reply or an error, and forever without a link.
-    pub(super) async fn readable(link: Option<&Self>) {
-        match link {
-            Some(link) if link.socket.ready(INCOMING).await.is_ok() => {}
-            _ => std::future::pending().await,
+    pub(super) async fn readable(link: Option<&mut Self>) {
+        match link.map(|link| &mut link.channel) {
+            Some(Channel::Direct(socket, _)) if socket.ready(INCOMING).await.is_ok() => {}
+            Some(Channel::Relayed(tunnel)) => tunnel.readable().await,
+            Some(Channel::Direct(..)) | None => std::future::pending().await,
         }
     }
 
@@ -152,17 +174,24 @@ impl Link {
 
     /// `try_io` takes one interest at a time. No event can be missed meanwhile, because this thread is the one that polls.
     fn clear_readiness(&self) {
+        let Channel::Direct(socket, _) = &self.channel else { return };
         for interest in [Interest::READABLE, Interest::ERROR] {
-            drop(self.socket.try_io(interest, || Err::<(), _>(ErrorKind::WouldBlock.into())));
+            drop(socket.try_io(interest, || Err::<(), _>(ErrorKind::WouldBlock.into())));
         }
     }
 
     /// Returns the reply if the client's socket has no room for it.
-    fn forward_reply(&self) -> io::Result<Option<Vec<u8>>> {
+    fn forward_reply(&mut self) -> io::Result<Option<Vec<u8>>> {
         let forward = |buffer: &RefCell<Vec<u8>>| {
             let mut buffer = buffer.borrow_mut();
-            let count = (&*SockRef::from(&self.socket)).read(&mut buffer)?;
-            self.listener.core.drops.add(Reason::SocketBuffer, self.overflows.after_read(count));
+            let count = match &mut self.channel {
+                Channel::Direct(socket, overflows) => {
+                    let count = (&*SockRef::from(&*socket)).read(&mut buffer)?;
+                    self.listener.core.drops.add(Reason::SocketBuffer, overflows.after_read(count));
+                    count
+                }
+                Channel::Relayed(tunnel) => tunnel.try_receive(&mut buffer)?,
+            };
             let bytes = buffer.get(..count).unwrap_or_default();
             match self.listener.socket.try_send(bytes, self.client) {
                 Ok(()) => {}
@@ -212,9 +241,7 @@ impl Drop for Link {
 
 /// Whether the server, or the network on its behalf, has rejected a datagram.
 fn is_refusal(error: &io::Error) -> bool {
-    use libc::{EACCES, ECONNREFUSED, EHOSTDOWN, EHOSTUNREACH, ENETUNREACH};
-    matches!(
-        error.raw_os_error(),
-        Some(ECONNREFUSED | EHOSTUNREACH | EHOSTDOWN | ENETUNREACH | EACCES)
-    )
+    use libc::{EACCES, EHOSTDOWN, EHOSTUNREACH, ENETUNREACH};
+    error.kind() == ErrorKind::ConnectionRefused
+        || matches!(error.raw_os_error(), Some(EHOSTUNREACH | EHOSTDOWN | ENETUNREACH | EACCES))
 }

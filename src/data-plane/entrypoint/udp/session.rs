@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_udp::{Candidates, Route, Server, is_local_error};
+use pontoon_udp::{Candidates, Route, Server, ServerId, is_local_error};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
@@ -25,6 +25,8 @@ use crate::drops::Reason;
 const SEND_BATCH: usize = 4 * RECEIVE_BATCH;
 /// How often a session that sends checks that the service still has its server.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often it checks that a container still has the server's address.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a dialog may continue with a server that was removed.
 const DRAIN_GRACE: Duration = Duration::from_secs(3);
 
@@ -38,11 +40,12 @@ pub(super) struct Session {
     standby: Option<Link>,
     is_trial: bool,
     /// The servers that have refused the current datagram.
-    refused: Vec<SocketAddr>,
+    refused: Vec<ServerId>,
     /// When `link` was opened, until its server has been judged by it.
     unjudged_since: Option<Instant>,
     drain_until: Option<Instant>,
     next_check: Instant,
+    next_verification: Instant,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -66,13 +69,14 @@ impl Session {
             unjudged_since: None,
             drain_until: None,
             next_check: Instant::now() + CHECK_INTERVAL,
+            next_verification: Instant::now() + VERIFY_INTERVAL,
             _slot: slot,
         }
     }
 
     /// Runs until both sides have been idle for long enough, or there is no server.
     pub(super) async fn run(mut self) {
-        let idle = self.listener.core.idle;
+        let idle: Duration = self.listener.core.slot.load().options.udp.timeout.into();
         let mut active_at = Instant::now();
         let mut timer = pin!(sleep_until(active_at + idle.min(silence::TIMEOUT_MIN)));
         loop {
@@ -90,8 +94,8 @@ impl Session {
             }
             let has_reply = tokio::select! {
                 biased;
-                () = Link::readable(self.link.as_ref()) => self.receive().await,
-                () = Link::readable(self.standby.as_ref()) => self.receive_from_standby().await,
+                () = Link::readable(self.link.as_mut()) => self.receive().await,
+                () = Link::readable(self.standby.as_mut()) => self.receive_from_standby().await,
                 () = self.queue.filled.notified() => false,
                 () = &mut timer => {
                     let now = Instant::now();
@@ -112,7 +116,16 @@ impl Session {
     }
 
     async fn send_queued(&mut self) {
-        self.follow_service(Instant::now());
+        let now = Instant::now();
+        self.follow_service(now);
+        if now >= self.next_verification {
+            self.next_verification = now + VERIFY_INTERVAL;
+            if let Some(link) = &self.link
+                && link.server.verify().await.is_err()
+            {
+                self.link = None;
+            }
+        }
         for _ in 0..SEND_BATCH {
             let Some(datagram) = self.queue.pop() else { return };
             if self.link.is_none()
@@ -141,13 +154,13 @@ impl Session {
                 let copy = link.silence.record_sent(now).then(|| datagram.bytes.clone());
                 link.last_sent = Some(datagram).filter(Datagram::may_be_kept);
                 if let Some(copy) = copy {
-                    self.start_trial(&copy, now);
+                    Box::pin(self.start_trial(&copy, now)).await;
                 }
             }
             Ok(false) => {}
             Err(error) => {
                 self.queue.push_front(datagram);
-                self.fail_over(&error);
+                Box::pin(self.fail_over(&error)).await;
             }
         }
     }
@@ -163,7 +176,7 @@ impl Session {
             self.route = route;
         }
         let Some(link) = &mut self.link else { return };
-        if let Some(server) = self.route.service.find(link.server.address()) {
+        if let Some(server) = self.route.service.find(link.server.id()) {
             link.server = server;
             self.drain_until = None;
             return;
@@ -178,7 +191,7 @@ impl Session {
     /// Opens a link to a server that has not refused the current datagram.
     async fn connect(&mut self) -> Result<(), Reason> {
         while let Some(server) = self.route.choose(&self.refused).await {
-            match self.open(&server, server.address()) {
+            match self.open(&server, server.address()).await {
                 Ok(link) => {
                     self.adopt(link);
                     return Ok(());
@@ -190,8 +203,8 @@ impl Session {
         Err(if self.refused.is_empty() { Reason::NoServer } else { Reason::Refused })
     }
 
-    fn open(&self, server: &Server, address: SocketAddr) -> io::Result<Link> {
-        Link::open(server, address, &self.listener, self.client)
+    async fn open(&self, server: &Server, address: SocketAddr) -> io::Result<Link> {
+        Link::open(server, address, &self.listener, self.client).await
     }
 
     fn adopt(&mut self, link: Link) {
@@ -201,7 +214,7 @@ impl Session {
     }
 
     /// Leaves a server that has refused a datagram. The last one provably was not processed, so the next server gets it.
-    fn fail_over(&mut self, error: &io::Error) {
+    async fn fail_over(&mut self, error: &io::Error) {
         let Some(mut link) = self.link.take() else { return };
         match link.last_sent.take() {
             Some(datagram) => self.queue.push_front(datagram),
@@ -209,15 +222,17 @@ impl Session {
         }
         self.is_trial = false;
         let fallback = link.server.fallback().filter(|address| *address != link.address);
-        match fallback.and_then(|address| self.open(&link.server, address).ok()) {
-            Some(link) => self.adopt(link),
-            None => self.record_refusal(&link.server, error),
+        if let Some(address) = fallback
+            && let Ok(link) = self.open(&link.server, address).await
+        {
+            return self.adopt(link);
         }
+        self.record_refusal(&link.server, error);
     }
 
     fn record_refusal(&mut self, server: &Server, error: &io::Error) {
         server.record_refusal(error);
-        self.refused.push(server.address());
+        self.refused.push(server.id());
     }
 
     async fn receive(&mut self) -> bool {
@@ -232,7 +247,7 @@ impl Session {
                 true
             }
             Err(error) => {
-                self.fail_over(&error);
+                Box::pin(self.fail_over(&error)).await;
                 false
             }
         }
@@ -257,18 +272,18 @@ impl Session {
         has_reply
     }
 
-    fn start_trial(&mut self, bytes: &[u8], now: Instant) {
+    async fn start_trial(&mut self, bytes: &[u8], now: Instant) {
         let (Some(link), service) = (&self.link, &self.route.service) else { return };
         let serves_others =
             link.server.last_reply().is_some_and(|reply| now < reply + silence::TIMEOUT_MIN);
         if serves_others || service.last_reply().is_none() {
             return;
         }
-        let Ok(server) = service.pick(Candidates::Working, &[link.server.address()]) else {
+        let Ok(server) = service.pick(Candidates::Working, &[link.server.id()]) else {
             return;
         };
-        if let Ok(trial) = self.open(&server, server.address())
-            && trial.try_send(bytes).is_ok()
+        if let Ok(mut trial) = self.open(&server, server.address()).await
+            && trial.send_once(bytes).await.is_ok()
         {
             self.standby = Some(trial);
             self.is_trial = true;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pontoon_base::clock;
 use pontoon_http::attempts::{Attempt, Attempts};
 use pontoon_http::url::{host_of, without_secrets};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Summary;
@@ -15,10 +16,12 @@ use crate::Summary;
 const TEXT_BYTES_MAX: usize = 512;
 
 /// A request that has ended. Peers exchange it as JSON, so new fields need a default.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Entry {
     /// When it ended, in microseconds since 1970.
+    // Only peers exchange it; the API has `time` instead.
+    #[schemars(skip)]
     pub time_us: u64,
     pub entry_point: Arc<str>,
     pub client: IpAddr,
@@ -30,6 +33,9 @@ pub struct Entry {
     pub service: Option<Arc<str>>,
     /// The URL of the server that was tried last.
     pub server: Option<String>,
+    /// The peer that has relayed the connection to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub via: Option<Arc<str>>,
     /// The middleware that has responded itself.
     pub middleware: Option<Arc<str>>,
     /// See [`pontoon_http::FailureKind`].
@@ -45,7 +51,8 @@ pub struct Entry {
     pub response_bytes: u64,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RequestAttempt")]
 pub struct AttemptEntry {
     pub address: Arc<str>,
     /// A status, or why there was no response.
@@ -76,6 +83,7 @@ impl Entry {
             router: summary.router.cloned(),
             service: summary.service.filter(|name| !name.is_empty()).cloned(),
             server: summary.server_url.map(|url| without_secrets(url)),
+            via: summary.via.cloned(),
             middleware: summary.failure.and_then(|failure| failure.middleware.clone()),
             reason: summary.failure.map(|failure| failure.kind.as_str().to_owned()),
             message: summary.failure.map(|failure| cut(&failure.message)),

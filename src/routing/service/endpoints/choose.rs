@@ -140,11 +140,16 @@ impl<U: Upstream> Endpoints<U> {
             return self.admit(home, affinity).ok_or(Unavailable::Busy);
         }
         let random = LazyCell::new(rand::random::<f64>);
-        let preferred = self.picker.pick(self.all(), affinity.client, |endpoint| {
+        let is_usable = |endpoint: &Endpoint<U>| {
             self.is_candidate(endpoint, Tier::Healthy, tried)
                 && self.has_room(endpoint)
                 && !self.is_lagging(endpoint)
                 && self.reduced_share(endpoint, Instant::now).is_none_or(|share| *random < share)
+        };
+        let stays_local = self.policy().prefers_local
+            && self.all().iter().any(|it| it.is_preferred && is_usable(it));
+        let preferred = self.picker.pick(self.all(), affinity.client, |endpoint| {
+            (!stays_local || endpoint.is_preferred) && is_usable(endpoint)
         });
         if let Some(choice) = preferred.and_then(|endpoint| self.admit(endpoint, affinity)) {
             return Ok(choice);

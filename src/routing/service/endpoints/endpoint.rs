@@ -4,12 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pontoon_http::outcomes::Outcomes;
+use pontoon_upstream::peer::Path;
 use pontoon_upstream::resolver::Target;
 use tokio::time::Instant;
 
+use super::Upstream;
 use crate::balancer::Load;
 use crate::cooldown::Cooldown;
-use crate::health::{Ejection, Health};
+use crate::health::{Ejection, Health, ProbeResult};
 use crate::state::{AddressStatus, AdminState, ServerStatus, State};
 
 /// Clones share their state.
@@ -27,6 +29,10 @@ pub struct Endpoint<U> {
     /// Its server has SRV targets that take precedence.
     pub(super) is_backup: bool,
     pub(super) is_fenced: bool,
+    /// It is on this machine, and its service prefers those.
+    pub(super) is_preferred: bool,
+    /// Its path, if only other peers own it.
+    pub(super) remote: Option<Path>,
     pub(crate) added: Instant,
     pub(super) admin: Arc<AdminState>,
     pub(crate) health: Arc<Health>,
@@ -84,12 +90,22 @@ impl<U> Endpoint<U> {
         self.target().map_or(0, |target| target.priority)
     }
 
+    /// Whether no peer that could relay to it responds.
+    #[inline]
+    pub fn has_lost_owner(&self) -> bool {
+        self.remote
+            .as_ref()
+            .is_some_and(|path| path.remote_owners().iter().all(|peer| peer.is_lost()))
+    }
+
+    #[inline]
+    pub(super) fn is_down(&self) -> bool {
+        self.health.is_down() || self.has_lost_owner()
+    }
+
     /// Whether it may get requests without a session, at least as a last resort.
     pub(crate) fn accepts_new_sessions(&self) -> bool {
-        self.weight > 0
-            && !self.is_fenced
-            && self.admin.accepts_new_sessions()
-            && !self.health.is_down()
+        self.weight > 0 && !self.is_fenced && self.admin.accepts_new_sessions() && !self.is_down()
     }
 
     /// Whether it can be relied on to take the requests of another endpoint.
@@ -106,7 +122,7 @@ impl<U> Endpoint<U> {
         self.weight > 0
             && self.admin.keeps_sessions()
             && !is_gone
-            && !self.health.is_down()
+            && !self.is_down()
             && self.health.ejection() != Some(Ejection::Responses)
     }
 
@@ -130,18 +146,28 @@ impl<U> Endpoint<U> {
 }
 
 /// A server is healthy while one of its `endpoints` is.
-pub(super) fn server_status<U>(endpoints: &[Endpoint<U>]) -> Option<ServerStatus> {
-    let healthy = endpoints.iter().find(|endpoint| endpoint.health.is_up());
+pub(super) fn server_status<U: Upstream>(endpoints: &[Endpoint<U>]) -> Option<ServerStatus> {
+    let healthy =
+        endpoints.iter().find(|endpoint| endpoint.health.is_up() && !endpoint.has_lost_owner());
     let shown = healthy.or(endpoints.first())?;
     let addresses = endpoints.iter().filter_map(|endpoint| {
         let (healthy, checked) = (endpoint.health.is_up(), endpoint.health.checked());
         Some(AddressStatus { address: endpoint.address()?, healthy, checked })
     });
+    let via = shown.upstream.path().and_then(Path::via);
+    let loss = via.as_ref().and_then(|peer| {
+        let since = peer.lost_since()?;
+        Some(ProbeResult {
+            said: format!("its owner, the peer {}, is unreachable", peer.name()).into(),
+            since,
+        })
+    });
     Some(ServerStatus {
         server: shown.server.clone(),
         healthy: healthy.is_some(),
         state: shown.admin_state(),
-        checked: shown.health.checked(),
+        checked: loss.or_else(|| shown.health.checked()),
+        via: via.map(|peer| peer.name().clone()),
         addresses: addresses.collect(),
     })
 }

@@ -7,6 +7,7 @@
 mod choose;
 mod endpoint;
 mod outcome;
+mod paths;
 mod picker;
 mod queue;
 mod share;
@@ -15,6 +16,7 @@ mod snapshot;
 mod tests;
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use futures_util::future::{BoxFuture, join_all, pending, select_all};
 use parking_lot::Mutex;
 use pontoon_base::core_local::Local;
 use pontoon_http::outcomes::Subject;
+use pontoon_upstream::peer::{Path, without_owner};
 use pontoon_upstream::resolver::{Name, Resolution, Target};
 use tokio::time::{Instant, timeout_at};
 
@@ -34,6 +37,7 @@ use crate::timestamp::Timestamp;
 pub use crate::balancer::Strategy;
 pub use choose::{Affinity, Choice, Ticket, Tried, Unavailable, Wait};
 pub use endpoint::Endpoint;
+pub use paths::{Paths, ServerPath};
 pub use queue::{Limit, Permit, QueueStatus, queue_statuses};
 pub use snapshot::Endpoints;
 
@@ -48,6 +52,16 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     /// This upstream at one address of its name.
     #[must_use]
     fn bind(&self, target: &Target) -> Self;
+
+    /// `None` if it is always dialed directly.
+    fn path(&self) -> Option<&Path> {
+        None
+    }
+
+    /// `None` for a Unix socket, or a name without an address.
+    fn socket_address(&self) -> Option<SocketAddr> {
+        None
+    }
 
     /// How the list of problems names a server.
     fn subject(service: Arc<str>, server: Arc<str>) -> Subject;
@@ -78,6 +92,7 @@ pub struct Policy {
     pub passive: Option<Passive>,
     pub limit: Option<Limit>,
     pub slow_start: Option<Duration>,
+    pub prefers_local: bool,
 }
 
 impl Policy {
@@ -207,15 +222,23 @@ impl<U: Upstream> EndpointSet<U> {
         self.checker.iter().cloned().collect()
     }
 
+    pub fn paths(&self) -> Arc<dyn Paths> {
+        self.latest.clone()
+    }
+
     /// One for each configured server.
     pub fn statuses(&self) -> Vec<ServerStatus> {
         self.peek().by_server().filter_map(endpoint::server_status).collect()
     }
 
-    /// Applies an administrative state to all present and future addresses of a server.
+    /// Applies an administrative state to all present and future addresses of a server. A name without an owner stands for all owners.
     pub fn set_state(&self, server: &str, state: State) {
         let endpoints = self.latest.snapshot.load();
-        let named = || endpoints.all().iter().filter(|endpoint| **endpoint.server() == *server);
+        let named = || {
+            endpoints.all().iter().filter(|endpoint| {
+                **endpoint.server() == *server || without_owner(endpoint.server()) == server
+            })
+        };
         if state == State::Ready {
             let returning = named().filter(|endpoint| endpoint.admin_state() != state);
             returning.for_each(|endpoint| endpoint.health.started.set(Instant::now()));

@@ -7,6 +7,7 @@ use pontoon_upstream::resolver::{Name, Resolution, Target};
 use tokio::time::Instant;
 
 use super::endpoint::{Endpoint, Location};
+use super::paths::is_local;
 use super::picker::Picker;
 use super::{Config, Policy, Server, Strategy, Upstream};
 use crate::balancer::configured_weight;
@@ -131,9 +132,12 @@ impl<'a, U: Upstream> Builder<'a, U> {
         let unbound = if resolution.is_some() { Location::Unresolved } else { Location::Literal };
         for target in targets.iter().map(Some).chain(targets.is_empty().then_some(None)) {
             let id = |target: &Target| format!("{}#{}", server.name, target.address).into();
+            let upstream = target
+                .map_or_else(|| server.upstream.clone(), |target| server.upstream.bind(target));
             self.push(Endpoint {
-                upstream: target
-                    .map_or_else(|| server.upstream.clone(), |target| server.upstream.bind(target)),
+                is_preferred: self.policy.prefers_local && is_local(&upstream),
+                remote: upstream.path().filter(|path| !path.remote_owners().is_empty()).cloned(),
+                upstream,
                 server: server.name.clone(),
                 id: target.map_or_else(|| server.name.clone(), id),
                 location: target.copied().map_or(unbound, Location::Resolved),

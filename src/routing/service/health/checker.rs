@@ -33,6 +33,11 @@ const FIRST_PROBE_GRACE: Duration = Duration::from_millis(500);
 pub trait Probe: Send + Sync {
     /// Probes once, at `target` if the server has a name. The error is the reason why it is unhealthy.
     async fn check(&self, target: Option<&Target>) -> Result<(), ProbeError>;
+
+    /// The port that it connects to, if that may differ from the server's.
+    fn port(&self) -> Option<u16> {
+        None
+    }
 }
 
 /// Why a probe has found its server unhealthy.
@@ -82,9 +87,16 @@ pub(super) struct Progress {
     state: Mutex<ProbeState>,
     is_expedited: AtomicBool,
     expedited: Notify,
+    /// When the path to the endpoint last changed.
+    restarted: crate::timestamp::Timestamp,
 }
 
 impl Progress {
+    pub(super) fn restart(&self) {
+        self.restarted.set(Instant::now());
+        self.expedited.notify_one();
+    }
+
     /// Requests the next probe early.
     pub(super) fn expedite(&self) {
         self.is_expedited.store(true, Relaxed);
@@ -155,7 +167,9 @@ impl Schedule {
         let interval = if health.is_up() { self.interval } else { self.unhealthy_interval };
         // A server that starts together with the proxy must not stay down for a whole interval.
         let is_starting = !state.has_passed && latest - first < self.interval;
-        let is_urgent = is_starting || health.progress.is_expedited.load(Relaxed);
+        let has_new_path = !health.is_up()
+            && health.progress.restarted.get().is_some_and(|at| latest < at + self.interval);
+        let is_urgent = is_starting || has_new_path || health.progress.is_expedited.load(Relaxed);
         Some(latest + if is_urgent { interval.min(SHORT_INTERVAL) } else { interval })
     }
 }

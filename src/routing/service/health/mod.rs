@@ -79,6 +79,12 @@ impl Health {
         self.is_down.swap(!up, Relaxed) == up
     }
 
+    /// Probes at short intervals, as after a start: what has failed was the path and not the server.
+    pub(crate) fn recheck(&self) {
+        self.failures.clear();
+        self.progress.restart();
+    }
+
     /// Counts a probe. True if it agrees with the state, or is the last of the `needed` in a row that change it.
     fn is_confirmed(&self, up: bool, needed: u32) -> bool {
         self.is_up() == up || self.contrary.fetch_add(1, Relaxed) + 1 >= needed

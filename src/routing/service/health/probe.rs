@@ -88,6 +88,10 @@ impl HttpProbe {
         })
     }
 
+    pub(crate) fn with_path(self, path: Option<&upstream::peer::Path>) -> Self {
+        Self { server: self.server.with_path(path), ..self }
+    }
+
     async fn run(&self, target: Option<&Target>) -> Result<(), ProbeError> {
         let (request, timeout) = (self.request(), self.timeout);
         let bound = target.map(|Target { address, .. }| {
@@ -131,6 +135,10 @@ impl HttpProbe {
 
 #[async_trait]
 impl Probe for HttpProbe {
+    fn port(&self) -> Option<u16> {
+        self.port
+    }
+
     async fn check(&self, target: Option<&Target>) -> Result<(), ProbeError> {
         self.run(target).await
     }

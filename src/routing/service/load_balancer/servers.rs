@@ -3,11 +3,13 @@
 //! Differs: a server whose URL cannot be used gets no requests, and the service has a warning; Traefik answers 500 or 502
 //! whenever it is that server's turn. Without any other server, the answer is 502.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pontoon_http::outcomes::Subject;
 use pontoon_upstream as upstream;
 use pontoon_upstream::descriptors::Account;
+use pontoon_upstream::peer::{Path, Placement};
 use pontoon_upstream::resolver::{Name, Target};
 
 use crate::endpoints::{Server, Upstream};
@@ -20,6 +22,14 @@ impl Upstream for upstream::Server {
 
     fn bind(&self, target: &Target) -> Self {
         self.bound_to(target.address)
+    }
+
+    fn path(&self) -> Option<&Path> {
+        Self::path(self)
+    }
+
+    fn socket_address(&self) -> Option<SocketAddr> {
+        Self::socket_address(self)
     }
 
     fn subject(service: Arc<str>, server: Arc<str>) -> Subject {
@@ -50,7 +60,10 @@ pub(super) fn parse(
     let (mut usable, mut unusable) = (Vec::with_capacity(options.servers.len()), Vec::new());
     for server in &options.servers {
         let (url, transport) = (&server.url, transport.clone());
-        match upstream::Server::for_service(url, server.preserve_path, pass_host, transport) {
+        let placement =
+            Placement { owner: server.owner.as_ref(), fallback: options.relay_fallback };
+        let parsed = upstream::Server::for_service(url, server.preserve_path, pass_host, transport);
+        match parsed.and_then(|upstream| upstream.placed(placement)) {
             Ok(upstream) => usable.push(Server {
                 weight: server.weight,
                 fenced: server.fenced,

@@ -3,6 +3,7 @@
 //! A session names its server's URL, as in Traefik, unless the server has several addresses; then it names the URL and an
 //! address. Both forms are always understood, so a session stays where it is when a name gains or loses other addresses.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue};
@@ -160,7 +161,22 @@ fn entries(endpoints: &Endpoints) -> Box<[Entry]> {
             });
         }
     }
-    entries.into_iter().chain(aliases).collect()
+    entries.into_iter().chain(aliases).chain(ownerless_aliases(endpoints)).collect()
+}
+
+/// For sessions that Traefik or an earlier release has bound to a bare URL, if only one machine has that.
+fn ownerless_aliases(endpoints: &Endpoints) -> Vec<Entry> {
+    let mut by_url: BTreeMap<&str, Option<usize>> = BTreeMap::new();
+    for endpoint in endpoints.all() {
+        let url = crate::without_owner(endpoint.server());
+        if url != &**endpoint.server() {
+            by_url.entry(url).and_modify(|only| *only = None).or_insert(Some(endpoint.index));
+        }
+    }
+    let aliases = by_url.into_iter().filter_map(|(url, only)| {
+        Some(Entry { name: url.into(), endpoint: only?, is_ambiguous: true })
+    });
+    aliases.collect()
 }
 
 /// The endpoint of sessions that name only the server. Among equally old ones it is the first, on every peer.

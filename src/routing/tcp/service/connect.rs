@@ -1,6 +1,7 @@
 //! Connects to the first endpoint that accepts, trying each at most once.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use pontoon_service::endpoints::{
     Affinity, Choice, Endpoint, EndpointSet, Endpoints, Permit, Ticket, Unavailable, Upstream, Wait,
 };
 use pontoon_upstream::hedged_connect::race_with_delay;
+use pontoon_upstream::peer::Path;
 use pontoon_upstream::resolver::{Name, Target};
 use pontoon_upstream::{Dial, ServerStream, StreamServer, descriptors};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -34,6 +36,14 @@ impl Upstream for TcpServer {
 
     fn bind(&self, target: &Target) -> Self {
         Self(self.0.bound_to(target.address))
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.0.path()
+    }
+
+    fn socket_address(&self) -> Option<SocketAddr> {
+        self.0.socket_address()
     }
 
     fn subject(service: Arc<str>, address: Arc<str>) -> Subject {

@@ -73,6 +73,10 @@ impl TcpProbe {
         })
     }
 
+    pub(super) fn with_path(self, path: Option<&upstream::peer::Path>) -> Self {
+        Self { upstream: self.upstream.with_path(path), ..self }
+    }
+
     async fn run(&self, upstream: &StreamServer) -> Result<(), ProbeError> {
         let mut stream = upstream.connect(&self.header).await?;
         stream.write_all(self.send.as_bytes()).await?;
@@ -88,6 +92,10 @@ impl TcpProbe {
 
 #[async_trait]
 impl Probe for TcpProbe {
+    fn port(&self) -> Option<u16> {
+        self.port
+    }
+
     async fn check(&self, target: Option<&Target>) -> Result<(), ProbeError> {
         let bound = target.map(|target| {
             let mut address = target.address;

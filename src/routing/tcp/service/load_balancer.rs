@@ -12,11 +12,12 @@ use async_trait::async_trait;
 use pontoon_base::log_throttle;
 use pontoon_config::value;
 use pontoon_http::linger;
-use pontoon_service::endpoints::{EndpointSet, Policy, Server};
+use pontoon_service::endpoints::{EndpointSet, Paths, Policy, Server};
 use pontoon_service::health::Checker;
 use pontoon_service::{Concurrency, ServerStatus, State};
 use pontoon_upstream::StreamServer;
 use pontoon_upstream::descriptors::Account;
+use pontoon_upstream::peer::Placement;
 use pontoon_upstream::relay::copy_bidirectional;
 use tracing::warn;
 
@@ -61,14 +62,15 @@ impl LoadBalancer {
         let account = Account::of_service(&format!("tcp/{name}"));
         let mut servers = Vec::new();
         for configured in order {
-            let options::Server { address, tls } = configured;
+            let options::Server { address, tls, owner } = configured;
+            let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let upstream = StreamServer::new(address, None, *tls, transport.stream.clone())
                 .map_err(|error| health::bad_server(address, &error))?;
-            let upstream = TcpServer(upstream.charged_to(account.clone()));
-            let mut server = Server::new(address.as_str().into(), upstream);
+            let upstream = TcpServer(upstream.placed(placement).charged_to(account.clone()));
+            let mut server = Server::new(configured.name().into(), upstream);
             if let (Some(check), Some(schedule)) = (check, &schedule) {
                 let probe = TcpProbe::new(check, schedule.timeout, configured, transport, header)?;
-                server.probe = Some(Arc::new(probe));
+                server.probe = Some(Arc::new(probe.with_path(server.upstream.0.path())));
             }
             servers.push(server);
         }
@@ -79,6 +81,7 @@ impl LoadBalancer {
             schedule,
             limit: options.concurrency.as_ref().and_then(Concurrency::limit),
             slow_start: options.slow_start.and_then(value::Duration::positive),
+            prefers_local: options.prefer_local,
             ..Policy::default()
         };
         Ok(Self {
@@ -160,6 +163,10 @@ impl Service for LoadBalancer {
 
     fn checkers(&self) -> Vec<Arc<Checker>> {
         self.endpoints.checkers()
+    }
+
+    fn paths(&self) -> Option<Arc<dyn Paths>> {
+        Some(self.endpoints.paths())
     }
 
     fn as_any(&self) -> &dyn Any {

@@ -13,6 +13,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use pontoon_config::reason::Reason;
+use pontoon_service::endpoints::Paths;
 use pontoon_service::health::Checker;
 use pontoon_service::{ServerStatus, State};
 
@@ -34,6 +35,11 @@ pub trait Service: Handler {
 
     /// Active checks of its own servers, to be run while the service is in the plan.
     fn checkers(&self) -> Vec<Arc<Checker>>;
+
+    /// How this peer reaches its own servers, if it has any.
+    fn paths(&self) -> Option<Arc<dyn Paths>> {
+        None
+    }
 
     /// The service itself, for the one that replaces it.
     fn as_any(&self) -> &dyn Any;

@@ -6,6 +6,7 @@
 use std::os::fd::RawFd;
 use std::time::Duration;
 
+use pontoon_upstream::peer::sockets::tcp_info;
 use tokio::time::sleep;
 
 /// Keep-alive intervals without an acknowledgment after which a server is dead.
@@ -29,17 +30,4 @@ pub(super) async fn until_dead(socket: RawFd, keep_alive: Duration) {
             return;
         }
     }
-}
-
-#[expect(unsafe_code, reason = "no library reads TCP_INFO")]
-fn tcp_info(socket: RawFd) -> Option<libc::tcp_info> {
-    // SAFETY: it consists of integers.
-    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let mut size = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
-    let buffer = (&raw mut info).cast();
-    // SAFETY: the kernel writes at most `size` bytes to `info`, and does not change the socket.
-    let result = unsafe {
-        libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut size)
-    };
-    (result == 0).then_some(info)
 }
