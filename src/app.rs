@@ -1,67 +1,65 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
 pub(crate) mod allocator;
+mod components;
 mod control_plane;
 mod crowdsec;
 mod features;
+pub(crate) mod handover;
+mod leader_work;
 mod limits;
 pub(crate) mod liveness;
 mod ports;
 mod presence;
 mod quic_resets;
+mod relay;
+mod running;
 mod services;
 mod settings;
 mod shutdown;
 pub(crate) mod socket;
 mod sources;
-mod startup_changes;
+mod startup_file;
 pub(crate) mod systemd;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use pontoon_api::parts::DeferredSettings;
 use pontoon_api::ping::Draining;
-use pontoon_api::{ControlPlane, calls};
+use pontoon_api::{Reloader, calls};
 use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
 use pontoon_compile::{Compiled, Settings};
 use pontoon_control as control;
 use pontoon_control::documents::Store;
-use pontoon_control::leadership::handover::Dependencies;
-use pontoon_control::leadership::leader::{self, Duty};
-use pontoon_control::membership::members::Members;
 use pontoon_control::monitoring::metrics::MetricsSource;
 use pontoon_control::plan::follow::{self, Follower};
-use pontoon_control::providers::orphaned_documents::{self, OrphanCollector};
-use pontoon_control::tls::acme::{ChallengeResponses, Resolvers};
-use pontoon_control::tls::ocsp::Stapler;
-use pontoon_control::tls::tickets;
-use pontoon_entrypoint::host_resolver::HostResolver;
-use pontoon_entrypoint::{self as entrypoint, Bound};
-use pontoon_http::SharedHandler;
-use pontoon_observe::{self as observe, Observer, Observers};
-use pontoon_plan as plan;
+use pontoon_control::tls::acme::ChallengeResponses;
+use pontoon_control::tls::{ocsp, tickets};
+use pontoon_entrypoint::{self as entrypoint, EntryPoints};
+use pontoon_observe::{self as observe, Observers};
 use pontoon_presence::helper::Helper;
 use pontoon_provider::Entries;
 use pontoon_provider::file::FileProvider;
-use pontoon_replica::challenges::Challenges;
 use pontoon_replica::sessions::Sessions;
 use pontoon_startup::{self as startup, Loaded, Startup};
 use pontoon_upstream as upstream;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::app::systemd::Manager;
+use components::{Base, Components};
 use features::Features;
+use handover::{Handover, Inherited, MainRole, Predecessor};
 use ports::Ports;
+use running::Running;
 use shutdown::{ShutdownTriggers, leave, serve_until, watch_signals};
+use startup_file::Source;
 
 pub(crate) use services::names_of_internal_services;
-
-use services::{api_of_commands, calls, internal_services, rest};
 
 pub(crate) use settings::{settings, unread_authorities};
 
@@ -78,6 +76,10 @@ const FIRST_DOCUMENT_MAX: Duration = Duration::from_secs(2);
 /// What is run.
 pub(crate) struct Start<'a> {
     pub(crate) loaded: Loaded,
+    /// Present if an upgrade has started this process.
+    pub(crate) inherited: Option<Inherited>,
+    /// The flags from which a reload loads it again; `None` where a command has generated it.
+    pub(crate) arguments: Option<&'a [String]>,
     /// Dynamic configuration that came with the command, in the place of files.
     pub(crate) routes: Option<Entries>,
     /// Called once all is served.
@@ -93,8 +95,11 @@ pub(crate) struct Started<'a> {
 }
 
 /// Runs the proxy until it is told to end.
-pub(crate) fn run(start: Start<'_>) -> Result<()> {
-    let helper = presence::spawn_helper(&start.loaded.startup)?;
+pub(crate) fn run(mut start: Start<'_>) -> Result<()> {
+    let helper = match &mut start.inherited {
+        Some(inherited) => inherited.adopt_helper(&start.loaded.startup)?,
+        None => presence::spawn_helper(&start.loaded.startup)?,
+    };
     allocator::keep();
     let options = start.loaded.startup.log.clone().unwrap_or_default();
     let log = observe::log::init(&options, upstream::outlet)?;
@@ -104,16 +109,7 @@ pub(crate) fn run(start: Start<'_>) -> Result<()> {
 }
 
 fn run_logged(start: Start<'_>, log: observe::log::Handle, helper: Option<Helper>) -> Result<()> {
-    let startup = &start.loaded.startup;
-    let observers = Observers::new(
-        startup.access_log.as_ref(),
-        startup.metrics.as_ref(),
-        startup.tracing.as_ref(),
-        upstream::outlet,
-    )?;
-    let is_shown = startup.api.is_some();
-    let observers = if is_shown { observers.with_traffic() } else { observers };
-    let observers = Arc::new(observers);
+    let observers = Arc::new(Observers::new(upstream::outlet)?);
     let control = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(CONTROL_THREADS)
         .thread_name("control")
@@ -126,7 +122,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle, helper: Option<Helper
         // It ends with its core, after the last connection.
         Group::new(core.clone()).spawn(pontoon_http::batch::run());
     }
-    let result = control.block_on(serve(start, &cores, log, observers.clone(), helper));
+    let result = control.block_on(Box::pin(serve(start, &cores, log, observers.clone(), helper)));
     cores.end();
     observers.shutdown();
     control.shutdown_timeout(CONTROL_GRACE);
@@ -134,7 +130,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle, helper: Option<Helper
 }
 
 async fn serve(
-    Start { loaded, routes, started }: Start<'_>,
+    Start { loaded, inherited, arguments, routes, started }: Start<'_>,
     cores: &Cores,
     log: observe::log::Handle,
     observers: Arc<Observers>,
@@ -142,96 +138,174 @@ async fn serve(
 ) -> Result<()> {
     let ends = watch_signals(&loaded.startup)?;
     let tasks = Group::new(tokio::runtime::Handle::current());
-    let origin = loaded.origin.clone();
-    let startup = log_startup(loaded);
-    let draining = Draining::default();
-    let plan = plan::Handle::default();
-    let store = store(&startup, routes.as_ref()).await?;
-    let limits = limits::start(&startup, &store, &tasks)?;
+    log_startup(&loaded);
+    let (startup, origin) = (Arc::new(loaded.startup), loaded.origin);
+    let source = arguments.map(|it| Source { arguments: it.to_vec(), origin: origin.clone() });
+    let (applied, current) = watch::channel(startup.clone());
+    let (draining, entry_points) = (Draining::default(), EntryPoints::default());
+    let (store, mut predecessor) =
+        Box::pin(store(&startup, routes.as_ref(), inherited, &tasks)).await?;
     let (shown, view) = follow::view();
-    let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
-    let readiness = control_plane::readiness(&startup, &store, &draining, &view);
+    relay::start(&startup, &store, &view, cores, &tasks);
+    let readiness = control_plane::readiness(&store, &draining, &view);
     let (presence, mut steering) = presence::start(&startup, &store, &readiness, helper)?;
-    let (settled, leaving) = (DeferredSettings::default(), CancellationToken::new());
     let features = Features::new(&startup, presence.clone());
+    let (reloader, reloads) = Reloader::channel();
     let inputs = control_plane::Inputs {
-        startup: &startup,
+        startup: &current,
         origin,
+        reloader,
+        listening: entry_points.listening(),
         observers: &observers,
         features: &features,
     };
     let plane = Box::pin(control_plane::start(inputs, &store, readiness, &tasks)).await?;
-    let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
-    let mut services = internal_services(&startup, &plane, more);
-    let commands = api_of_commands(&startup, &plane, &services, settled.clone());
-    services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
-    services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
-    let challenges = challenges(&startup, &mut services);
-    let settings = settings::settings_with(&startup, services, &features)?;
-    let issued = Some(control::tls::acme::served(&store, resolvers.as_deref()));
-    let settings = Arc::new(Settings { limits, issued, ..settings });
-    connect(&observers, &plane, &settings, resolvers.as_ref());
-    start_observers(&observers, log, &view, &tasks);
-    settled.get_or_init(|| Arc::downgrade(&settings));
-    follow_identity(&startup, &settings, &tasks);
-    let shared = entrypoint::Shared::new(
-        plan.clone(),
-        (!observers.is_empty()).then(|| observers.clone() as Arc<dyn Observer>),
-        observers.tracer(),
-    )
-    .with_quic_resets(store.cluster().and_then(|it| quic_resets::policy(it, &tasks)))
-    .with_model_reader(settings.model_reader)
-    .with_host_resolver(host_resolver(&startup, &tasks))
-    .with_alpn_challenges(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
-    let bound = bind(&startup, &shared)?;
-    let addresses = addresses(&bound);
-    let outputs = follow::Outputs { plan, shown, answers: ChallengeResponses::new(challenges) };
-    share_sessions(&startup, &store, &settings.sessions, &tasks).await;
+    source.iter().for_each(|source| source.watch(&plane, &tasks));
+    let base = Base { startup: applied, plane, features, observers, log, tasks: tasks.clone() };
+    let mut components = Components::new(base)?;
+    let ports = start_serving(&mut components, entry_points, shown, cores, predecessor.as_mut());
+    let ports = Box::pin(ports).await?;
+    handover::start_steering(steering.as_mut(), predecessor.as_mut()).await;
+    let (main_tasks, (upgrades, requests)) =
+        (Group::new(tokio::runtime::Handle::current()), tokio::sync::mpsc::channel(1));
+    socket::serve(components.commands.subscribe(), upgrades, &main_tasks, &tasks);
+    let addresses = addresses(&ports);
+    write_ready_file(&addresses)?;
+    started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
+    let manager = announce(cores, &main_tasks, &draining);
+    if let Some(predecessor) = &mut predecessor {
+        predecessor.finish(&startup, routes.is_some(), &store, &tasks).await;
+    }
+    let role = MainRole {
+        manager: manager.clone(),
+        tasks: main_tasks,
+        presence: presence.clone(),
+        steering,
+    };
+    let handover = Handover::new(role, predecessor, requests);
+    let leaving = components.leaving.clone();
+    let running = Running { components, ports, source, reloads };
+    let told =
+        ShutdownTriggers { ends, leaving, cluster: startup.cluster.clone(), presence, handover };
+    Box::pin(serve_until(told, running, || leave(&manager, &draining, &store), &tasks, &store))
+        .await
+}
+
+/// Applies the first configuration: binds all ports, compiles what the store holds, starts the providers, and then accepts.
+async fn start_serving<'a>(
+    components: &mut Components,
+    entry_points: EntryPoints,
+    shown: follow::ViewWriter,
+    cores: &'a Cores,
+    predecessor: Option<&mut Predecessor>,
+) -> Result<Ports<'a>> {
+    let startup = components.startup();
+    let prepared = components.prepare(startup.clone())?;
+    let bound = entry_points.prepare(&startup.entry_points, &prepared.shared)?;
+    entrypoint::warn_unused_sockets();
+    let resolvers = components.commit(prepared);
+    components.resolvers.commit(resolvers).await;
+    let Base { plane, tasks, .. } = &components.base;
+    let (store, view) = (&plane.store, &plane.readiness.view);
+    let settings = components.settings.borrow().clone();
+    start_observers(components, &settings);
+    follow_identity(&startup, &settings, tasks);
+    share_sessions(&startup, store, &settings.sessions, tasks).await;
+    let answers = ChallengeResponses::new(components.challenges.clone());
+    let outputs = follow::Outputs { plan: components.plan.clone(), shown, answers };
+    let settings = components.settings.subscribe();
     tasks.spawn(control::plan::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
     let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
     // What the store holds is served before a leader is known.
     follower.first().await;
     tasks.spawn(follower.run());
-    staple(&startup, &store, &view, &tasks);
-    let providers = start_providers(&startup, plane, resolvers, features.dependencies, &tasks);
+    let providers = start_control_loops(components);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
-        wait_for_providers(&store, &view, &providers).await;
+        wait_for_providers(store, view, &providers).await;
     }
-    let serving = bound.into_iter().map(|it| it.serve(cores)).collect::<Result<Vec<_>, _>>()?;
-    log_listening(&addresses);
-    steering.iter_mut().for_each(pontoon_presence::Service::serve);
-    socket::serve(commands, api_base_path(&startup), &tasks);
-    write_ready_file(&addresses)?;
-    started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
-    let manager = announce(cores, &tasks, &draining);
-    let serving = Ports::new(cores, shared, view, tasks.clone(), serving);
-    let told = ShutdownTriggers { ends, leaving, cluster: startup.cluster.clone(), presence };
-    serve_until(told, serving, || leave(&manager, &draining, &store), &tasks, &store).await
+    let mut ports =
+        Ports::new(cores, bound.shared().clone(), view.clone(), tasks.clone(), entry_points);
+    if let Some(predecessor) = predecessor {
+        predecessor.await_turn(&plane.readiness).await?;
+    }
+    ports.commit(bound).await?;
+    Ok(ports)
 }
 
-/// Starts what looks after logs, metrics and free memory.
-fn start_observers(
-    observers: &Arc<Observers>,
-    log: observe::log::Handle,
-    view: &follow::View,
-    tasks: &Group,
-) {
-    observers.start(&log, tasks);
-    tasks.spawn(observers.clone().run(log, tasks.stop_token()));
+/// Starts what looks after logs, metrics, problems and free memory.
+fn start_observers(components: &Components, settings: &Settings) {
+    let Base { plane, observers, log, tasks, .. } = &components.base;
+    plane.diagnosis.start(plane, components.api_settings.clone(), tasks);
+    let (features, diagnosis) = (plane.features.all.clone(), plane.diagnosis.clone());
+    let families = move || {
+        features
+            .iter()
+            .flat_map(|feature| feature.metrics())
+            .chain(diagnosis.metrics())
+            .chain(entrypoint::dropped_datagrams())
+            .collect()
+    };
+    let (view, weak) = (&plane.readiness.view, Arc::downgrade(observers));
+    observers.connect(Arc::new(MetricsSource {
+        view: view.clone(),
+        store: plane.store.clone(),
+        limits: settings.limits.clone(),
+        peer_problems: plane.peer_problems.clone(),
+        families: Box::new(families),
+        sessions: settings.sessions.clone(),
+        resolvers: components.resolvers.clone(),
+        dropped_lines: Box::new(move || weak.upgrade()?.dropped_lines()),
+    }));
+    observers.start(log, tasks);
     tasks.spawn(allocator::run(tasks.stop_token()));
     tasks.spawn(report_plans(observers.clone(), view.clone(), tasks.stop_token()));
 }
 
+/// Starts certificates, providers, the leader's duties and the reports to other peers. Returns the names of the providers.
+fn start_control_loops(components: &Components) -> Vec<&'static str> {
+    let Base { startup, plane, features, tasks, .. } = &components.base;
+    let (store, view) = (&plane.store, &plane.readiness.view);
+    tasks.spawn(ocsp::staple(startup.subscribe(), store.clone(), view.clone(), tasks.stop_token()));
+    tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
+    if let Some(cluster) = store.cluster().cloned() {
+        let readiness = plane.readiness.clone();
+        let ready = move || readiness.check().is_ok();
+        tasks.spawn(control::membership::cluster::report(
+            cluster,
+            view.clone(),
+            ready,
+            tasks.clone(),
+        ));
+    } else {
+        let keep = components.resolvers.clone().keep(tasks.stop_token());
+        tasks.spawn(store.replica().until_released(keep));
+    }
+    let mut dependencies = features.dependencies.clone();
+    dependencies.push(components.resolvers.clone());
+    components.work.start(dependencies, tasks)
+}
+
 /// Where documents are kept: with `routes`, where those came with the command.
-async fn store(startup: &Startup, routes: Option<&Entries>) -> Result<Store> {
-    let store = match &startup.cluster {
-        Some(options) => control::membership::cluster::start(options).await?.into(),
-        None => Store::alone(),
+async fn store(
+    startup: &Startup,
+    routes: Option<&Entries>,
+    inherited: Option<Inherited>,
+    tasks: &Group,
+) -> Result<(Store, Option<Predecessor>)> {
+    let (store, predecessor) = match (inherited, &startup.cluster) {
+        (Some(inherited), _) => {
+            let (store, predecessor) = inherited.open_store(startup, tasks).await?;
+            (store, Some(predecessor))
+        }
+        (None, Some(options)) => {
+            (control::membership::cluster::start(options, None).await?.into(), None)
+        }
+        (None, None) => (Store::alone(), None),
     };
     if let Some(routes) = routes {
         store.replace("file", routes).await?;
     }
-    Ok(store)
+    Ok((store, predecessor))
 }
 
 /// Tells the service manager that all is ready, and from then on that all cores go on; health checks, too, if they ask.
@@ -252,7 +326,7 @@ fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
 }
 
 /// Says where the startup configuration comes from and what of it is wrong or not built; the rest of it is followed.
-fn log_startup(loaded: Loaded) -> Startup {
+fn log_startup(loaded: &Loaded) {
     info!(from = %loaded.origin, "startup configuration loaded");
     for line in &loaded.deprecated {
         warn!("{line}");
@@ -261,28 +335,15 @@ fn log_startup(loaded: Loaded) -> Startup {
     for line in loaded.warnings.iter().chain(&loaded.unserved) {
         error!("{line}");
     }
-    for line in unread_authorities(&loaded.startup) {
-        error!("{line}");
-    }
     for line in startup::not_built(&loaded.startup) {
         error!("unsupported option, ignored: {line}");
     }
-    loaded.startup
 }
 
 /// Name and bound address of each.
-fn addresses(bound: &[Bound]) -> Vec<(String, String)> {
-    let pair = |bound: &Bound| {
-        let (name, address) = bound.address();
-        (name.to_string(), address.to_string())
-    };
-    bound.iter().map(pair).collect()
-}
-
-fn log_listening(addresses: &[(String, String)]) {
-    for (name, address) in addresses {
-        info!(entry_point = name, address, "listening");
-    }
+fn addresses(ports: &Ports<'_>) -> Vec<(String, String)> {
+    let listening = ports.configured.listening();
+    listening.borrow().iter().map(|(name, address)| (name.clone(), address.to_string())).collect()
 }
 
 /// With `spiffe`: learns who we are.
@@ -293,118 +354,12 @@ fn follow_identity(startup: &Startup, settings: &Settings, tasks: &Group) {
     }
 }
 
-/// With `ocsp`: keeps certificates stapled.
-fn staple(startup: &Startup, store: &Store, view: &follow::View, tasks: &Group) {
-    if let Some(ocsp) = &startup.ocsp {
-        let stapler = Stapler::new(ocsp.responder_overrides.clone());
-        tasks.spawn(stapler.run(store.clone(), view.clone(), tasks.stop_token()));
-    }
-}
-
-/// `hostResolver`. A mistake in it disables it, and nothing else.
-fn host_resolver(startup: &Startup, tasks: &Group) -> Option<HostResolver> {
-    HostResolver::new(startup.host_resolver.as_ref()?, tasks.clone()).unwrap_or_else(|error| {
-        error!("{error}: hosts are matched as they are");
-        None
-    })
-}
-
-/// Starts what runs on the leader, and tells the other peers about this one. Gives the names of the providers.
-fn start_providers(
-    startup: &Startup,
-    plane: ControlPlane,
-    resolvers: Option<Arc<Resolvers>>,
-    mut dependencies: Vec<Arc<dyn Dependencies>>,
-    tasks: &Group,
-) -> Vec<&'static str> {
-    let ControlPlane { store, providers: sources, readiness, files, .. } = plane;
-    let migration = control::tls::acme::Migration(store.clone(), readiness.view.clone());
-    let (mut providers, problems) = providers(startup);
-    sources.set(&providers);
-    let all_built = problems.is_empty();
-    let names = providers.iter().map(|provider| provider.name()).collect();
-    for problem in problems {
-        error!("{problem}: this provider is not used");
-    }
-    let throttle = startup.providers.providers_throttle_duration.into();
-    let timing = leader::Timing { throttle, grace: startup.providers.deletion_grace_period.into() };
-    if let Some(cluster) = store.cluster().cloned() {
-        let view = readiness.view.clone();
-        let ready = move || readiness.check().is_ok();
-        // One that could not be built is in the configuration, too: then nothing is told.
-        if all_built {
-            cluster
-                .report(|report| report.providers = orphaned_documents::reported_names(&providers));
-        }
-        tasks.spawn(control::membership::cluster::report(cluster, view, ready, tasks.clone()));
-    }
-    if let Some(files) = files
-        && let Some(index) =
-            providers.iter().position(|it| it.name() == control::providers::files::PROVIDER)
-    {
-        files.start(providers.remove(index), throttle, tasks);
-    }
-    let (local, providers): (Vec<_>, Vec<_>) =
-        providers.into_iter().partition(|provider| provider.is_local());
-    let leftovers =
-        OrphanCollector::new(store.clone(), local.iter().map(|provider| provider.name()));
-    for provider in local {
-        leader::run_here(&store, provider, timing, tasks);
-    }
-    let mut duties: Vec<Arc<dyn Duty>> = vec![
-        Arc::new(tickets::Rotation(store.clone())),
-        Arc::new(leftovers),
-        Arc::new(Members(store.clone())),
-        Arc::new(migration),
-    ];
-    dependencies.extend(resolvers.clone().map(|resolvers| resolvers as Arc<dyn Dependencies>));
-    duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
-    tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
-    let work = leader::Work { providers, timing, duties, dependencies };
-    tasks.spawn(leader::lead(store, work, tasks.clone()));
-    names
-}
-
-/// `certificatesResolvers` with `acme`.
-async fn resolvers(
-    startup: &Startup,
-    store: &Store,
-    view: &follow::View,
-    tasks: &Group,
-) -> Result<Option<Arc<Resolvers>>> {
-    let options = &startup.certificates_resolvers;
-    if options.values().all(|resolver| resolver.acme.is_none()) {
-        return Ok(None);
-    }
-    let resolvers = Arc::new(Resolvers::new(options, store.clone(), view.clone(), tasks)?);
-    if store.cluster().is_none() {
-        // What the last run has got is served from the first connection on.
-        resolvers.restore().await;
-        tasks.spawn(resolvers.clone().keep(tasks.stop_token()));
-    }
-    Ok(Some(resolvers))
-}
-
-/// What is answered to authorities that look for names.
-fn challenges(startup: &Startup, services: &mut HashMap<String, SharedHandler>) -> Arc<Challenges> {
-    let challenges: Arc<Challenges> = Arc::default();
-    if !http_challenges(startup).is_empty() {
-        services.insert("acme-http@internal".to_owned(), challenges.clone());
-    }
-    challenges
-}
-
 /// Entry points on which authorities look for answers to HTTP-01.
 fn http_challenges(startup: &Startup) -> BTreeSet<String> {
     let acme = startup.certificates_resolvers.values().filter_map(|one| one.acme.as_ref());
     let challenges = acme.filter_map(|acme| acme.http_challenge.as_ref());
     let names = challenges.map(|challenge| challenge.entry_point.clone());
     names.filter(|name| !name.is_empty()).collect()
-}
-
-fn has_tls_challenge(startup: &Startup) -> bool {
-    let mut acme = startup.certificates_resolvers.values().filter_map(|one| one.acme.as_ref());
-    acme.any(|acme| acme.tls_challenge.is_some())
 }
 
 /// A peer alone has nothing before its providers have spoken: clients would get 404 for a moment.
@@ -443,16 +398,6 @@ async fn report_plans(observers: Arc<Observers>, view: follow::View, stop: Cance
             _ => return,
         }
     }
-}
-
-/// Takes all ports before anything is served.
-fn bind(startup: &Startup, shared: &entrypoint::Shared) -> Result<Vec<Bound>> {
-    let mut bound = Vec::new();
-    for (name, options) in &startup.entry_points {
-        bound.push(entrypoint::bind(name, options, shared)?);
-    }
-    entrypoint::warn_unused_sockets();
-    Ok(bound)
 }
 
 /// The files that the file provider would read, and what it cannot read.
@@ -511,35 +456,6 @@ async fn share_sessions(startup: &Startup, store: &Store, sessions: &Sessions, t
     let (stop, store) = (tasks.stop_token(), store.clone());
     tasks.spawn(control::sessions::follow(store.clone(), sessions.clone(), stop.clone()));
     tasks.spawn(control::sessions::send(store, sessions.clone(), interval, stop));
-}
-
-/// Shows the observers where to read what is counted elsewhere.
-fn connect(
-    observers: &Observers,
-    plane: &ControlPlane,
-    settings: &Settings,
-    resolvers: Option<&Arc<Resolvers>>,
-) {
-    let features = plane.features.all.clone();
-    let families = move || {
-        features
-            .iter()
-            .flat_map(|feature| feature.metrics())
-            .chain(entrypoint::dropped_datagrams())
-            .collect()
-    };
-    observers.connect(Arc::new(MetricsSource {
-        view: plane.readiness.view.clone(),
-        store: plane.store.clone(),
-        limits: settings.limits.clone(),
-        peer_problems: plane.peer_problems.clone(),
-        families: Box::new(families),
-        sessions: settings.sessions.clone(),
-        resolvers: resolvers.cloned(),
-        dropped_lines: observers.dropped_lines(),
-    }));
-    let listening = settings.entry_points.iter().filter(|(_, model)| !model.udp);
-    listening.for_each(|(name, _)| observers.listens(name));
 }
 
 /// Writes the bound addresses, `NAME ADDRESS` a line, to the file that the environment names.

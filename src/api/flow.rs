@@ -7,8 +7,8 @@ use pontoon_compile::explain::{Explanation, Middleware, Server, Service, Way};
 use pontoon_compile::source::qualify;
 use pontoon_compile::{Compiled, Report};
 use pontoon_service::ServerStatus;
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::certificates::instant;
 use super::items::{Item, Kind};
@@ -22,17 +22,49 @@ const DEPTH_MAX: usize = 4;
 pub type Addresses = Arc<BTreeMap<String, String>>;
 
 /// The way of one request.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Flow {
-    entry_point: Value,
+    entry_point: FlowEntryPoint,
     /// What clients are shown; absent without TLS, and where that ends at the servers.
     #[serde(skip_serializing_if = "Option::is_none")]
-    certificate: Option<Value>,
+    certificate: Option<FlowCertificate>,
     middlewares: Vec<Middleware>,
     /// Absent where other routers are below the router.
     #[serde(skip_serializing_if = "Option::is_none")]
-    service: Option<Value>,
+    service: Option<FlowService>,
+    /// The router's name as it is written, if this is an entry point's copy of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<Arc<str>>,
+    /// Present if the router is in maintenance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maintenance: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct FlowEntryPoint {
+    name: String,
+    address: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct FlowCertificate {
+    names: Vec<String>,
+    not_after: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct FlowService {
+    name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    servers: Vec<Server>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    services: Vec<FlowService>,
+    /// How many servers or services are not listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<usize>,
 }
 
 impl Flow {
@@ -50,11 +82,15 @@ impl Flow {
         let tables = compiled.plan.entry_points.get(entry_point).map(|one| &one.tls);
         let pair = host.zip(tables).and_then(|(host, tables)| tables.certificate(host));
         Self {
-            entry_point: json!({ "name": entry_point, "address": address }),
-            certificate: pair
-                .map(|pair| json!({ "names": pair.names, "notAfter": instant(pair.not_after) })),
+            entry_point: FlowEntryPoint { name: entry_point.to_owned(), address: address.cloned() },
+            certificate: pair.map(|pair| FlowCertificate {
+                names: pair.names.clone(),
+                not_after: instant(pair.not_after),
+            }),
             middlewares: Vec::new(),
             service: None,
+            origin: None,
+            maintenance: None,
         }
     }
 
@@ -85,7 +121,12 @@ impl Flow {
         // A rule without a host takes names that have no certificate of their own, too.
         let host = way.hosts.first().map_or("", String::as_str);
         let host = router.ends_tls().then_some(host);
-        let flow = Self::entering(compiled, addresses, entry_point.unwrap_or_default(), host);
+        let mut flow = Self::entering(compiled, addresses, entry_point.unwrap_or_default(), host);
+        if let (Kind::HttpRouter, Some((origin, is_on))) = (kind, compiled.maintenance(router.name))
+        {
+            flow.origin = Some(origin).filter(|origin| **origin != *router.name);
+            flow.maintenance = is_on.then_some(true);
+        }
         Some(flow.through(way.middlewares, way.service.as_ref()))
     }
 
@@ -103,21 +144,16 @@ impl Flow {
 }
 
 /// A service with its first servers or parts; `omitted` counts the others.
-fn shown(service: &Service) -> Value {
+fn shown(service: &Service) -> FlowService {
     let Service { name, kind, servers, services } = service;
-    let servers_shown: Vec<&Server> = servers.iter().take(SHOWN_MAX).collect();
-    let mut shown = json!({ "name": name, "type": kind, "servers": servers_shown });
-    let parts: Vec<Value> = services.iter().take(SHOWN_MAX).map(self::shown).collect();
     let omitted = servers.len().max(services.len()).saturating_sub(SHOWN_MAX);
-    if let Some(fields) = shown.as_object_mut() {
-        if !parts.is_empty() {
-            fields.insert("services".to_owned(), parts.into());
-        }
-        if omitted > 0 {
-            fields.insert("omitted".to_owned(), omitted.into());
-        }
+    FlowService {
+        name: name.clone(),
+        kind: kind.clone(),
+        servers: servers.iter().take(SHOWN_MAX).cloned().collect(),
+        services: services.iter().take(SHOWN_MAX).map(shown).collect(),
+        omitted: (omitted > 0).then_some(omitted),
     }
-    shown
 }
 
 /// The way behind a router of TCP or UDP.
@@ -149,9 +185,10 @@ fn stream_service(report: &Report, kind: Kind, name: &str, depth: usize) -> Serv
     let servers = found.servers().into_iter().map(|address| {
         let status = statuses.iter().find(|status| *status.server == *address);
         Server {
-            url: address.to_owned(),
+            url: address.into_owned(),
             up: status.is_none_or(ServerStatus::up),
             state: status.map(|status| status.state).unwrap_or_default(),
+            via: status.and_then(|status| status.via.clone()),
         }
     });
     shown.servers = servers.collect();

@@ -1,5 +1,6 @@
 //! Borrowed views of a plan's objects for filtering and sorting. Only the requested page becomes JSON ([`super::elements`]).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use pontoon_compile::source::split;
@@ -359,19 +360,19 @@ impl<'a> Item<'a> {
     }
 
     /// The servers of a service that has its own.
-    pub(super) fn servers(self) -> Vec<&'a str> {
+    pub(super) fn servers(self) -> Vec<Cow<'a, str>> {
         match self.service_report() {
             Some(Service::Http(one)) => {
                 let balancer = one.object.options.load_balancer.iter();
-                balancer.flat_map(|one| &one.servers).map(|one| one.url.as_str()).collect()
+                balancer.flat_map(|one| &one.servers).map(pontoon_service::Server::name).collect()
             }
             Some(Service::Tcp(one)) => {
                 let balancer = one.object.options.load_balancer.iter();
-                balancer.flat_map(|one| &one.servers).map(|one| one.address.as_str()).collect()
+                balancer.flat_map(|one| &one.servers).map(tcp::options::Server::name).collect()
             }
             Some(Service::Udp(one)) => {
                 let balancer = one.options.load_balancer.iter();
-                balancer.flat_map(|one| &one.servers).map(|one| one.address.as_str()).collect()
+                balancer.flat_map(|one| &one.servers).map(udp::options::Server::name).collect()
             }
             None => Vec::new(),
         }
@@ -409,7 +410,7 @@ impl<'a> Item<'a> {
         self.middlewares().into_iter().for_each(|name| add(name, provider));
         for server in self.servers() {
             // A search would let callers guess what is redacted.
-            add(&redact(server), "");
+            add(&redact(&server), "");
         }
     }
 }

@@ -1,6 +1,8 @@
 //! `/servers`: lists servers with their health, and sets them to ready, draining or down.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,14 +13,15 @@ use pontoon_control as control;
 use pontoon_control::monitoring::failing::{Culprit, Report as Failure, Reports};
 use pontoon_control::plan::servers::{DOCUMENT, Decision, decisions, key};
 use pontoon_feature::api::problem::Problem;
-use pontoon_feature::api::with_missing_peers;
+use pontoon_feature::api::{PeerProgress, with_missing_peers};
 use pontoon_http::Response;
 use pontoon_http::url::{redact, without_secrets};
-use pontoon_json::set;
 use pontoon_peers::Gathered;
 use pontoon_service::health::ProbeResult;
 use pontoon_service::{AddressStatus, ServerStatus, State};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::condition::{Condition, check, etag};
 use super::parts::{ApiState, RequestHead};
@@ -63,9 +66,82 @@ struct ServerView {
     /// What its last probe found, where there was one.
     check: Option<ProbeResult>,
     addresses: Vec<AddressStatus>,
+    via: Option<Arc<str>>,
     /// Learned sessions that it has, where the service learns some.
     sessions: Option<usize>,
     decision: Option<Decision>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ServerInfo {
+    service: Arc<str>,
+    server: Arc<str>,
+    state: State,
+    /// False if only its state is left.
+    configured: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protocol: Option<&'static str>,
+    /// As this peer sees it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    healthy: Option<bool>,
+    /// The result of the last health check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<Arc<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check_since: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    addresses: Vec<ServerAddress>,
+    /// The peer through which this one reaches it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    via: Option<Arc<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sessions: Option<usize>,
+    /// Who has set the state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since: Option<String>,
+    /// The peers whose health checks fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failing_at: Option<BTreeSet<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    requests_fail: Option<ServerFailure>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ServerAddress {
+    address: SocketAddr,
+    healthy: bool,
+    check: Option<Arc<str>>,
+}
+
+/// Why most requests to a server fail.
+#[derive(Serialize, JsonSchema)]
+struct ServerFailure {
+    reason: String,
+    message: String,
+    peers: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ServerChange {
+    #[serde(flatten)]
+    server: ServerInfo,
+    revision: Revision,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+    /// Absent in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applied: Option<bool>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier_releases: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peers: Option<Vec<PeerProgress>>,
+    term: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl ServerView {
@@ -74,7 +150,7 @@ impl ServerView {
     }
 
     /// Why and on which peers it fails most of its requests, if it does.
-    fn failure(&self, reports: &Reports) -> Option<Value> {
+    fn failure(&self, reports: &Reports) -> Option<ServerFailure> {
         let service = self.service.clone();
         let culprit = match self.protocol? {
             protocol @ ("tcp" | "udp") => Culprit::StreamServer {
@@ -85,45 +161,40 @@ impl ServerView {
             _ => Culprit::Server { service, url: without_secrets(&self.server) },
         };
         let is_about = |report: &&Failure| report.culprit == culprit;
-        let found =
-            reports.iter().filter_map(|(peer, all)| Some((peer, all.iter().find(is_about)?)));
+        let found = reports
+            .iter()
+            .filter_map(|(peer, all)| Some((peer.clone(), all.iter().find(is_about)?)));
         let (peers, found): (Vec<_>, Vec<_>) = found.unzip();
         let Failure { reason, message, .. } = found.first()?;
-        Some(json!({ "reason": reason, "message": message, "peers": peers }))
+        Some(ServerFailure { reason: reason.clone(), message: message.clone(), peers })
     }
 
-    fn to_json(&self) -> Value {
-        let mut shown = json!({
-            "service": self.service,
-            "server": self.server,
-            "state": self.state(),
-            "configured": self.protocol.is_some(),
+    fn info(&self) -> ServerInfo {
+        let (decision, check) = (self.decision.as_ref(), self.check.as_ref());
+        let addresses = self.addresses.iter().map(|one| ServerAddress {
+            address: one.address,
+            healthy: one.healthy,
+            check: one.checked.as_ref().map(|check| check.said.clone()),
         });
-        let decision = self.decision.as_ref();
-        let addresses = self.addresses.iter().map(|one| {
-            let check = one.checked.as_ref().map(|check| &check.said);
-            json!({ "address": one.address, "healthy": one.healthy, "check": check })
-        });
-        let more = [
-            ("protocol", self.protocol.map(Value::from)),
-            ("healthy", self.healthy.map(Value::from)),
-            ("check", self.check.as_ref().map(|check| json!(check.said))),
-            (
-                "checkSince",
-                self.check.as_ref().and_then(|check| {
-                    Some(json!(certificates::instant(i64::try_from(check.since).ok()?)))
-                }),
-            ),
-            ("addresses", (!self.addresses.is_empty()).then(|| addresses.collect())),
-            ("sessions", self.sessions.map(Value::from)),
-            ("by", decision.map(|decision| json!(decision.by)).filter(|by| by != "")),
-            ("since", decision.map(|decision| json!(decision.since))),
-        ];
-        if let Some(fields) = shown.as_object_mut() {
-            let more = more.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-            fields.extend(more);
+        ServerInfo {
+            service: self.service.clone(),
+            server: self.server.clone(),
+            state: self.state(),
+            configured: self.protocol.is_some(),
+            protocol: self.protocol,
+            healthy: self.healthy,
+            check: check.map(|check| check.said.clone()),
+            check_since: check
+                .and_then(|check| i64::try_from(check.since).ok())
+                .map(certificates::instant),
+            addresses: addresses.collect(),
+            via: self.via.clone(),
+            sessions: self.sessions,
+            by: decision.map(|decision| decision.by.clone()).filter(|by| !by.is_empty()),
+            since: decision.map(|decision| decision.since.clone()),
+            failing_at: None,
+            requests_fail: None,
         }
-        shown
     }
 }
 
@@ -134,37 +205,40 @@ type Servers = BTreeMap<(Arc<str>, Arc<str>), ServerView>;
 fn servers(report: &Report, document: &Document, only: Option<&str>) -> Servers {
     let mut all = Servers::new();
     let wanted = |service: &str| only.is_none_or(|only| only == service);
-    let mut add = |service: &Arc<str>, protocol, names: Vec<&str>, statuses: Vec<ServerStatus>| {
-        for name in names {
-            let status = statuses.iter().find(|status| *status.server == *name);
-            let shown = ServerView {
-                service: service.clone(),
-                server: name.into(),
-                protocol: Some(protocol),
-                healthy: status.map(|status| status.healthy),
-                check: status.and_then(|status| status.checked.clone()),
-                addresses: status.map(|status| status.addresses.clone()).unwrap_or_default(),
-                sessions: None,
-                decision: None,
-            };
-            all.insert((service.clone(), name.into()), shown);
-        }
-    };
+    let mut add =
+        |service: &Arc<str>, protocol, names: Vec<Cow<'_, str>>, statuses: Vec<ServerStatus>| {
+            for name in names {
+                let status = statuses.iter().find(|status| *status.server == *name);
+                let shown = ServerView {
+                    service: service.clone(),
+                    server: Arc::from(&*name),
+                    via: status.and_then(|status| status.via.clone()),
+
+                    protocol: Some(protocol),
+                    healthy: status.map(|status| status.healthy),
+                    check: status.and_then(|status| status.checked.clone()),
+                    addresses: status.map(|status| status.addresses.clone()).unwrap_or_default(),
+                    sessions: None,
+                    decision: None,
+                };
+                all.insert((service.clone(), name.into()), shown);
+            }
+        };
     for (name, service) in report.services.iter().filter(|(name, _)| wanted(name)) {
         let balancer = service.object.options.load_balancer.iter();
-        let names = balancer.flat_map(|one| &one.servers).map(|server| server.url.as_str());
+        let names = balancer.flat_map(|one| &one.servers).map(pontoon_service::Server::name);
         let statuses = service.built.as_ref().map(|built| built.server_statuses());
         add(name, "http", names.collect(), statuses.unwrap_or_default());
     }
     for (name, service) in report.streams.tcp.services.iter().filter(|(name, _)| wanted(name)) {
         let balancer = service.object.options.load_balancer.iter();
-        let names = balancer.flat_map(|one| &one.servers).map(|server| server.address.as_str());
+        let names = balancer.flat_map(|one| &one.servers).map(pontoon_tcp::options::Server::name);
         let statuses = service.built.as_ref().map(|built| built.server_statuses());
         add(name, "tcp", names.collect(), statuses.unwrap_or_default());
     }
     for (name, service) in report.streams.udp.services.iter().filter(|(name, _)| wanted(name)) {
         let balancer = service.options.load_balancer.iter();
-        let names = balancer.flat_map(|one| &one.servers).map(|server| server.address.as_str());
+        let names = balancer.flat_map(|one| &one.servers).map(pontoon_udp::options::Server::name);
         add(name, "udp", names.collect(), Vec::new());
     }
     for (name, service) in report.services.iter().filter(|(name, _)| wanted(name)) {
@@ -184,6 +258,7 @@ fn servers(report: &Report, document: &Document, only: Option<&str>) -> Servers 
             healthy: None,
             check: None,
             addresses: Vec::new(),
+            via: None,
             sessions: None,
             decision: None,
         };
@@ -229,7 +304,9 @@ fn find(
     let wanted = redact(&named.server);
     let may_compare = wanted == named.server || head.role == Some(Role::Admin);
     let fits = |url: &str| bare(&redact(url)) == wanted || redact(url) == wanted;
-    let mut fitting = known.keys().filter(|(_, server)| fits(server));
+    let mut fitting = known
+        .keys()
+        .filter(|(_, server)| fits(server) || fits(pontoon_service::without_owner(server)));
     let exact = (named.service.as_str().into(), named.server.as_str().into());
     let found = match (may_compare && known.contains_key(&exact), fitting.next(), fitting.next()) {
         (true, ..) => Some(exact),
@@ -286,15 +363,11 @@ impl ApiState {
         let state = head.query.get("state").map(State::named);
         let all = all.values().filter(|one| state.is_none_or(|state| state == Some(one.state())));
         let show = |one: &ServerView| {
-            let mut shown = one.to_json();
-            if let (Some(fields), Some(peers)) = (shown.as_object_mut(), failing.get(&*one.server))
-            {
-                fields.insert("failingAt".to_owned(), json!(peers));
-            }
-            if let (Some(fields), Some(failure)) = (shown.as_object_mut(), one.failure(&requests)) {
-                fields.insert("requestsFail".to_owned(), failure);
-            }
-            head.visible(shown)
+            head.visible(ServerInfo {
+                failing_at: failing.get(&*one.server).cloned(),
+                requests_fail: one.failure(&requests),
+                ..one.info()
+            })
         };
         with_missing_peers(list::page(all.map(show).collect(), &head.query), &missing)
     }
@@ -308,7 +381,7 @@ impl ApiState {
         let (now, document) = (self.parts.readiness.view.load(), self.override_document());
         let found = find(&now.compiled.report, &document, named, head)?;
         let entry = document.entries.get(&*key(&found.service, &found.server));
-        let mut response = json_response(StatusCode::OK, &head.visible(found.to_json()));
+        let mut response = json_response(StatusCode::OK, &head.visible(found.info()));
         if let Some(entry) = entry {
             response.headers_mut().insert(http::header::ETAG, etag(entry.revision));
         }
@@ -349,21 +422,29 @@ impl ApiState {
             }
             found.decision = (state != State::Ready).then_some(decision);
         }
-        let mut answered = head.visible(found.to_json());
-        if dry {
-            set(&mut answered, "revision", json!(revision));
-            set(&mut answered, "dryRun", json!(true));
-        } else {
-            answered = self.with_progress(&head.query, revision, answered).await;
+        let mut change = ServerChange {
+            server: found.info(),
+            revision,
+            dry_run: dry,
+            applied: None,
+            earlier_releases: Vec::new(),
+            peers: None,
+            term: store.replica().term(),
+            warnings: Vec::new(),
+        };
+        if !dry {
+            let progress = self.write_progress(&head.query, revision).await;
+            change.applied = Some(progress.applied);
+            change.earlier_releases = progress.earlier_releases;
+            change.peers = progress.peers;
         }
-        set(&mut answered, "term", json!(store.replica().term()));
         if state != State::Ready && !self.has_other_ready_server(&found) {
             let service = &found.service;
             let warning =
                 format!("no server of `{service}` accepts new sessions now: they get 503");
-            set(&mut answered, "warnings", json!([warning]));
+            change.warnings.push(warning);
         }
-        Ok(json_response(StatusCode::OK, &answered))
+        Ok(json_response(StatusCode::OK, &head.visible(change)))
     }
 
     /// Stores a decision; being ready is having none.

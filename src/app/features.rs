@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 use pontoon_adapters::Adapters;
 use pontoon_ai::gateway::Gateway;
-use pontoon_api::RunningFeatures;
+use pontoon_api::{Diagnosis, RunningFeatures};
 use pontoon_artifacts::Artifacts;
 use pontoon_auth::Auth;
 use pontoon_bans::{Bans, trusted_proxies};
@@ -22,10 +22,13 @@ use pontoon_middleware::plugin::distributed_rate_limit::DistributedRateLimit;
 use pontoon_middleware::plugin::{Builder, Registry};
 use pontoon_peers::lag::Monitored;
 use pontoon_plugins::{BuiltIn, Plugins};
-use pontoon_presence::Presence;
+use pontoon_presence::{Presence, Steering};
+use pontoon_relay::Relay;
 use pontoon_router::ModelReader;
-use pontoon_startup::Startup;
+use pontoon_startup::{Current, Startup};
+use pontoon_webhooks::Webhooks;
 
+use super::presence::PublicNetwork;
 use super::{crowdsec, services};
 
 const BUILT_IN: BuiltIn = BuiltIn {
@@ -38,6 +41,7 @@ const BUILT_IN: BuiltIn = BuiltIn {
 pub(super) struct Features {
     all: Vec<Arc<dyn Feature>>,
     pub(super) registry: Arc<Registry>,
+    pub(super) diagnosis: Diagnosis,
     pub(super) ai_services: Arc<dyn pontoon_service::ai::Builder>,
     /// External services that the leader must reach.
     pub(super) dependencies: Vec<Arc<dyn Dependencies>>,
@@ -49,24 +53,31 @@ impl Features {
     /// Enough to check a configuration. `presence` runs already, because it has its own runtime and privileges.
     pub(super) fn new(startup: &Startup, presence: Option<Presence>) -> Self {
         let (gateway, bans) = (Arc::new(Gateway::default()), Bans::new(&trusted_proxies(startup)));
+        let diagnosis = Diagnosis::default();
         let mut all: Vec<Arc<dyn Feature>> = vec![
             Arc::new(Firewalls::new(startup)),
             Databases::new(startup),
             bans.clone(),
             Caches::new(startup),
             Arc::new(Logins::default()),
+            Arc::new(Webhooks::new(Arc::new(diagnosis.clone()))),
             Arc::new(Auth(gateway.clone())),
             gateway.clone(),
         ];
-        all.extend(presence.map(|presence| Arc::new(presence) as Arc<dyn Feature>));
+        all.push(Arc::new(Steering(presence.clone())));
+        all.extend(Relay::current().map(|relay| Arc::new(relay) as Arc<dyn Feature>));
         // A declared plugin comes first: it replaces a native one of the same name.
         let adapters = Arc::new(Adapters::new(startup, bans, builders(&all)));
         all.insert(0, adapters.clone());
         all.insert(0, Arc::new(Plugins::new(startup, BUILT_IN)));
         Self {
             registry: Arc::new(Registry::new(builders(&all))),
+            diagnosis,
             ai_services: Arc::new(pontoon_ai::service::Services(gateway)),
-            dependencies: vec![Arc::new(crowdsec::Streams(adapters))],
+            dependencies: vec![
+                Arc::new(crowdsec::Streams(adapters)),
+                Arc::new(PublicNetwork(presence)),
+            ],
             all,
         }
     }
@@ -75,21 +86,31 @@ impl Features {
         self.all.iter().flat_map(|feature| feature.check(startup)).collect()
     }
 
+    pub(super) fn check_reload(&self, startup: &Startup) -> Vec<String> {
+        self.all.iter().flat_map(|feature| feature.check_reload(startup)).collect()
+    }
+
+    pub(super) fn reload(&self, startup: &Startup) {
+        self.all.iter().for_each(|feature| feature.reload(startup));
+    }
+
     pub(super) async fn start(
         &self,
-        startup: &Startup,
+        current: &Current,
         store: &Store,
         tasks: &Group,
     ) -> Result<RunningFeatures> {
+        let startup = current.borrow().clone();
         let context = Arc::new(Context {
+            startup: current.clone(),
             name: services::own_name(store),
             replica: store.replica().clone(),
             lag: Monitored::new(store.replica(), tasks),
-            artifacts: Artifacts::new(startup, store.replica().clone()),
+            artifacts: Artifacts::new(&startup, store.replica().clone()),
             registry: self.registry.clone(),
             tasks: tasks.clone(),
         });
-        let starts = self.all.iter().map(|feature| feature.clone().start(startup, &context));
+        let starts = self.all.iter().map(|feature| feature.clone().start(&startup, &context));
         try_join_all(starts).await.map_err(anyhow::Error::from_boxed)?;
         context.artifacts.remove_unused().await;
         Ok(RunningFeatures { all: self.all.clone(), context })

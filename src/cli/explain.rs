@@ -147,6 +147,11 @@ fn told(one: &Value, with_internal: bool) -> Vec<String> {
             lines.push(format!("    at {}: {}", text(state, "peer"), text(state, "state")));
         }
     }
+    if let Some(router) = one["maintenance"].as_str() {
+        lines.push(format!(
+            "  {router} is in maintenance: it responds with 503, and only allowed clients continue"
+        ));
+    }
     if one["service"].is_object() {
         add_service(&one["service"], 1, &mut lines);
     }
@@ -178,7 +183,12 @@ fn add_service(service: &Value, depth: usize, lines: &mut Vec<String>) {
             (_, true) => "",
             (_, false) => ", down",
         };
-        lines.push(format!("{indent}  server {}{state}", text(server, "url")));
+        let via = if server["via"].is_string() {
+            format!(" via {}", text(server, "via"))
+        } else {
+            String::new()
+        };
+        lines.push(format!("{indent}  server {}{via}{state}", text(server, "url")));
     }
     for child in service["services"].as_array().into_iter().flatten() {
         add_service(child, depth + 1, lines);

@@ -129,6 +129,7 @@ fn line(request: &Value) -> String {
     ];
     let route = ["router", "middleware", "server"].map(text);
     parts.extend(route.iter().filter(|name| !name.is_empty()).map(|name| format!("> {name}")));
+    parts.extend(request["via"].is_string().then(|| format!("via {}", text("via"))));
     parts.extend(milliseconds("upstreamMs").map(|time| format!("({time})")));
     if let Some(attempts) = request["attempts"].as_array().filter(|all| !all.is_empty()) {
         let describe = |attempt: &Value| {

@@ -1,26 +1,65 @@
 //! Routers, servers and authenticators that fail most of their requests, on any peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pontoon_control::monitoring::failing::{Culprit, Report, Reports};
+use pontoon_control::monitoring::failing::{Culprit, Report, sum_streaks};
 use pontoon_http::FailureKind;
+use pontoon_middleware::maintenance;
 
 use super::finding::{Finding, Findings, Severity};
+use super::local::PeerReport;
+use super::servers::{NO_SERVER, UNHEALTHY};
 use crate::items::Kind;
 
-/// Adds one finding for each culprit, unless a health check has found it.
+const SITE: &str = "site_failing";
+const SERVER: &str = "server_failing";
+const AUTHENTICATOR: &str = "authenticator_failing";
+pub(crate) const KINDS: [&str; 3] = [SITE, SERVER, AUTHENTICATOR];
+
+/// Each with the peers on which it fails.
+type Culprits = BTreeMap<Culprit, (Report, Vec<String>)>;
+
+/// Adds one finding for each culprit, unless a health check has found it. Returns the ids of those whose last requests
+/// have failed, but too few.
 pub(super) fn inspect(
-    reports: &Reports,
+    reports: &[(String, Arc<PeerReport>)],
+    objects: &pontoon_compile::Report,
+    findings: &mut Findings,
+) -> BTreeSet<String> {
+    let (mut culprits, mut streaks, mut undecided) = (Culprits::new(), Vec::new(), BTreeSet::new());
+    // Maintenance is intended, and has its own problem.
+    let is_failure = |report: &Report| report.message != maintenance::REASON;
+    for (peer, own) in reports {
+        for report in own.failing.iter().filter(|it| is_failure(it)) {
+            let entry = culprits.entry(report.culprit.clone());
+            entry.or_insert_with(|| (report.clone(), Vec::new())).1.push(peer.clone());
+        }
+        let own_streaks = own.streaks.iter().filter(|it| is_failure(&it.report));
+        streaks.extend(own_streaks.map(|streak| (peer.as_str(), streak)));
+    }
+    for streak in sum_streaks(streaks) {
+        if streak.is_significant() {
+            culprits.entry(streak.report.culprit.clone()).or_insert((streak.report, streak.peers));
+        } else {
+            undecided.insert(finding(&streak.report, Severity::Bad, "").id());
+        }
+    }
+    add_findings(&culprits, reports, objects, findings);
+    undecided
+}
+
+fn add_findings(
+    culprits: &Culprits,
+    reports: &[(String, Arc<PeerReport>)],
     objects: &pontoon_compile::Report,
     findings: &mut Findings,
 ) {
-    let mut culprits: BTreeMap<&Culprit, (&Report, Vec<&str>)> = BTreeMap::new();
-    for (peer, reports) in reports {
-        for report in reports {
-            culprits.entry(&report.culprit).or_insert((report, Vec::new())).1.push(peer);
-        }
-    }
+    let known = reports.iter().flat_map(|(_, report)| &report.runtime);
+    let unhealthy: BTreeSet<_> = known
+        .filter(|it| it.kind == NO_SERVER || it.kind == UNHEALTHY)
+        .map(|it| it.object.name.as_str())
+        .collect();
     // A server's failures stop requests only if they reach clients: others may take its place.
     let stops = |report: &Report| {
         let mut routers =
@@ -36,12 +75,12 @@ pub(super) fn inspect(
             })
         };
         let kind = if udp { Kind::UdpService } else { Kind::TcpService };
-        kind.find(objects, service).is_some_and(|it| it.servers().into_iter().all(fails))
+        kind.find(objects, service).is_some_and(|it| it.servers().iter().all(|name| fails(name)))
     };
     for (report, peers) in culprits.values() {
         let severity = match &report.culprit {
             Culprit::Server { service, .. } | Culprit::StreamServer { service, udp: false, .. }
-                if findings.has("services", service, &["no server", "servers"]) =>
+                if unhealthy.contains(&**service) =>
             {
                 continue;
             }
@@ -59,7 +98,7 @@ pub(super) fn inspect(
         } else {
             String::new()
         };
-        findings.add(severity, || finding(report, severity, &place));
+        findings.push(Finding { peers: peers.clone(), ..finding(report, severity, &place) });
     }
 }
 
@@ -92,13 +131,13 @@ fn finding(report: &Report, severity: Severity, place: &str) -> Finding {
     let detail =
         format!("{failures} of the last {requests} {unit} failed ({reason}): {message}.{place}");
     let hint = FailureKind::named(reason).map_or("", remedy).to_owned();
-    let finding =
-        Finding::new(severity, kind.plural(), name, "requests").with_text(title, detail, hint);
-    let server = match culprit {
-        Culprit::Server { url, .. } => Some(url.clone()),
-        Culprit::StreamServer { address, .. } => Some(address.to_string()),
-        Culprit::Authenticator(_) | Culprit::Router(_) => None,
+    let (what, server) = match culprit {
+        Culprit::Server { url, .. } => (SERVER, Some(url.clone())),
+        Culprit::StreamServer { address, .. } => (SERVER, Some(address.to_string())),
+        Culprit::Authenticator(_) => (AUTHENTICATOR, None),
+        Culprit::Router(_) => (SITE, None),
     };
+    let finding = Finding::new(severity, kind.plural(), name, what).with_text(title, detail, hint);
     Finding { of: Some(kind), server, ..finding }
 }
 

@@ -7,6 +7,8 @@ use pontoon_service::{ServerStatus, State};
 use super::finding::{Finding, Findings, Severity};
 use crate::items::{Item, Kind};
 
+pub(super) const NO_SERVER: &str = "no_server";
+pub(super) const UNHEALTHY: &str = "servers_unhealthy";
 /// Most servers that a sentence names.
 const NAMED_MAX: usize = 3;
 
@@ -16,12 +18,13 @@ pub(super) fn inspect(report: &Report, findings: &mut Findings) {
         for service in kind.all(report) {
             let Some((up, checked)) = service.is_up() else { continue };
             if !up {
-                findings.add(Severity::Bad, || all_down(kind, service));
+                findings.add(Severity::Bad, NO_SERVER, || all_down(kind, service));
             } else if checked {
                 let statuses = service.server_statuses().unwrap_or_default();
                 let statuses: Vec<_> = statuses.into_iter().flat_map(by_address).collect();
                 if statuses.iter().any(fails) {
-                    findings.add(Severity::Warn, || partly_down(kind, service, &statuses));
+                    findings
+                        .add(Severity::Warn, UNHEALTHY, || partly_down(kind, service, &statuses));
                 }
             }
         }
@@ -39,6 +42,7 @@ fn by_address(status: ServerStatus) -> Vec<ServerStatus> {
         state: status.state,
         checked: one.checked,
         addresses: Vec::new(),
+        via: status.via.clone(),
     });
     split.collect()
 }
@@ -96,7 +100,7 @@ fn all_down(kind: Kind, service: Item<'_>) -> Finding {
             "Start one of them, or review the health check.",
         )
     };
-    let finding = Finding::new(Severity::Bad, "services", service.name, "no server");
+    let finding = Finding::new(Severity::Bad, "services", service.name, NO_SERVER);
     let title = format!("{} {title}", service.name);
     let finding = finding.with_text(title, reason + refused, hint.to_owned());
     let since = since(&statuses, true);
@@ -108,7 +112,7 @@ fn partly_down(kind: Kind, service: Item<'_>, statuses: &[ServerStatus]) -> Find
     let verb = if failing == 1 { "fails" } else { "fail" };
     let title = format!("{}: {failing} of {all} servers {verb}", service.name);
     let hint = "Start the failing servers, or take them down until they are fixed.".to_owned();
-    let finding = Finding::new(Severity::Warn, "services", service.name, "servers");
+    let finding = Finding::new(Severity::Warn, "services", service.name, UNHEALTHY);
     let finding = finding.with_text(title, failure_texts(statuses), hint);
     Finding { of: Some(kind), since: since(statuses, false), ..finding }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pontoon_config::reason::Reason;
 use pontoon_router::Target;
 use pontoon_service::{ServerStatus, State};
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 use super::compilation::Compiled;
@@ -34,7 +35,7 @@ pub struct Question<'a> {
 }
 
 /// What one entry point does with the request.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
     pub entry_point: String,
@@ -42,7 +43,11 @@ pub struct Explanation {
     pub router: Option<Router>,
     /// Why that router responds with 503: it is disabled, and has a guard.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
     pub disabled: Option<Reason>,
+    /// The router on the way that is in maintenance: it responds with 503 after its middlewares.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Arc<str>>,
     /// Routers that it passes before that one, where they stand in layers, outermost first. The rules of those below
     /// are asked about the request as it came: what middlewares change of it is not known here.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -56,21 +61,24 @@ pub struct Explanation {
     pub omitted: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "ExplainedRouter")]
 pub struct Router {
     pub name: Arc<str>,
     pub rule: String,
     pub priority: i64,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "ExplainedMiddleware")]
 pub struct Middleware {
     pub name: String,
     #[serde(rename = "type")]
     pub kind: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "ExplainedService")]
 pub struct Service {
     pub name: String,
     #[serde(rename = "type")]
@@ -81,21 +89,27 @@ pub struct Service {
     pub services: Vec<Service>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "ExplainedServer")]
 pub struct Server {
     pub url: String,
     pub up: bool,
     /// What an operator decided.
     pub state: State,
+    /// The peer through which this one reaches it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<Arc<str>>,
 }
 
 /// A router that does not take the request.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "UnmatchedRouter")]
 pub struct Other {
     pub name: Arc<str>,
     pub rule: String,
     pub priority: i64,
     pub reason: String,
+    #[schemars(with = "u8")]
     pub near: Near,
 }
 
@@ -126,6 +140,15 @@ pub struct Way {
 }
 
 impl Compiled {
+    /// The name by which maintenance is switched for an HTTP router, which may be an entry point's copy, and whether it is on.
+    pub fn maintenance(&self, router: &str) -> Option<(Arc<str>, bool)> {
+        Some(self.maintenance_of(self.memory.routers.get(router)?))
+    }
+
+    fn maintenance_of(&self, router: &Kept) -> (Arc<str>, bool) {
+        (router.origin().clone(), self.memory.maintenance.contains_key(router.origin()))
+    }
+
     /// The way behind an HTTP router, whether it works or not.
     pub fn way(&self, router: &str) -> Option<Way> {
         let router = self.memory.routers.get(router)?;
@@ -204,9 +227,12 @@ fn one<'a>(
     let report = &compiled.report;
     let mut tried = Vec::new();
     let (mut through, mut middlewares) = (Vec::new(), Vec::new());
+    let mut maintenance = None;
     let taker = loop {
         let taker = taker(&routers, question, &mut tried);
         let Some(router) = taker else { break None };
+        let (origin, is_closed) = compiled.maintenance_of(router);
+        maintenance = maintenance.or(is_closed.then_some(origin));
         for name in &router.report.options.middlewares {
             let name = qualify(name, router.provider());
             add_middleware(report, &name, &mut middlewares, 0);
@@ -225,7 +251,17 @@ fn one<'a>(
     tried.sort_by_key(|tried| Reverse(tried.near));
     let omitted = tried.len().saturating_sub(OTHERS_MAX);
     let others = tried.iter().take(OTHERS_MAX).map(|tried| tried.told(question)).collect();
-    Explanation { entry_point, router, disabled, through, middlewares, service, others, omitted }
+    Explanation {
+        entry_point,
+        router,
+        disabled,
+        maintenance,
+        through,
+        middlewares,
+        service,
+        others,
+        omitted,
+    }
 }
 
 /// A router that does not take the request. There may be a hundred thousand: words are made for those that are told of.
@@ -325,11 +361,13 @@ fn service(report: &Report, name: &str, depth: usize) -> Service {
     let statuses = found.built.as_ref().map(|built| built.server_statuses()).unwrap_or_default();
     let servers = options.load_balancer.iter().flat_map(|balancer| &balancer.servers);
     let servers = servers.map(|server| {
-        let status = statuses.iter().find(|status| *status.server == server.url);
+        let url = server.name().into_owned();
+        let status = statuses.iter().find(|status| *status.server == url);
         Server {
-            url: server.url.clone(),
+            url,
             up: status.is_none_or(ServerStatus::up),
             state: status.map(|status| status.state).unwrap_or_default(),
+            via: status.and_then(|status| status.via.clone()),
         }
     });
     let mut children: Vec<&str> = Vec::new();

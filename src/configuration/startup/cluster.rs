@@ -9,7 +9,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Dns, FloatingAddress};
+use super::{Dns, Fitness, FloatingAddress};
 
 /// `cluster`. Absent: one peer alone, nothing on disk. With `dataDir` and nobody else: one peer that keeps what is written
 /// through its API, and that others may join later.
@@ -18,33 +18,47 @@ use super::{Dns, FloatingAddress};
 #[serde(rename_all = "camelCase", default)]
 pub struct Cluster {
     /// Unique name of this peer. Default: the host name.
+    #[schemars(extend("x-machine-specific" = true))]
     pub name: String,
     /// Listen address for other peers (gRPC over mutual TLS), as `IP:port` or `:port`.
     /// Default: `advertise`, or its port on all addresses if that is a name or not an address of
     /// this machine.
+    #[schemars(extend("x-machine-specific" = true))]
     pub address: String,
     /// Address at which other peers reach this one, as `host:port`. Default: its entry in
     /// `initialPeers`, otherwise `address`.
+    #[schemars(extend("x-machine-specific" = true))]
     pub advertise: String,
     /// Directory for the Raft log, the snapshot and this peer's identity; created with mode 0700. Required.
+    #[schemars(extend("x-machine-specific" = true))]
     pub data_dir: String,
     /// The cluster's secret. One of `secret` and `secretFile` is required. Default for a single peer: generated, in the file
     /// `secret` of `dataDir`.
+    #[schemars(extend("x-machine-specific" = true))]
     pub secret: Secret,
     /// File with the secret; the first line is used, further ones are still accepted. Read only at startup.
     #[schemars(transform = Mark::Public)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub secret_file: String,
     /// Names and addresses of the peers that form a new cluster once all of them are up. Must be equal on all of them. A
     /// peer that starts without data joins the cluster if it already exists.
+    #[schemars(extend("x-machine-specific" = true))]
     pub initial_peers: BTreeMap<String, String>,
     /// Addresses of members of a running cluster to join. With it, a peer founds a cluster only after
     /// `pontoon cluster init` or `pontoon cluster found`. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub join: Vec<String>,
     /// Join as a learner, which serves but does not vote. `pontoon cluster promote` overrides it. Default: false.
+    #[schemars(extend("x-machine-specific" = true))]
     pub learner: bool,
     /// Keep the cluster's feature level from rising above this, so that the previous release can still be started on its data.
     /// It never lowers the level. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub hold_level: Option<u32>,
+    /// Relay through another peer while this one reaches none of a service's servers, and do so for others. Servers with an
+    /// `owner` are always relayed. Default: true.
+    pub relay_fallback: Option<bool>,
+    #[schemars(extend("x-machine-specific" = true))]
     pub backups: Option<Backups>,
     /// On Kubernetes: the `StatefulSet` of this peer, as `NAMESPACE/NAME`; `name` must be the pod's name. Pods that are not
     /// in `initialPeers` join the cluster, and a pod that is scaled away leaves it on shutdown. Needs permission to `get`
@@ -71,12 +85,16 @@ pub struct Cluster {
     /// least every 250 ms. Default: 50 ms.
     #[default(Duration::from_millis(50))]
     pub sync_interval: Duration,
-    /// IP addresses at which clients reach this peer, for the answers of `dns`. Required with `dns`. Default: none.
+    /// IP addresses at which clients reach this peer, for the answers of `dns` and the probes of `fitness`. Required with
+    /// `dns`. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub public_addresses: Vec<String>,
     pub dns: Option<Dns>,
     /// IP addresses that move to a ready peer; the same on all voters. Needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
     /// Default: none.
     pub floating_addresses: Vec<FloatingAddress>,
+    #[schemars(extend("x-machine-specific" = true))]
+    pub fitness: Option<Fitness>,
 }
 
 /// Scheduled backups, which this peer writes. Default: none.

@@ -34,7 +34,7 @@ const servers = ({name: service, servers: all, omitted = 0}, rates) => {
   const sum = now.reduce((one, other) => one + other, 0) || 1;
   return ends('Servers', now.map(one => one / sum), shown.map((one, at) => {
     const state = serverState({...one, healthy: one.up, requestsFail: isFailing('services', service, one.url)});
-    return h('li', {}, icon(state, WORDS[state]), h('span', {}, isolate(bare(one.url))), measured && h('small', {}, `${rate(now[at])}/s`));
+    return h('li', {}, icon(state, WORDS[state]), h('span', {}, isolate(bare(one.url)), one.via && [' via ', isolate(one.via)]), measured && h('small', {}, `${rate(now[at])}/s`));
   }), all.length - shown.length + omitted);
 };
 

@@ -11,8 +11,8 @@ export const optionsOf = object => Object.fromEntries(Object.entries(object).fil
 
 /** @typedef {{server: string, state: 'ready'|'drain'|'down', healthy: boolean}} Server */
 /** The servers of a service, as lists and details tell them. @returns {Server[]} */
-export const serversOf = ({name: service, loadBalancer, serverStatus = {}, serverState = {}}) => (loadBalancer?.servers ?? []).map(({url, address}) => {
-  const server = url ?? address;
+export const serversOf = ({name: service, loadBalancer, serverStatus = {}, serverState = {}}) => (loadBalancer?.servers ?? []).map(({url, address, owner}) => {
+  const server = (url ?? address) + (owner?.peers?.length ? `#${owner.peers[0]}` : '');
   return {server, state: serverState[server] ?? 'ready', healthy: serverStatus[server] !== 'DOWN' || server in serverState, requestsFail: isFailing('services', service, server)};
 });
 

@@ -92,7 +92,7 @@ const row = one => h('tr', {},
   h('td', {class: 'number', 'data-title': 'time'}, h('time', {datetime: one.time}, new Date(one.time).toLocaleTimeString())),
   h('td', {class: 'number', 'data-title': 'status'}, one.status >= 400 && icon(one.status >= 500 ? 'bad' : 'warn', ''), ` ${one.status}`),
   h('th', {scope: 'row'}, isolate(`${one.method} ${one.host}${one.path}`), h('p', {class: 'hint'}, 'from ', one.client, ' at ', isolate(one.peer))),
-  h('td', {class: 'says'}, one.router && link('routers', one.router), one.middleware && [' → ', link('middlewares', one.middleware)], one.server && [' → ', isolate(one.server)],
+  h('td', {class: 'says'}, one.router && link('routers', one.router), one.middleware && [' → ', link('middlewares', one.middleware)], one.server && [' → ', isolate(one.server)], one.via && [' via ', isolate(one.via)],
     one.reason && h('p', {}, h('b', {}, isolate(one.reason.replaceAll('_', ' '))), ': ', isolate(one.message))),
   h('td', {class: 'number', 'data-title': 'ms'}, rate(one.durationMs)),
   h('td', {class: 'number', 'data-title': 'server ms'}, one.upstreamMs === null ? '–' : rate(one.upstreamMs)));

@@ -61,7 +61,7 @@ const says = server => {
 
 const row = (service, server, series) => h('tr', {},
   h('th', {scope: 'row'}, h('span', {class: 'server'}, icon(serverState(server), ''), isolate(bare(server.server)))),
-  h('td', {class: 'says'}, h('b', {}, WORDS[serverState(server)]), ' ', h('span', {class: 'hint'}, says(server))),
+  h('td', {class: 'says'}, h('b', {}, WORDS[serverState(server)]), ' ', h('span', {class: 'hint'}, server.via && ['via ', isolate(server.via), ', '], says(server))),
   h('td', {class: 'line'}, series && sparkline(series)), h('td', {class: 'number', 'data-title': 'req/s'}, series ? rateOf(series) : '–'),
   h('td', {class: 'number', 'data-title': 'errors'}, series ? errorsOf(series) : '–'),
   h('td', {class: 'number', 'data-title': 'p99 ms'}, series?.rate.at(-1) > 0 ? number(series.p99) : '–'),

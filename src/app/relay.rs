@@ -1,0 +1,43 @@
+//! Starts the relay between peers, and shows it each plan.
+
+use pontoon_base::cores::Cores;
+use pontoon_base::task::Group;
+use pontoon_compile::Compiled;
+use pontoon_control::documents::Store;
+use pontoon_control::plan::follow::View;
+use pontoon_relay::Relay;
+use pontoon_startup::Startup;
+
+/// Must precede the features and the first plan.
+pub(super) fn start(startup: &Startup, store: &Store, view: &View, cores: &Cores, tasks: &Group) {
+    let (Some(options), Some(cluster)) = (&startup.cluster, store.cluster()) else { return };
+    let (cores, allows_fallback) =
+        (cores.handles().cloned().collect(), options.relay_fallback.unwrap_or(true));
+    if let Some(relay) = Relay::start(cluster, cores, allows_fallback) {
+        tasks.spawn_until_stopped(follow(relay, view.clone()));
+    }
+}
+
+async fn follow(relay: Relay, view: View) {
+    let (mut changed, mut plans) = (view.changed(), 0);
+    while changed.changed().await.is_ok() {
+        let active = view.load();
+        if std::mem::replace(&mut plans, active.plans) != active.plans {
+            set_plan(&relay, &active.compiled);
+        }
+    }
+}
+
+fn set_plan(relay: &Relay, compiled: &Compiled) {
+    let (report, streams) = (&compiled.report, &compiled.report.streams);
+    let http =
+        report.services.values().filter_map(|it| Some(("http", it.built.as_ref()?.paths()?)));
+    let tcp =
+        streams.tcp.services.values().filter_map(|it| Some(("tcp", it.built.as_ref()?.paths()?)));
+    let udp = streams
+        .udp
+        .services
+        .keys()
+        .filter_map(|name| Some(("udp", streams.udp.service(name)?.paths()?)));
+    relay.set_plan(http.chain(tcp).chain(udp).collect());
+}
