@@ -1,14 +1,14 @@
 //! `/ping` and `/ready`: liveness and readiness.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use http::StatusCode;
 use pontoon_cluster::{Cluster, Standing, Start};
 use pontoon_control::plan::follow::{ActivePlan, View};
-use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler, plain_text};
 
 /// Set once, when shutdown begins.
 #[derive(Clone, Default)]
@@ -53,7 +53,9 @@ pub struct Readiness {
     /// Where one is configured: until it has heard what is in force there, a peer has nothing to serve.
     pub cluster: Option<Cluster>,
     /// Providers are configured: a cluster without documents will have some in a moment.
-    pub has_providers: bool,
+    pub has_providers: Arc<AtomicBool>,
+    /// Serves `/ready/fit` in a cluster. A standalone peer is fit whenever it is ready.
+    pub fitness: Arc<OnceLock<SharedHandler>>,
 }
 
 impl Readiness {
@@ -98,7 +100,8 @@ impl Readiness {
             }
             Standing::Member
                 if now.sources.is_empty()
-                    && (self.has_providers || now.revision < cluster.status().committed) =>
+                    && (self.has_providers.load(Ordering::Relaxed)
+                        || now.revision < cluster.status().committed) =>
             {
                 Err("nothing has been received from the cluster yet".into())
             }
@@ -110,7 +113,12 @@ impl Readiness {
 /// Answers `/ready`.
 #[async_trait]
 impl Handler for Readiness {
-    async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
+    async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
+        if let Some(fitness) = self.fitness.get()
+            && request.uri().path().trim_end_matches('/').ends_with("/ready/fit")
+        {
+            return fitness.handle(request).await;
+        }
         Ok(match self.check() {
             Ok(()) => plain_text(StatusCode::OK, "ready\n"),
             Err(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),

@@ -1,14 +1,45 @@
-//! Connects the status of DNS and floating addresses to the core.
+//! Connects fitness, DNS and floating addresses to the core.
 
+use std::sync::Arc;
+
+use pontoon_feature::api::{Access, Route, SchemaFn, Written, add_fields, schema_of};
 use pontoon_feature::{Diagnostic, Feature, Severity, Subject};
-use pontoon_json::set;
 use pontoon_observe::family::Family;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::Presence;
-use crate::status::Problem;
+use crate::fitness::drain::{self, PeerDrain};
+use crate::fitness::status::{AddressFitness, table};
+use crate::status::{Dns, Floating, Problem};
 
-impl Feature for Presence {
+/// The feature. It is `None` without a cluster, where its endpoints exist only to say so.
+pub struct Steering(pub Option<Presence>);
+
+/// Where clients are sent, and why.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct SteeringStatus {
+    dns: Option<Dns>,
+    floating_addresses: Vec<Floating>,
+    fitness: Vec<AddressFitness>,
+}
+
+impl Feature for Steering {
+    fn routes(self: Arc<Self>) -> Vec<Route> {
+        let routes = [
+            Route::new("POST", "/api/cluster/drain", Access::Admin, &self, |it, call| {
+                drain::handle(it.0.clone(), call, true)
+            }),
+            Route::new("POST", "/api/cluster/undrain", Access::Admin, &self, |it, call| {
+                drain::handle(it.0.clone(), call, false)
+            }),
+        ];
+        routes.map(|route| route.with_parameters(&["name"]).returns::<Written<PeerDrain>>()).into()
+    }
+
     fn problems(&self) -> Vec<Diagnostic> {
         let convert = |Problem { kind, subject, title, detail, hint, is_severe, grace }| {
             let severity = if is_severe { Severity::Bad } else { Severity::Warn };
@@ -22,15 +53,21 @@ impl Feature for Presence {
                 grace,
             }
         };
-        self.current_problems().into_iter().map(convert).collect()
+        self.0.iter().flat_map(Presence::current_problems).map(convert).collect()
     }
 
     fn metrics(&self) -> Vec<Family> {
-        self.families()
+        self.0.iter().flat_map(Presence::families).collect()
     }
 
     fn extend_status(&self, status: &mut Value) {
-        set(status, "dns", json!(self.dns()));
-        set(status, "floatingAddresses", json!(self.floating_addresses()));
+        let Some(presence) = &self.0 else { return };
+        let fitness = table(&presence.0.state.lock().peers, Instant::now());
+        let (dns, floating_addresses) = (presence.dns(), presence.floating_addresses());
+        add_fields(status, &SteeringStatus { dns, floating_addresses, fitness });
+    }
+
+    fn status_schema(&self) -> Option<SchemaFn> {
+        Some(schema_of::<SteeringStatus>)
     }
 }

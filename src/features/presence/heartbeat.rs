@@ -1,5 +1,5 @@
 //! Heartbeats over the peer transport. A request carries the sender's report; the response carries the receiver's, and its
-//! promises for the sender's claims. A peer that has neither feature, or an older release, does not respond.
+//! promises for the sender's claims. A peer of an older release responds only if it has public or floating addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,17 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Role};
+use pontoon_cluster::{Cluster, Role, level};
 use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::fitness::drain::is_drained;
 use crate::floating::election::{Sent, Vote};
 use crate::peers::{Report, SILENCE_MAX};
 use crate::{Shared, State};
 
 const TOPIC: Topic<Report, Response> = Topic::json("presence", SILENCE_MAX);
 const INTERVAL: Duration = Duration::from_millis(250);
+/// Without addresses, heartbeats only serve `/ready/fit` and the status.
+const INTERVAL_IDLE: Duration = Duration::from_secs(1);
 /// A holder renews its promises with each heartbeat.
 const INTERVAL_FLOATING: Duration = Duration::from_millis(100);
 /// Bounds the requests in flight when changes trigger heartbeats.
@@ -26,7 +29,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(5);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Response {
-    report: Report,
+    pub(crate) report: Report,
     promised: BTreeSet<IpAddr>,
 }
 
@@ -40,7 +43,7 @@ impl Heartbeats {
     pub(crate) async fn run(self, tasks: Group) {
         let shared = self.shared.clone();
         TOPIC.serve(&self.cluster, move |peer, report| respond(&shared, peer, report));
-        let interval = if self.shared.floating.is_empty() { INTERVAL } else { INTERVAL_FLOATING };
+        let interval = self.choose_interval();
         loop {
             self.send(&tasks);
             sleep(INTERVAL_MIN).await;
@@ -49,12 +52,34 @@ impl Heartbeats {
         }
     }
 
+    fn choose_interval(&self) -> Duration {
+        let peers = &mut self.shared.state.lock().peers;
+        if !self.shared.floating.is_empty() {
+            INTERVAL_FLOATING
+        } else if !peers.own.addresses.is_empty() {
+            INTERVAL
+        } else {
+            peers.silence_max = INTERVAL_IDLE * 3;
+            INTERVAL_IDLE
+        }
+    }
+
     fn send(&self, tasks: &Group) {
         let (status, ready) = (self.cluster.status(), (self.is_ready)());
+        let ready = self.shared.readiness.lock().resolve(ready, Instant::now());
         let voters = status.peers.iter().filter(|peer| peer.role == Role::Voter);
         let names = status.peers.iter().map(|peer| peer.name.clone());
         let others: Vec<String> = names.filter(|name| *name != status.name).collect();
+        // Read after the readiness, so that a peer that was drained while it was down never reports itself fit.
+        let drained = is_drained(&self.cluster, &status.name);
         let mut state = self.shared.state.lock();
+        state.peers.own.fitness.drained = drained;
+        state.peers.reaches_majority = status.reaches_majority();
+        let older = status.peers.iter().filter(|peer| peer.level < level::DRAINED_PEERS);
+        state.peers.ready_older_peers = older
+            .filter(|peer| peer.reachable && peer.ready)
+            .map(|peer| peer.name.clone())
+            .collect();
         state.peers.set_members(&others);
         state.peers.own.voters = voters.map(|peer| peer.name.clone()).collect();
         if std::mem::replace(&mut state.peers.own.ready, ready) != ready {

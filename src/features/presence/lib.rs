@@ -1,18 +1,22 @@
-//! Steers clients to ready peers, with a DNS responder (`dns/`) and with floating addresses (`floating/`).
+//! Steers clients to fit peers (`fitness/`), with a DNS responder (`dns/`) and with floating addresses (`floating/`).
 //!
-//! Both rest on heartbeats that each peer sends to every other one (`heartbeat.rs`), so neither needs a leader or the Raft
+//! All rest on heartbeats that each peer sends to every other one (`heartbeat.rs`), so none needs a leader or the Raft
 //! log. They have a runtime of their own, because a busy control plane must not make a peer look dead.
 
 mod dns;
 mod feature;
+mod fitness;
 mod floating;
 pub mod fuzzing;
+mod handover;
 mod heartbeat;
 pub mod helper;
 mod peers;
 pub mod status;
 
 use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +30,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 pub use dns::TxtSource;
+pub use feature::Steering;
+pub use fitness::upstreams::{Impairment, Upstreams};
+pub use handover::Upgrading;
 
+use fitness::monitor::Monitor;
 use floating::election::Election;
+use handover::Readiness;
 use helper::Helper;
 use peers::{Peers, Report};
 
@@ -45,7 +54,7 @@ pub enum Error {
     Runtime(#[source] io::Error),
     #[error(
         "cluster.dns.address: cannot listen on `{address}` (port 53 needs CAP_NET_BIND_SERVICE; if a \
-         local resolver has the port, name one IP address)"
+         local resolver has the port, list this machine's IP addresses)"
     )]
     Listen { address: String, source: io::Error },
     #[error("cluster.dns: `{0}` is not a domain name")]
@@ -59,6 +68,8 @@ pub enum Error {
     Capabilities(#[source] caps::errors::CapsError),
     #[error("cluster.floatingAddresses: cannot run the helper process")]
     Helper(#[source] io::Error),
+    #[error("cluster.floatingAddresses: has changed, which needs a restart")]
+    FloatingChanged,
 }
 
 /// What [`Presence::start`] needs.
@@ -70,6 +81,7 @@ pub struct Inputs<'a> {
     pub txt: TxtSource,
     /// Present if there are floating addresses.
     pub helper: Option<Helper>,
+    pub upstreams: Box<dyn Upstreams>,
 }
 
 /// A handle for status and shutdown. Clones are cheap.
@@ -78,6 +90,7 @@ pub struct Presence(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
+    readiness: Mutex<Readiness>,
     /// Sends the next heartbeat at once.
     beat: Notify,
     /// Runs the next step of the election at once.
@@ -95,32 +108,40 @@ struct State {
 
 /// The parts that wait for the entry points to accept connections. Dropping it stops everything.
 pub struct Service {
-    runtime: Option<Runtime>,
+    _runtime: OwnedRuntime,
+    shared: Arc<Shared>,
     tasks: Group,
+    election_task: Group,
+    helper_socket: Option<OwnedFd>,
     pending: Option<Pending>,
 }
 
+struct OwnedRuntime(Option<Runtime>);
+
 struct Pending {
+    monitor: Monitor,
     heartbeats: heartbeat::Heartbeats,
     responder: Option<dns::Responder>,
     helper: Option<Helper>,
 }
 
 impl Presence {
-    /// Binds the DNS port. Returns `None` if neither feature is configured.
-    pub fn start(inputs: Inputs<'_>) -> Result<Option<(Self, Service)>, Error> {
-        let Inputs { options, cluster, is_ready, txt, helper } = inputs;
-        if options.public_addresses.is_empty() && options.floating_addresses.is_empty() {
-            return Ok(None);
-        }
+    /// Binds the DNS port.
+    pub fn start(inputs: Inputs<'_>) -> Result<(Self, Service), Error> {
+        let Inputs { options, cluster, is_ready, txt, helper, upstreams } = inputs;
+        let has_addresses =
+            !options.public_addresses.is_empty() || !options.floating_addresses.is_empty();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime.worker_threads(THREADS).thread_name("presence").enable_all();
+        runtime
+            .worker_threads(if has_addresses { THREADS } else { 1 })
+            .thread_name("presence")
+            .enable_all();
         let runtime = runtime.build().map_err(Error::Runtime)?;
         let handle = runtime.handle().clone();
-        let tasks = Group::new(handle.clone());
-        let mut service = Service { runtime: Some(runtime), tasks, pending: None };
+        let runtime = OwnedRuntime(Some(runtime));
         let _entered = handle.enter();
-        let responder = options.dns.as_ref().map(|dns| dns::Responder::bind(dns, txt));
+        let data_dir = Path::new(&options.data_dir);
+        let responder = options.dns.as_ref().map(|dns| dns::Responder::bind(dns, data_dir, txt));
         let responder = responder.transpose()?;
         let dns = responder.as_ref().map(dns::Responder::summary);
         let own = Report {
@@ -136,14 +157,24 @@ impl Presence {
             helper_error: None,
         };
         let (beat, step) = (Notify::new(), Notify::new());
-        let shared = Arc::new(Shared { state: Mutex::new(state), beat, step, dns, floating });
+        let (state, readiness) = (Mutex::new(state), Mutex::new(Readiness::Measured));
+        let shared = Arc::new(Shared { state, readiness, beat, step, dns, floating });
+        let monitor = Monitor::new(shared.clone(), options, cluster.replica(), upstreams);
         let heartbeats = heartbeat::Heartbeats { shared: shared.clone(), cluster, is_ready };
-        service.pending = Some(Pending { heartbeats, responder, helper });
-        Ok(Some((Self(shared), service)))
+        let service = Service {
+            shared: shared.clone(),
+            tasks: Group::new(handle.clone()),
+            election_task: Group::new(handle.clone()),
+            helper_socket: helper.as_ref().map(Helper::duplicate_socket).transpose()?,
+            pending: Some(Pending { monitor, heartbeats, responder, helper }),
+            _runtime: runtime,
+        };
+        Ok((Self(shared), service))
     }
 
     /// Waits until new clients go to other peers. Call it once this peer is no longer ready, before its ports close.
     pub async fn withdraw(&self) {
+        *self.0.readiness.lock() = Readiness::Measured;
         self.0.beat.notify_one();
         let ttl = self.0.state.lock().peers.withdrawal_time(Instant::now());
         let expiry = async {
@@ -153,41 +184,50 @@ impl Presence {
             }
         };
         let handover = async {
-            while self.is_handing_over() {
-                sleep(Duration::from_millis(20)).await;
-            }
+            let claimed = timeout(HANDOVER_MAX, self.wait_while(Election::awaits_successor)).await;
+            let attached =
+                timeout(helper::hook::TIMEOUT, self.wait_while(Election::awaits_hook)).await;
+            claimed.and(attached)
         };
-        if tokio::join!(expiry, timeout(HANDOVER_MAX, handover)).1.is_err() {
+        if tokio::join!(expiry, handover).1.is_err() {
             warn!("no other peer has taken over a floating address in time");
         }
     }
 
-    fn is_handing_over(&self) -> bool {
-        let state = self.0.state.lock();
-        state.election.awaits_successor(&state.peers, Instant::now())
+    async fn wait_while(&self, condition: fn(&Election, &Peers, Instant) -> bool) {
+        let holds = || {
+            let state = self.0.state.lock();
+            condition(&state.election, &state.peers, Instant::now())
+        };
+        while holds() {
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 }
 
 impl Service {
     /// Starts heartbeats, DNS responses and the election. Call it once the entry points accept connections.
     pub fn serve(&mut self) {
-        let Some(Pending { heartbeats, responder, helper }) = self.pending.take() else { return };
+        let Some(Pending { monitor, heartbeats, responder, helper }) = self.pending.take() else {
+            return;
+        };
         let (shared, tasks) = (heartbeats.shared.clone(), &self.tasks);
-        tasks.spawn(heartbeats.run(tasks.clone()));
+        monitor.start(tasks);
+        tasks.spawn_until_stopped(heartbeats.run(tasks.clone()));
         if let Some(responder) = responder {
-            tasks.spawn(responder.run(shared.clone(), tasks.clone()));
+            tasks.spawn_until_stopped(responder.run(shared.clone(), tasks.clone()));
         }
         if let Some(helper) = helper {
-            tasks.spawn(floating::run(shared.clone(), helper));
+            self.election_task.spawn_until_stopped(floating::run(shared.clone(), helper));
         }
-        tasks.spawn(Presence(shared).log_problems());
+        tasks.spawn_until_stopped(Presence(shared).log_problems());
     }
 }
 
-impl Drop for Service {
+impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         // A plain drop would block, which panics inside another runtime.
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
     }

@@ -7,6 +7,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::fitness;
+pub(crate) use crate::floating::report::Floating;
+
 /// A peer that has been silent for this long counts as dead.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
@@ -25,25 +28,18 @@ pub(crate) struct Report {
     /// The voters of the cluster, as far as it knows.
     pub(crate) voters: BTreeSet<String>,
     pub(crate) floating: Floating,
-}
-
-/// A peer's part in the election of holders.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Floating {
-    /// A majority of the voters responds to its heartbeats in time.
-    pub(crate) quorum: bool,
-    /// Addresses that it is able to hold.
-    pub(crate) usable: BTreeSet<IpAddr>,
-    /// Addresses for which it asks for promises. Leaving one out releases them.
-    pub(crate) claims: BTreeSet<IpAddr>,
-    /// Addresses on its interfaces, and whether a majority has promised each.
-    pub(crate) holds: BTreeMap<IpAddr, bool>,
+    pub(crate) fitness: fitness::Report,
 }
 
 pub(crate) struct Peers {
     pub(crate) name: String,
     pub(crate) own: Report,
+    /// Raft's view, which includes peers of older releases that send no heartbeats.
+    pub(crate) reaches_majority: bool,
+    /// The members of older releases that are ready, by their reports to Raft.
+    pub(crate) ready_older_peers: BTreeSet<String>,
+    /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
+    pub(crate) silence_max: Duration,
     /// An entry for each other member; `None` until it is heard.
     others: BTreeMap<String, Option<Heard>>,
 }
@@ -55,7 +51,14 @@ struct Heard {
 
 impl Peers {
     pub(crate) fn new(name: String, own: Report) -> Self {
-        Self { name, own, others: BTreeMap::new() }
+        Self {
+            name,
+            own,
+            reaches_majority: true,
+            ready_older_peers: BTreeSet::new(),
+            silence_max: SILENCE_MAX,
+            others: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn set_members(&mut self, others: &[String]) {
@@ -76,34 +79,49 @@ impl Peers {
         if known.is_some_and(|known| known.run == report.run && known.sequence > report.sequence) {
             return false;
         }
-        let is_news = known
-            .is_none_or(|known| known.ready != report.ready || known.floating != report.floating);
+        let is_news = known.is_none_or(|known| {
+            known.ready != report.ready
+                || known.floating != report.floating
+                || report.fitness.ranks_differently(&known.fitness)
+        });
         *heard = Some(Heard { report, at: now });
         is_news
+    }
+
+    /// Gives a member that this process has not heard a last report, without making it count as alive.
+    pub(crate) fn remember(&mut self, name: &str, report: Report, now: Instant) {
+        if let Some(heard) = self.others.get_mut(name).filter(|heard| heard.is_none()) {
+            *heard = now.checked_sub(self.silence_max).map(|at| Heard { report, at });
+        }
     }
 
     /// This peer and those that were heard recently.
     pub(crate) fn alive(&self, now: Instant) -> impl Iterator<Item = (&str, &Report)> {
         let others = self.others.iter().filter_map(move |(name, heard)| {
-            let heard = heard.as_ref().filter(|heard| now < heard.at + SILENCE_MAX)?;
+            let heard = heard.as_ref().filter(|heard| now < heard.at + self.silence_max)?;
             Some((name.as_str(), &heard.report))
         });
         others.chain([(self.name.as_str(), &self.own)])
+    }
+
+    /// The other members that are not alive, with their last reports.
+    pub(crate) fn silent(&self, now: Instant) -> impl Iterator<Item = (&str, Option<&Report>)> {
+        let silent = self.others.iter().filter(move |(_, heard)| {
+            heard.as_ref().is_none_or(|heard| now >= heard.at + self.silence_max)
+        });
+        silent.map(|(name, heard)| (name.as_str(), heard.as_ref().map(|heard| &heard.report)))
+    }
+
+    /// Whether this peer has lost at least half of the members. Heartbeats show it sooner than Raft.
+    pub(crate) fn is_isolated(&self, now: Instant) -> bool {
+        let lost = self.silent(now).filter(|(_, report)| report.is_some()).count();
+        !self.reaches_majority || 2 * lost > self.others.len()
     }
 
     /// The public addresses of the ready peers.
     pub(crate) fn ready_addresses(&self, now: Instant) -> BTreeSet<IpAddr> {
         let ready = self.alive(now).filter(|(_, report)| report.ready);
         ready.flat_map(|(_, report)| report.addresses.iter().copied()).collect()
-    }
-
-    /// The addresses for DNS answers. If no peer is ready, one that is alive may still serve, which beats an empty answer.
-    pub(crate) fn answers(&self, now: Instant) -> BTreeSet<IpAddr> {
-        let ready = self.ready_addresses(now);
-        if !ready.is_empty() {
-            return ready;
-        }
-        self.alive(now).flat_map(|(_, report)| report.addresses.iter().copied()).collect()
     }
 
     /// How long resolvers may cache this peer's addresses; `None` if waiting would send no client elsewhere.
@@ -128,7 +146,10 @@ mod tests {
     }
 
     fn answers(peers: &Peers, now: Instant) -> Vec<String> {
-        peers.answers(now).iter().map(|ip| ip.to_string().replace("192.0.2.", "")).collect()
+        crate::dns::answers::select(peers, now)
+            .iter()
+            .map(|ip| ip.to_string().replace("192.0.2.", ""))
+            .collect()
     }
 
     #[test]

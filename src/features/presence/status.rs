@@ -5,12 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use pontoon_observe::family::{Family, Label, Point, Value};
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
 use crate::Presence;
-use crate::dns::Outcome;
+use crate::dns::{Outcome, answers};
+use crate::fitness;
 use crate::floating::election::Placement;
 
 /// An ordinary start or failover takes less than this.
@@ -18,17 +20,21 @@ const GRACE: Duration = Duration::from_secs(8);
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The DNS responder of this peer.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "DnsResponderStatus")]
 pub struct Dns {
     zone: String,
+    /// The first of `addresses`.
     address: SocketAddr,
+    addresses: Vec<SocketAddr>,
     ttl_seconds: u32,
     answers: BTreeSet<IpAddr>,
 }
 
 /// A floating address as this peer sees it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "FloatingAddressStatus")]
 pub struct Floating {
     address: IpAddr,
     interface: String,
@@ -54,10 +60,11 @@ pub struct Problem {
 impl Presence {
     pub fn dns(&self) -> Option<Dns> {
         let dns = self.0.dns.as_ref()?;
-        let answers = self.0.state.lock().peers.answers(Instant::now());
+        let answers = answers::select(&self.0.state.lock().peers, Instant::now());
         Some(Dns {
             zone: dns.zone.clone(),
-            address: dns.address,
+            address: *dns.addresses.first()?,
+            addresses: dns.addresses.clone(),
             ttl_seconds: dns.ttl_seconds,
             answers,
         })
@@ -82,8 +89,18 @@ impl Presence {
     pub fn current_problems(&self) -> Vec<Problem> {
         let mut found: Vec<_> = self.floating_addresses().iter().filter_map(of_holder).collect();
         let state = self.0.state.lock();
+        found.extend(fitness::status::problems(&state.peers, Instant::now()));
         let name = &state.peers.name;
         for (address, local) in self.0.floating.iter().zip(state.election.locals()) {
+            found.extend(local.conflict.as_ref().map(|host| Problem {
+                kind: "floating_conflict",
+                subject: address.ip.to_string(),
+                title: format!("Another host uses the floating address {}", address.ip),
+                detail: format!("{name} holds it on {}, but {host} also claims it.", address.interface),
+                hint: "Remove the address from that host, and stop keepalived or whatever has added it.",
+                is_severe: true,
+                grace: Duration::ZERO,
+            }));
             found.extend(local.error.as_ref().map(|error| Problem {
                 kind: "floating_failed",
                 subject: address.ip.to_string(),
@@ -108,7 +125,7 @@ impl Presence {
             kind: "dns_no_ready_peer",
             subject: dns.zone.clone(),
             title: format!("No peer is ready for {}", dns.zone),
-            detail: "DNS answers name all running peers instead.".to_owned(),
+            detail: "DNS answers name the peers that may still serve.".to_owned(),
             hint: "`/ready` of each peer gives the reason.",
             is_severe: true,
             grace: GRACE,
@@ -118,20 +135,24 @@ impl Presence {
 
     /// Logs each problem once it has outlasted its grace period, and its end.
     pub(crate) async fn log_problems(self) {
-        let mut known: BTreeMap<(&str, String), (Instant, bool)> = BTreeMap::new();
+        let mut known: BTreeMap<(&str, String, &str), (Instant, bool)> = BTreeMap::new();
         loop {
             let mut before = std::mem::take(&mut known);
             for Problem { kind, subject, title, detail, hint, grace, .. } in self.current_problems()
             {
-                let key = (kind, subject);
+                // One peer can be unfit for several reasons, which differ in their hints.
+                let key = (kind, subject, hint);
                 let (since, was_logged) = before.remove(&key).unwrap_or((Instant::now(), false));
                 let is_due = since.elapsed() >= grace;
-                if is_due && !was_logged {
+                if is_due && !was_logged && kind == "peer_drained" {
+                    info!(kind, "{title}. {detail} {hint}");
+                } else if is_due && !was_logged {
                     error!(kind, "{title}. {detail} {hint}");
                 }
                 known.insert(key, (since, is_due));
             }
-            for ((kind, subject), _) in before.iter().filter(|(_, (_, was_logged))| *was_logged) {
+            for ((kind, subject, _), _) in before.iter().filter(|(_, (_, was_logged))| *was_logged)
+            {
                 info!(kind, subject, "a problem has ended");
             }
             sleep(LOG_INTERVAL).await;
@@ -140,7 +161,8 @@ impl Presence {
 
     pub fn families(&self) -> Vec<Family> {
         let family = |name: &'static str, help, points| Family { name: name.into(), help, points };
-        let mut families = Vec::new();
+        let mut families =
+            Vec::from(fitness::status::families(&self.0.state.lock().peers, Instant::now()));
         if let (Some(summary), Some(dns)) = (&self.0.dns, self.dns()) {
             let queries = Outcome::ALL.map(|outcome| Point {
                 labels: vec![Label::new("result", outcome.as_str())],
