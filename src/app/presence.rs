@@ -1,13 +1,17 @@
-//! Wires the DNS responder and the floating addresses.
+//! Wires fitness, the DNS responder and the floating addresses.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
+use async_trait::async_trait;
 use pontoon_api::ping::Readiness;
 use pontoon_control::documents::Store;
+use pontoon_control::leadership::handover::{Ability, Dependencies};
 use pontoon_control::tls::acme::txt_records;
 use pontoon_presence::helper::Helper;
-use pontoon_presence::{Inputs, Presence, Service, TxtSource};
+use pontoon_presence::{Impairment, Inputs, Presence, Service, TxtSource, Upstreams};
+use pontoon_relay::{Reach, Relay};
 use pontoon_startup::Startup;
 
 /// Must run before a second thread starts; see [`Helper::spawn`].
@@ -24,10 +28,67 @@ pub(super) fn start(
     let (Some(options), Some(cluster)) = (&startup.cluster, readiness.cluster.clone()) else {
         return Ok((None, None));
     };
-    let readiness = readiness.clone();
+    let (endpoint, readiness) = (&readiness.fitness, readiness.clone());
     let is_ready = Box::new(move || readiness.check().is_ok());
     let zone = options.dns.as_ref().map(|dns| dns.zone.trim_end_matches('.').to_ascii_lowercase());
     let (store, zone) = (store.clone(), zone.unwrap_or_default());
     let txt: TxtSource = Arc::new(move |name| txt_records(&store, &zone, name));
-    Ok(Presence::start(Inputs { options, cluster, is_ready, txt, helper })?.unzip())
+    let upstreams = Box::new(RelayedUpstreams);
+    let (presence, service) =
+        Presence::start(Inputs { options, cluster, is_ready, txt, helper, upstreams })?;
+    endpoint.get_or_init(|| Arc::new(presence.clone()));
+    Ok((Some(presence), Some(service)))
+}
+
+/// The relay knows which services this peer reaches.
+struct RelayedUpstreams;
+
+#[async_trait]
+impl Upstreams for RelayedUpstreams {
+    fn impaired(&self) -> BTreeMap<String, Impairment> {
+        let impaired = Relay::current().map(|relay| relay.impaired()).unwrap_or_default();
+        let convert = |reach| match reach {
+            Reach::Relayed => Impairment::Relayed,
+            Reach::Unreachable => Impairment::Unreachable,
+        };
+        impaired.into_iter().map(|(service, reach)| (service, convert(reach))).collect()
+    }
+
+    fn service_count(&self) -> usize {
+        Relay::current().map_or(0, |relay| relay.service_count())
+    }
+
+    async fn reaches(&self, service: &str) -> bool {
+        let Some(relay) = Relay::current() else { return false };
+        relay.reaches(service).await
+    }
+}
+
+/// Makes a leader without its public network hand over before an order at a CA has to time out.
+pub(super) struct PublicNetwork(pub(super) Option<Presence>);
+
+impl PublicNetwork {
+    fn is_lost(&self) -> Option<bool> {
+        self.0.as_ref()?.has_lost_public_network()
+    }
+}
+
+#[async_trait]
+impl Dependencies for PublicNetwork {
+    fn kind(&self) -> &'static str {
+        "network"
+    }
+
+    /// Listed even without addresses, because a leader hands over to a peer that lists what it does not.
+    fn failing(&self) -> BTreeMap<String, bool> {
+        [("public".to_owned(), self.is_lost() == Some(true))].into()
+    }
+
+    fn is_essential(&self) -> bool {
+        false
+    }
+
+    async fn probe(&self, _name: &str) -> Ability {
+        if self.is_lost() == Some(false) { Ability::Full } else { Ability::None }
+    }
 }

@@ -1,8 +1,8 @@
-//! A leader that cannot use a provider's source, a CA or `CrowdSec` hands over to a voter that can.
+//! A leader that cannot use a provider's source, a CA, `CrowdSec` or its public network hands over to a voter that can.
 //!
 //! Followers probe only when the leader asks, and it asks only while something fails. The leader runs the same probe itself,
-//! and a successor must do better in one and worse in none. That is a strict order, so leadership cannot go round in a circle
-//! while conditions stay the same. The cooldown bounds the rate when they change all the time.
+//! and a successor must do better in one and worse in no essential one. That is a strict order, so leadership cannot go round
+//! in a circle while conditions stay the same. The cooldown bounds the rate when they change all the time.
 
 mod probes;
 
@@ -53,6 +53,11 @@ pub trait Dependencies: Send + Sync {
 
     /// All that are configured here, and whether each one fails while this peer leads. Must not block.
     fn failing(&self) -> BTreeMap<String, bool>;
+
+    /// Whether a successor must be no worse in these. If not, they only decide between peers that are otherwise equal.
+    fn is_essential(&self) -> bool {
+        true
+    }
 
     /// Tries one without disturbing the leader's use of it. The caller sets the timeout.
     async fn probe(&self, name: &str) -> Ability;
@@ -150,7 +155,7 @@ impl Handover {
 
     async fn is_nowhere_worse(&self, peer: &str, compared: &str, round: u64) -> bool {
         let mut comparisons = Vec::new();
-        for name in self.probes.failing().into_keys().filter(|name| name != compared) {
+        for name in self.probes.essential().into_iter().filter(|name| name != compared) {
             comparisons.push(async move {
                 let theirs = probes::remote(&self.cluster, peer, &name, round).await;
                 theirs == Ability::Full || theirs >= self.probes.local(&name).await

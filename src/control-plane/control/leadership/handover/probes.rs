@@ -72,6 +72,15 @@ impl Probes {
         all
     }
 
+    /// The names of those in which a successor must be no worse.
+    pub(super) fn essential(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        for group in self.dependencies.iter().filter(|group| group.is_essential()) {
+            all.extend(group.failing().keys().map(|name| format!("{} {name}", group.kind())));
+        }
+        all
+    }
+
     /// Keeps leaders from handing over to this peer for a while.
     pub(super) fn withdraw(&self, duration: Duration) {
         *self.candidate_from.lock() = Instant::now() + duration;
