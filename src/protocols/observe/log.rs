@@ -26,10 +26,10 @@ use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::layer::{Layered, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{Layer as _, fmt};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use super::access_log::{local_offset, put_rfc3339};
 use super::errors::Counted;
@@ -58,22 +58,59 @@ pub enum Error {
     Twice,
 }
 
-/// The log that is set up; keeps its file.
-#[derive(Clone, Default)]
+type Filtered = Layered<reload::Layer<EnvFilter, Registry>, Registry>;
+type Outputs = Box<dyn Layer<Filtered> + Send + Sync>;
+
+/// The log that is set up. Clones share it.
+#[derive(Clone)]
 pub struct Handle {
+    active: Arc<Mutex<Active>>,
+    filter: reload::Handle<EnvFilter, Registry>,
+    outputs: reload::Handle<Outputs, Filtered>,
+    connect: Connect,
+}
+
+/// Its thread ends after the last line, once this and its [`Outputs`] are dropped.
+struct Active {
+    options: Log,
     file: Option<SharedFile>,
-    lines: Option<Lines>,
+    lines: Lines,
     /// Records that nobody sends yet.
-    records: Arc<Mutex<Option<Records>>>,
+    records: Option<Records>,
+}
+
+/// A log whose file is open, and that is not in use yet.
+pub struct Prepared {
+    /// Options that cannot work. A start goes on without them: a disk may have become read-only.
+    pub errors: Vec<String>,
+    active: Active,
+    outputs: Outputs,
 }
 
 impl Handle {
     /// Starts what sends lines to a collector, once; it ends with the group.
     pub fn start(&self, tasks: &Group) {
-        let records = self.records.lock().take();
+        let records = self.active.lock().records.take();
         if let Some(records) = records {
             tasks.spawn(records.run(tasks.stop_token()));
         }
+    }
+
+    /// `None` if these options are active already. Blocks.
+    pub fn prepare(&self, options: &Log) -> Result<Option<Prepared>, Error> {
+        let differs = self.active.lock().options != *options;
+        differs.then(|| prepare(options, self.connect)).transpose()
+    }
+
+    /// Replaces the level and the outputs.
+    pub fn commit(&self, Prepared { active, outputs, .. }: Prepared, tasks: &Group) {
+        let filter = filter(level(&active.options.level));
+        if let Err(error) = self.outputs.reload(outputs).and_then(|()| self.filter.reload(filter)) {
+            error!(%error, "cannot apply the options of the log");
+        }
+        report(&active.options);
+        *self.active.lock() = active;
+        self.start(tasks);
     }
 
     /// Waits until all that was said is written, but not for long. Blocks.
@@ -82,7 +119,7 @@ impl Handle {
         reason = "the program ends; no runtime waits for this thread"
     )]
     pub fn flush(&self) {
-        let Some(lines) = &self.lines else { return };
+        let lines = self.active.lock().lines.clone();
         let latest = Instant::now() + LAST_LINES_MAX;
         while lines.waiting.load(Ordering::SeqCst) > 0 && Instant::now() < latest {
             thread::sleep(Duration::from_millis(1));
@@ -91,7 +128,7 @@ impl Handle {
 
     /// Opens the file again, after it was moved away.
     pub(crate) fn reopen(&self) {
-        let Some(file) = &self.file else { return };
+        let Some(file) = self.active.lock().file.clone() else { return };
         let reopened = file.0.lock().reopen();
         if let Err(error) = reopened {
             warn!(%error, "cannot reopen the log file");
@@ -127,47 +164,54 @@ fn filter(level: LevelFilter) -> EnvFilter {
 
 /// Sets up the log of the program, once. `RUST_LOG` has no say in it. A collector is reached by `connect`.
 pub fn init(options: &Log, connect: Connect) -> Result<Handle, Error> {
-    // A disk may be read-only since its last error: that must not keep the proxy from starting.
-    let (file, unopened) = match open(options) {
-        Ok(file) => (file, None),
-        Err(error) => (None, Some(error)),
-    };
+    let Prepared { errors, active, outputs } = prepare(options, connect)?;
+    let (filter_layer, filter) = reload::Layer::new(filter(level(&options.level)));
+    let (outputs_layer, outputs) = reload::Layer::new(outputs);
+    let all = tracing_subscriber::registry().with(filter_layer).with(outputs_layer).with(Counted);
+    all.try_init().map_err(|_second| Error::Twice)?;
+    let fallback = if active.file.is_none() { "; the log goes to standard output" } else { "" };
+    for error in errors {
+        error!("{error}{fallback}");
+    }
+    report(options);
+    Ok(Handle { active: Arc::new(Mutex::new(active)), filter, outputs, connect })
+}
+
+fn prepare(options: &Log, connect: Connect) -> Result<Prepared, Error> {
+    let mut errors = Vec::new();
+    let file = open(options).unwrap_or_else(|error| {
+        errors.push(format!("{:#}", anyhow::Error::from(error)));
+        None
+    });
     let output: Box<dyn Write + Send> = match &file {
         Some(file) => Box::new(file.clone()),
         None => Box::new(io::stdout()),
     };
     let written = Lines::start(output).map_err(Error::Thread)?;
     let writer = written.clone();
-    let level = level(&options.level);
-    let detailed = level >= LevelFilter::DEBUG;
-    let lines = fmt::layer()
+    let detailed = level(&options.level) >= LevelFilter::DEBUG;
+    let lines = fmt::layer::<Filtered>()
         .with_timer(WallClock)
         .with_target(detailed)
         .with_file(detailed)
         .with_line_number(detailed)
         .with_ansi(!options.no_color && file.is_none() && io::stdout().is_terminal())
         .with_writer(move || writer.clone());
-    let lines = match options.format.as_str() {
+    let lines: Outputs = match options.format.as_str() {
         "json" => lines.event_format(JsonLine { detailed }).boxed(),
         _ => lines.boxed(),
     };
     let sent = options.otlp.as_ref().map(|otlp| records("log.otlp", otlp, connect));
-    let (queue, records, problem) = match sent {
-        Some(Ok((queue, records))) => (Some(queue), Some(records), None),
-        Some(Err(problem)) => (None, None, Some(problem)),
-        None => (None, None, None),
+    let (outputs, records): (Outputs, _) = match sent {
+        Some(Ok((queue, records))) => (Box::new(lines.and_then(Sent(queue))), Some(records)),
+        Some(Err(problem)) => {
+            errors.push(format!("log.otlp: cannot be used: {problem}"));
+            (lines, None)
+        }
+        None => (lines, None),
     };
-    let all = tracing_subscriber::registry().with(filter(level)).with(lines).with(Counted);
-    let result = all.with(queue.map(Sent)).try_init();
-    result.map_err(|_second| Error::Twice)?;
-    if let Some(problem) = problem {
-        error!(problem, "log.otlp: cannot be used");
-    }
-    if let Some(error) = unopened {
-        error!("{:#}; the log goes to standard output", anyhow::Error::from(error));
-    }
-    report(options);
-    Ok(Handle { file, lines: Some(written), records: Arc::new(Mutex::new(records)) })
+    let active = Active { options: options.clone(), file, lines: written, records };
+    Ok(Prepared { errors, active, outputs })
 }
 
 /// Whether `log.format` may be `name`.

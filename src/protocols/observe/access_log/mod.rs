@@ -46,7 +46,8 @@ pub(super) struct AccessLog {
     fields: Fields,
     filter: Filter,
     add_internals: bool,
-    count: Sequence,
+    /// For `RequestCount`; a reload passes it on.
+    pub(super) count: Arc<Sequence>,
     /// Absent where lines go to a collector only.
     writer: Option<Writer>,
     /// Present where lines go to a collector.
@@ -54,14 +55,17 @@ pub(super) struct AccessLog {
 }
 
 impl AccessLog {
-    /// Opens the file and starts the thread; the records are to be sent by the caller.
+    /// Opens the file and starts the thread; the records are to be sent by the caller. An unusable collector adds to `errors`.
     pub(super) fn start(
         options: &Options,
         connect: Connect,
+        errors: &mut Vec<String>,
     ) -> Result<(Self, Option<Records>), Error> {
         let sent = options.otlp.as_ref().and_then(|otlp| {
             records("accessLog.otlp", otlp, connect)
-                .map_err(|problem| error!(problem, "accessLog.otlp: cannot be used"))
+                .map_err(|problem| {
+                    errors.push(format!("accessLog.otlp: cannot be used: {problem}"))
+                })
                 .ok()
         });
         let (queue, sent) = sent.unzip();
@@ -78,7 +82,7 @@ impl AccessLog {
             fields: Fields::new(options.fields.as_ref()),
             filter: Filter::new(options.filters.as_ref()),
             add_internals: options.add_internals,
-            count: Sequence::default(),
+            count: Arc::default(),
             writer,
             records: queue,
         };

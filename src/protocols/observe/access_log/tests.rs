@@ -281,7 +281,7 @@ fn lines_reach_the_file_and_follow_its_name() {
     let folder = tempfile::tempdir().unwrap();
     let (path, moved) = (folder.path().join("access.log"), folder.path().join("moved"));
     let options = Options { file_path: path.to_str().unwrap().to_owned(), ..Options::default() };
-    let log = AccessLog::start(&options, nowhere).unwrap().0;
+    let log = AccessLog::start(&options, nowhere, &mut Vec::new()).unwrap().0;
     Sample::default().summary(|summary| log.finished(summary));
     let internal = Sample { internal: true, ..Sample::default() };
     internal.summary(|summary| log.finished(summary));

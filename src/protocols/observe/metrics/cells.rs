@@ -292,10 +292,15 @@ impl Core {
 
     /// Counts connections that began (1) or ended (-1).
     pub(super) fn connections(&mut self, entry_point: &Arc<str>, change: i64) {
-        match self.connections.iter_mut().find(|(name, _)| Arc::ptr_eq(name, entry_point)) {
+        match self.connections.iter_mut().find(|(name, _)| name == entry_point) {
             Some((_, count)) => *count += change,
             None => self.connections.push((entry_point.clone(), change)),
         }
+    }
+
+    /// Forgets the entry points without open connections.
+    pub(super) fn forget_idle_entry_points(&mut self) {
+        self.connections.retain(|(_, count)| *count != 0);
     }
 
     /// Leaves the table empty. Connections are not part of it.

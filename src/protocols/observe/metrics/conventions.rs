@@ -126,6 +126,10 @@ impl Sums {
         }
     }
 
+    pub(super) fn counts_mut(&mut self) -> impl Iterator<Item = &mut Counts> {
+        self.0.values_mut()
+    }
+
     /// Series of ours and of servers.
     pub(super) fn series(&self) -> (Series<'_>, Series<'_>) {
         let (mut ours, mut servers) = (Vec::new(), Vec::new());

@@ -14,6 +14,7 @@ mod failures;
 mod families;
 pub mod family;
 mod influx;
+mod layout;
 mod lines;
 mod otlp;
 mod process;
@@ -27,29 +28,27 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use ::http::{HeaderMap, HeaderName};
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::clock;
 use pontoon_base::cores::PerCore;
-use tracing::warn;
 
 use self::cells::{Core, Resolution, Scope};
 use self::failures::Failures;
 use self::families::Families;
 use self::family::Family;
-use self::reader::{Keeps, Reader, ReaderId, Reading};
-use super::{Error, Summary};
+use self::reader::{Keeps, Reader};
+use super::Summary;
 
 pub(super) use cells::Mix;
+
+pub(super) use layout::Layout;
+pub(super) use reader::ReaderId;
 
 pub(super) use prometheus::Exposition;
 
 pub(super) use push::{Pushed, push};
 
 pub(super) use sinks::Sinks;
-
-/// Characters of a header that become the value of a label.
-const HEADER_VALUE_MAX: usize = 128;
 
 /// A certificate in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,26 +101,24 @@ pub trait Source: Send + Sync {
     fn has_service(&self, name: &str) -> bool;
 }
 
-/// Counters of requests and connections.
+/// Counters of requests and connections. They last as long as the process, whichever sinks are configured.
 pub(super) struct Metrics {
-    add_internals: bool,
-    /// Bounds of all readers.
-    bounds: Box<[f64]>,
-    /// A reader wants single durations.
-    samples: bool,
-    /// A reader wants durations by OpenTelemetry's conventions.
-    conventions: bool,
-    /// Names of labels, and the headers that they are taken from.
-    header_labels: Vec<String>,
-    /// `None` for what no header can be called: the label stays empty.
-    headers: Vec<Option<HeaderName>>,
-    cores: PerCore<Core>,
+    cores: PerCore<Counting>,
     failures: Failures,
     state: Mutex<State>,
     source: OnceLock<Arc<dyn Source>>,
 }
 
+/// One lock covers both, so that a core's cells always match their layout.
+#[derive(Default)]
+struct Counting {
+    layout: Arc<Layout>,
+    core: Core,
+}
+
+#[derive(Default)]
 struct State {
+    layout: Arc<Layout>,
     readers: Vec<Reader>,
     reloads: u64,
     last_reload: f64,
@@ -138,66 +135,84 @@ impl State {
 }
 
 impl Metrics {
-    /// For these readers. Labels are taken from `headers`: label to header.
-    pub(super) fn new(
-        readings: &[Reading],
-        headers: &BTreeMap<String, String>,
-        add_internals: bool,
-    ) -> Result<Self, Error> {
-        let all: Vec<f64> = readings.iter().flat_map(|one| one.bounds.iter().copied()).collect();
-        let bounds = reader::clean(&all);
-        let (mut header_labels, mut names) = (Vec::new(), Vec::new());
-        for (label, header) in headers {
-            let name = HeaderName::try_from(header.as_str()).ok();
-            if name.is_none() {
-                warn!(label, header, "metrics.prometheus.headerLabels: invalid header name");
-            }
-            names.push(name);
-            let usable = label_name(label).filter(|label| !header_labels.contains(label));
-            header_labels.push(usable.ok_or_else(|| Error::Label(label.clone()))?);
-        }
-        let readers = readings.iter().map(|reading| Reader::new(reading, &bounds)).collect();
-        Ok(Self {
-            add_internals,
-            bounds: bounds.into(),
-            samples: readings.iter().any(|reading| reading.keeps == Keeps::Changes),
-            conventions: readings.iter().any(|reading| reading.wanted.conventions),
-            header_labels,
-            headers: names,
-            cores: PerCore::new(Core::default),
+    /// Without any reader.
+    pub(super) fn new() -> Self {
+        Self {
+            cores: PerCore::new(Counting::default),
             failures: Failures::new(),
-            state: Mutex::new(State { readers, reloads: 0, last_reload: 0.0 }),
+            state: Mutex::default(),
             source: OnceLock::new(),
-        })
+        }
     }
 
-    /// True if labels are taken from headers.
-    pub(super) fn wants_headers(&self) -> bool {
-        !self.headers.is_empty()
+    /// Counts by `layout` from now on. A sink that stays keeps its sums.
+    pub(super) fn configure(&self, layout: Layout) {
+        let (layout, mut state) = (Arc::new(layout), self.state());
+        let old = std::mem::replace(&mut state.layout, layout.clone());
+        self.collect(&mut state);
+        let mut previous = std::mem::take(&mut state.readers);
+        for reading in &layout.readings {
+            let mut reader = Reader::new(reading, &layout.bounds);
+            reader.reloads = state.reloads;
+            if let Some(index) = previous.iter().position(|it| it.id == reading.id) {
+                reader.inherit(previous.swap_remove(index));
+            }
+            if old.header_labels != layout.header_labels || old.headers != layout.headers {
+                reader.totals.by_header.clear();
+            }
+            state.readers.push(reader);
+        }
+    }
+
+    /// Moves the counts of all cores to the readers, and gives the cores the layout of `state`.
+    fn collect(&self, state: &mut State) {
+        let (mut cells, mut conventions) = (Vec::new(), Vec::new());
+        self.cores.each(|Counting { layout, core }| {
+            cells.append(&mut core.take());
+            conventions.push(std::mem::take(&mut core.conventions));
+            layout.clone_from(&state.layout);
+        });
+        state.add(&cells);
+        for reader in &mut state.readers {
+            for more in &conventions {
+                reader.add_conventions(more);
+            }
+        }
     }
 
     pub(super) fn finished(&self, summary: &Summary<'_>) {
-        if !summary.metrics || (summary.internal && !self.add_internals) {
+        let mut counting = self.cores.local();
+        let Counting { layout, core } = &mut *counting;
+        if !summary.metrics || (summary.internal && !layout.add_internals) {
             return;
         }
         if let Some(failure) = summary.failure {
             self.failures.count(failure, summary.router);
         }
-        let labels = self.wants_headers().then(|| self.labels_of(summary.request_headers));
-        let mut core = self.cores.local();
-        core.count(summary, Resolution { bounds: &self.bounds, samples: self.samples }, labels);
-        if self.conventions {
-            core.conventions.count(summary, &self.bounds);
+        let labels = layout.wants_headers().then(|| layout.labels_of(summary.request_headers));
+        core.count(summary, Resolution { bounds: &layout.bounds, samples: layout.samples }, labels);
+        if layout.conventions {
+            core.conventions.count(summary, &layout.bounds);
         }
         if core.is_full() {
-            let cells = core.take();
-            drop(core);
-            self.state().add(&cells);
+            // The state is always locked before a core.
+            drop(counting);
+            let mut state = self.state();
+            let cells = self.cores.local().core.take();
+            state.add(&cells);
         }
     }
 
     pub(super) fn connections(&self, entry_point: &Arc<str>, change: i64) {
-        self.cores.local().connections(entry_point, change);
+        self.cores.local().core.connections(entry_point, change);
+    }
+
+    /// These entry points have a series even without connections.
+    pub(super) fn set_entry_points<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        self.cores.each(|counting| counting.core.forget_idle_entry_points());
+        for name in names {
+            self.connections(&name.into(), 0);
+        }
     }
 
     /// Counts a plan that is now in force. Series of routers and services that it does not have are told once more.
@@ -216,25 +231,10 @@ impl Metrics {
         self.state.lock()
     }
 
-    fn labels_of(&self, headers: Option<&HeaderMap>) -> Box<[String]> {
-        let value = |name: &HeaderName| {
-            let value = headers?.get(name)?;
-            let text = String::from_utf8_lossy(value.as_bytes());
-            Some(text.chars().take(HEADER_VALUE_MAX).collect())
-        };
-        let values = self.headers.iter().map(|name| name.as_ref().and_then(value));
-        values.map(Option::unwrap_or_default).collect()
-    }
-
     /// What a reader is told.
-    fn gather(&self, reader: ReaderId) -> Vec<Family> {
-        let (mut cells, mut conventions) = (Vec::new(), Vec::new());
+    fn gather(&self, id: ReaderId) -> Vec<Family> {
         let mut open: Vec<(Arc<str>, i64)> = Vec::new();
-        self.cores.each(|core| {
-            cells.append(&mut core.take());
-            conventions.push(std::mem::take(&mut core.conventions));
-            open.extend(core.open_connections().cloned());
-        });
+        self.cores.each(|counting| open.extend(counting.core.open_connections().cloned()));
         let mut connections = BTreeMap::new();
         for (name, count) in &open {
             *connections.entry(&**name).or_default() += count;
@@ -242,14 +242,9 @@ impl Metrics {
         let mut families = Families::default();
         families.open_connections(&connections);
         let mut state = self.state();
-        state.add(&cells);
-        for reader in &mut state.readers {
-            for more in &conventions {
-                reader.add_conventions(more);
-            }
-        }
-        let State { readers, reloads, last_reload } = &mut *state;
-        let Some(reader) = readers.get_mut(reader.0) else { return Vec::new() };
+        self.collect(&mut state);
+        let State { layout, readers, reloads, last_reload } = &mut *state;
+        let Some(reader) = readers.iter_mut().find(|it| it.id == id) else { return Vec::new() };
         let changes = reader.keeps == Keeps::Changes;
         let told = if changes { std::mem::replace(&mut reader.reloads, *reloads) } else { 0 };
         families.counter(RELOADS, "Configuration reloads.", *reloads - told);
@@ -259,7 +254,7 @@ impl Metrics {
             *last_reload,
         );
         let by_header = reader.wanted.by_header;
-        let header_labels = if by_header { &self.header_labels[..] } else { &[] };
+        let header_labels = if by_header { &layout.header_labels[..] } else { &[] };
         families.totals(&reader.totals, &reader.bounds, header_labels);
         families.conventions(&reader.conventions, &reader.bounds);
         let source = self.source.get();
@@ -289,15 +284,3 @@ impl Metrics {
 
 const RELOADS: &str = "traefik_config_reloads_total";
 const LAST_RELOAD: &str = "traefik_config_last_reload_success";
-
-/// `name` as Prometheus takes it for a label, with `_` for all that cannot stand there; `None` for those of ours.
-fn label_name(name: &str) -> Option<String> {
-    let ours = ["code", "method", "protocol", "entrypoint", "router", "service"];
-    let fits = |at: usize, letter: char| match letter {
-        '0'..='9' => at > 0,
-        letter => letter.is_ascii_alphabetic(),
-    };
-    let letters = name.chars().enumerate();
-    let name: String = letters.map(|(at, it)| if fits(at, it) { it } else { '_' }).collect();
-    (!name.is_empty() && !ours.contains(&&*name)).then_some(name)
-}

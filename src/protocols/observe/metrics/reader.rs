@@ -1,11 +1,12 @@
 //! What one sink has been told: sums of its own, so that each sink takes them at its own pace.
 
-use super::cells::{Cell, Totals, Wanted};
+use super::cells::{Cell, Counts, Scope, Totals, Wanted};
 use super::conventions::{Conventions, Sums};
 
 /// What a sink asks for.
 #[derive(Debug, Clone)]
 pub(crate) struct Reading {
+    pub(crate) id: ReaderId,
     pub wanted: Wanted,
     /// Upper bounds of durations, in seconds.
     pub(crate) bounds: Vec<f64>,
@@ -21,12 +22,17 @@ pub(crate) enum Keeps {
     Changes,
 }
 
-/// Which of the readers.
+/// The option that enables a sink. Its sums keep this identity across reloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ReaderId(pub(super) usize);
+pub(crate) struct ReaderId(pub(super) &'static str);
+
+impl ReaderId {
+    pub(crate) const PROMETHEUS: Self = Self("metrics.prometheus");
+}
 
 /// Sums for one sink.
 pub(super) struct Reader {
+    pub(super) id: ReaderId,
     pub(super) wanted: Wanted,
     pub(super) keeps: Keeps,
     pub(super) bounds: Box<[f64]>,
@@ -42,9 +48,9 @@ impl Reader {
     /// `all` are the bounds of the cells, which this reader's are among.
     pub(super) fn new(reading: &Reading, all: &[f64]) -> Self {
         let bounds = clean(&reading.bounds);
-        let place = |bound: &f64| bounds.iter().take_while(|own| *own < bound).count();
-        let places = all.iter().map(place).chain([bounds.len()]).collect();
+        let places = places(all, &bounds);
         Self {
+            id: reading.id,
             wanted: reading.wanted,
             keeps: reading.keeps,
             places,
@@ -52,6 +58,23 @@ impl Reader {
             totals: Totals::default(),
             conventions: Sums::default(),
             reloads: 0,
+        }
+    }
+
+    /// Continues the sums of `previous`, as far as they are still wanted.
+    pub(super) fn inherit(&mut self, previous: Self) {
+        let (places, wanted) = (places(&previous.bounds, &self.bounds), self.wanted);
+        (self.totals, self.conventions, self.reloads) =
+            (previous.totals, previous.conventions, previous.reloads);
+        self.totals.retain(|scope| match scope {
+            Scope::EntryPoint(_) => wanted.entry_points,
+            Scope::Router { .. } => wanted.routers,
+            Scope::Service(_) => wanted.services,
+        });
+        for counts in self.totals.calls.values_mut().chain(self.conventions.counts_mut()) {
+            let old = std::mem::replace(counts, Counts::new(self.bounds.len()));
+            counts.add(&old, &places);
+            counts.samples = old.samples;
         }
     }
 
@@ -64,6 +87,12 @@ impl Reader {
     pub(super) fn add(&mut self, cell: &Cell) {
         self.totals.add(cell, self.wanted, &self.places, self.bounds.len());
     }
+}
+
+/// For each bucket of `from`, the bucket of `to` that holds its upper bound.
+fn places(from: &[f64], to: &[f64]) -> Box<[usize]> {
+    let place = |bound: &f64| to.iter().take_while(|own| *own < bound).count();
+    from.iter().map(place).chain([to.len()]).collect()
 }
 
 /// Finite bounds, rising, each once.
@@ -88,7 +117,12 @@ mod tests {
             by_header: false,
             conventions: false,
         };
-        let reading = Reading { wanted, bounds: vec![1.0, f64::NAN, 0.1], keeps: Keeps::Sums };
+        let reading = Reading {
+            id: ReaderId::PROMETHEUS,
+            wanted,
+            bounds: vec![1.0, f64::NAN, 0.1],
+            keeps: Keeps::Sums,
+        };
         let reader = Reader::new(&reading, &[0.05, 0.1, 0.5, 1.0, 5.0]);
         assert_eq!(*reader.bounds, [0.1, 1.0]);
         assert_eq!(*reader.places, [0, 0, 1, 1, 2, 2]);

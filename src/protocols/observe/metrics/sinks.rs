@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_config::value;
-use tracing::error;
 
 use super::cells::Wanted;
 use super::exponential;
@@ -24,14 +23,15 @@ const INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Sinks {
     pub(crate) readings: Vec<Reading>,
-    pub prometheus: Option<ReaderId>,
+    /// Why sinks are left out.
+    pub(crate) errors: Vec<String>,
     pub(crate) pushed: Vec<Pushed>,
     /// Label to header.
     pub headers: BTreeMap<String, String>,
 }
 
 impl Sinks {
-    /// What `options` ask for. A sink with options that cannot work is left out, and said to be, as in Traefik.
+    /// What `options` ask for. A sink with options that cannot work is left out, as in Traefik.
     pub(crate) fn new(options: &Options, connect: Connect) -> Self {
         let mut sinks = Self::default();
         if let Some(options) = &options.prometheus {
@@ -63,7 +63,9 @@ impl Sinks {
             );
             match Influx::new(options, connect) {
                 Ok(sink) => sinks.changes(sink, wanted, options.push_interval),
-                Err(problem) => error!(problem, "metrics.influxDB2: cannot be used"),
+                Err(problem) => {
+                    sinks.errors.push(format!("metrics.influxDB2: cannot be used: {problem}"))
+                }
             }
         }
         if let Some(options) = &options.otlp {
@@ -83,10 +85,13 @@ impl Sinks {
                     } else {
                         options.explicit_boundaries.clone()
                     };
-                    let reading = Reading { wanted, bounds, keeps: Keeps::Sums };
+                    let reading =
+                        Reading { id: ReaderId(sink.name()), wanted, bounds, keeps: Keeps::Sums };
                     sinks.push(sink, reading, options.push_interval);
                 }
-                Err(problem) => error!(problem, "metrics.otlp: cannot be used"),
+                Err(problem) => {
+                    sinks.errors.push(format!("metrics.otlp: cannot be used: {problem}"))
+                }
             }
         }
         sinks
@@ -102,24 +107,30 @@ impl Sinks {
             conventions: false,
         };
         let bounds = options.buckets.clone();
-        self.prometheus = Some(self.reader(Reading { wanted, bounds, keeps: Keeps::Sums }));
+        self.readings.push(Reading {
+            id: ReaderId::PROMETHEUS,
+            wanted,
+            bounds,
+            keeps: Keeps::Sums,
+        });
     }
 
     /// A sink that is told of changes, with single durations.
     fn changes(&mut self, sink: impl Sink + 'static, wanted: Wanted, every: value::Duration) {
-        let reading = Reading { wanted, bounds: Vec::new(), keeps: Keeps::Changes };
+        let reading = Reading {
+            id: ReaderId(sink.name()),
+            wanted,
+            bounds: Vec::new(),
+            keeps: Keeps::Changes,
+        };
         self.push(sink, reading, every);
     }
 
     fn push(&mut self, sink: impl Sink + 'static, reading: Reading, every: value::Duration) {
-        let reader = self.reader(reading);
+        let reader = reading.id;
+        self.readings.push(reading);
         let every = every.positive().unwrap_or(INTERVAL);
         self.pushed.push(Pushed { sink: Arc::new(sink), reader, every });
-    }
-
-    fn reader(&mut self, reading: Reading) -> ReaderId {
-        self.readings.push(reading);
-        ReaderId(self.readings.len() - 1)
     }
 
     /// True if nobody wants metrics.

@@ -10,14 +10,19 @@ use prometheus::TextEncoder;
 use super::family::{Family, Value};
 use super::prometheus::{Exposition, family};
 use super::reader::ReaderId;
-use super::{Certificate, Kind, Metrics, Number, ServerUp, Sinks, Source};
+use super::{Certificate, Kind, Layout, Metrics, Number, ServerUp, Sinks, Source};
 use crate::options::{self, Prometheus as Options};
 use crate::testing::{Sample, nowhere};
 use crate::{Error, Protocol};
 
 fn all(options: &options::Metrics) -> Result<Metrics, Error> {
-    let sinks = Sinks::new(options, nowhere);
-    Metrics::new(&sinks.readings, &sinks.headers, options.add_internals)
+    let metrics = Metrics::new();
+    metrics.configure(Layout::new(&Sinks::new(options, nowhere), options.add_internals)?);
+    Ok(metrics)
+}
+
+fn reader(metrics: &Metrics, index: usize) -> ReaderId {
+    metrics.state().readers[index].id
 }
 
 fn metrics(options: &Options) -> Metrics {
@@ -26,7 +31,8 @@ fn metrics(options: &Options) -> Metrics {
 }
 
 fn text(metrics: &Metrics) -> String {
-    let mut families: Vec<_> = metrics.gather(ReaderId(0)).into_iter().map(family).collect();
+    let mut families: Vec<_> =
+        metrics.gather(ReaderId::PROMETHEUS).into_iter().map(family).collect();
     families.sort_by(|one, other| one.name().cmp(other.name()));
     let text = TextEncoder::new().encode_to_string(&families).unwrap();
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.contains("_config_"));
@@ -58,6 +64,22 @@ traefik_entrypoint_responses_bytes_total{code="200",entrypoint="web",method="GET
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
+}
+
+#[test]
+fn sums_continue_with_other_buckets_and_labels() {
+    let metrics = metrics(&Options::default());
+    Sample::default().summary(|summary| metrics.finished(summary));
+    let changed =
+        Options { buckets: vec![0.05, 0.3], add_services_labels: false, ..Options::default() };
+    let options = options::Metrics { prometheus: Some(changed), ..Default::default() };
+    metrics.configure(Layout::new(&Sinks::new(&options, nowhere), false).unwrap());
+    Sample::default().summary(|summary| metrics.finished(summary));
+    let text = text(&metrics);
+    for end in [r#"le="0.05"} 1"#, r#"le="0.3"} 2"#, r#"le="+Inf"} 2"#] {
+        assert!(text.lines().any(|line| line.ends_with(end)), "{end}\n{text}");
+    }
+    assert!(!text.contains("traefik_service_"), "{text}");
 }
 
 /// They had the name of the one that balances behind a `weighted` service.
@@ -304,7 +326,7 @@ traefik_tls_certs_not_after{cn="example.org",sans="example.org,www.example.org",
 fn the_registry_has_ours_and_those_of_the_process() {
     let metrics = Arc::new(metrics(&Options::default()));
     Sample::default().summary(|summary| metrics.finished(summary));
-    let text = Exposition::new(metrics, ReaderId(0)).unwrap().text().unwrap();
+    let text = Exposition::new(metrics, ReaderId::PROMETHEUS).unwrap().text().unwrap();
     for line in [
         "# TYPE traefik_config_reloads_total counter",
         "# TYPE traefik_entrypoint_request_duration_seconds histogram",
@@ -329,7 +351,7 @@ fn each_sink_reads_sums_of_its_own() {
         ..Default::default()
     };
     let metrics = all(&options).unwrap();
-    let [prometheus, lines, otlp] = [0, 1, 2].map(ReaderId);
+    let [prometheus, lines, otlp] = [0, 1, 2].map(|index| reader(&metrics, index));
     metrics.plan_applied();
     Sample::default().summary(|summary| metrics.finished(summary));
     let name = "traefik_entrypoint_request_duration_seconds";
@@ -379,7 +401,7 @@ fn each_sink_may_do_without_what_entry_points_routers_or_services_count() {
                 let options = serde_json::json!({ sink: options });
                 let metrics = all(&serde_json::from_value(options).unwrap()).unwrap();
                 Sample::default().summary(|summary| metrics.finished(summary));
-                found(&metrics.gather(ReaderId(0)), name).is_some()
+                found(&metrics.gather(reader(&metrics, 0)), name).is_some()
             };
             assert_eq!((has(true), has(false)), (true, false), "metrics.{sink}.{option}");
         }
@@ -397,7 +419,7 @@ fn collectors_get_durations_by_conventions() {
     let metrics = all(&options).unwrap();
     let failed = Sample { status: 502, ..Sample::default() };
     failed.summary(|summary| metrics.finished(summary));
-    let families = metrics.gather(ReaderId(1));
+    let families = metrics.gather(reader(&metrics, 1));
     let labels = |name: &str| {
         let family = families.iter().find(|family| family.name == name).unwrap();
         let labels = family.points[0].labels.iter();
@@ -423,7 +445,7 @@ fn single_durations_are_limited_and_chosen_fairly() {
         sample.duration = Duration::from_millis(number);
         sample.summary(|summary| metrics.finished(summary));
     }
-    let families = metrics.gather(ReaderId(0));
+    let families = metrics.gather(reader(&metrics, 0));
     let name = "traefik_entrypoint_request_duration_seconds";
     let Some(Value::Durations(durations)) = found(&families, name) else { panic!("none") };
     assert_eq!((durations.count, durations.samples.len()), (5000, 512));

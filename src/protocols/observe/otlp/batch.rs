@@ -133,12 +133,13 @@ impl<T: Send + 'static> Batches<T> {
         (queue, Self { items, limits, shared, exporter, encode, delivery })
     }
 
-    /// Sends what comes until `stop`, and then what is left.
+    /// Sends what comes until `stop` or until no [`Queue`] is left, and then the rest.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut lost = Lost { full: 0, not_taken: 0, may_tell: Instant::now() };
         loop {
             let waited = tokio::time::timeout(self.limits.delay, self.shared.full.notified());
-            let mut goes_on = stop.run_until_cancelled(waited).await.is_some();
+            let mut goes_on =
+                stop.run_until_cancelled(waited).await.is_some() && !self.items.is_closed();
             loop {
                 let batch = self.next();
                 if batch.is_empty() {

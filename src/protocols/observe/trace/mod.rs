@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use ::http::HeaderName;
 use prost::Message as _;
-use tracing::{error, warn};
+use tracing::warn;
 
 use self::sampler::Sampler;
 use super::options::{Metrics, Tracing as Options};
@@ -91,26 +91,24 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// What `options` ask for, and where its spans go. `None` where they cannot go anywhere, which is said.
+    /// What `options` ask for, and where its spans go.
     pub(super) fn new(
         options: &Options,
         metrics: Option<&Metrics>,
         connect: Connect,
-    ) -> Option<(Arc<Self>, Spans)> {
+    ) -> Result<(Arc<Self>, Spans), String> {
         let otlp = options.otlp.as_ref();
         let target = Target {
             http: otlp.and_then(|otlp| otlp.http.as_ref()),
             grpc: otlp.and_then(|otlp| otlp.grpc.as_ref()),
         };
-        let exporter = Exporter::new(target, Signal::Traces, connect)
-            .map_err(|problem| error!(problem, "tracing: cannot be used"))
-            .ok()?;
+        let exporter = Exporter::new(target, Signal::Traces, connect)?;
         let attributes = options.global_attributes.iter().chain(&options.resource_attributes);
         let attributes = attributes.map(|(name, value)| (name.clone(), value.clone())).collect();
         let resource = resource(&options.service_name, &attributes);
         let encode = move |spans| message(&resource, spans);
         let (queue, batches) = Batches::new("tracing", "OTEL_BSP", exporter, Box::new(encode));
-        Some((Arc::new(Self::with(options, metrics, queue)), batches))
+        Ok((Arc::new(Self::with(options, metrics, queue)), batches))
     }
 
     fn with(options: &Options, metrics: Option<&Metrics>, queue: Queue<Data>) -> Self {
