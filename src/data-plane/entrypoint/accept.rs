@@ -19,10 +19,12 @@ use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::Entry;
+use super::Slot;
 use super::connection_limit::{Batcher, ConnectionLimit};
 use super::exchange::Endpoints;
 use super::listener::Listener;
+use super::probe::Registration;
+use super::serving::CoreTasks;
 use super::stream::ConnectionGuard;
 use super::tcp::{canonical, connection};
 
@@ -32,7 +34,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// One core's part of an entry point.
 pub(super) struct Core {
-    entry: Arc<Entry>,
+    entry: Arc<Slot>,
     runtime: Handle,
     /// Bounds the core's connections over all entry points.
     slots: Arc<ConnectionLimit>,
@@ -42,7 +44,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub(super) fn new(entry: &Arc<Entry>, slots: &Arc<ConnectionLimit>, runtime: &Handle) -> Self {
+    pub(super) fn new(entry: &Arc<Slot>, slots: &Arc<ConnectionLimit>, runtime: &Handle) -> Self {
         let connections = Group::new(runtime.clone());
         let intake = Batcher::new(slots.clone(), connections.stop_token(), entry.closing.clone());
         Self {
@@ -59,10 +61,12 @@ impl Core {
         self: &Arc<Self>,
         listener: std::net::TcpListener,
         all: &Arc<[Arc<Self>]>,
-    ) -> io::Result<super::CoreTasks> {
+    ) -> io::Result<CoreTasks> {
         let _on_the_core = self.runtime.enter();
+        let address = canonical(listener.local_addr()?);
         let acceptor = Acceptor {
-            address: canonical(listener.local_addr()?),
+            address,
+            _registration: Registration::new(self.entry.clone(), address, self.slots.clone()),
             listener: Listener::new(listener)?,
             own: self.clone(),
             all: all.clone(),
@@ -74,7 +78,7 @@ impl Core {
 
     fn start(&self, socket: TcpStream, ends: Endpoints, place: OwnedSemaphorePermit) {
         let batch = self.intake.lock().next();
-        let open = ConnectionGuard::new(&self.entry, place, batch, &self.connections);
+        let open = ConnectionGuard::new(&self.entry.load(), place, batch, &self.connections);
         self.connections.spawn(connection(socket, ends, open));
     }
 
@@ -88,6 +92,7 @@ impl Core {
 struct Acceptor {
     listener: Listener,
     address: SocketAddr,
+    _registration: Arc<Registration>,
     own: Arc<Core>,
     all: Arc<[Arc<Core>]>,
 }
@@ -120,7 +125,7 @@ impl Acceptor {
             match self.admit_one().await {
                 Ok(()) => backoff.reset(),
                 Err(error) if is_exhaustion(&error) => {
-                    warn!(%error, entry_point = %self.own.entry.name, "accept failed; backing off");
+                    warn!(%error, entry_point = %self.own.entry.load().name, "accept failed; backing off");
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
                 Err(error) => debug!(%error, "a connection broke before it was accepted"),
@@ -185,13 +190,13 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = listener.local_addr().unwrap();
         let socket = TcpStream::connect(local).await.unwrap();
-        let shared = super::super::Shared::new(pontoon_plan::Handle::default(), None, None);
-        let entry = Entry::new("web", &super::super::Options::default(), &shared).unwrap();
+        let shared = super::super::Shared::new(pontoon_plan::Handle::default());
+        let entry = crate::Entry::new("web", &super::super::Options::default(), &shared).unwrap();
         let core =
-            Core::new(&Arc::new(entry), &Arc::new(ConnectionLimit::new(1)), &Handle::current());
+            Core::new(&Slot::new(entry), &Arc::new(ConnectionLimit::new(1)), &Handle::current());
         let batch = core.intake.lock().next();
         let open = ConnectionGuard::new(
-            &core.entry,
+            &core.entry.load(),
             core.slots.try_acquire().unwrap(),
             batch,
             &core.connections,

@@ -119,6 +119,11 @@ impl Batcher {
         Self { count: slots.batch, slots, stop, closing, current }
     }
 
+    /// Drains the connections so far. Later ones drain with `stop`.
+    pub(super) fn restart(&mut self, stop: CancellationToken) {
+        std::mem::replace(&mut self.stop, stop).cancel();
+    }
+
     /// The batch of the next connection.
     pub(super) fn next(&mut self) -> Arc<Batch> {
         if self.count >= self.slots.batch || self.current.0.has_begun() {

@@ -17,7 +17,7 @@ use pontoon_base::prefetch::Region;
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{
     Body, CapturedFields, Connection, Exchange, Informational, ProxyError, Request, Response,
-    TlsSession, h1, has_failed, plain_text,
+    TlsSession, has_failed, plain_text,
 };
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Incoming, Recorded};
@@ -64,6 +64,7 @@ pub(super) struct RequestHandler {
     local: IpAddr,
     /// The client's `X-Forwarded-*` headers are believed.
     trusted: bool,
+    is_quic: bool,
     /// Told to clients that could speak HTTP/3 instead.
     alt_svc: Option<&'static HeaderValue>,
     observer: Option<Local<dyn Observer>>,
@@ -72,8 +73,6 @@ pub(super) struct RequestHandler {
 impl RequestHandler {
     /// For a client's connection, with what a handshake has settled.
     pub(super) fn new(entry: Arc<Entry>, ends: Endpoints, session: Option<tls::Session>) -> Self {
-        let trusted = entry.proxies.trusts(ends.remote.ip());
-        let alt_svc = entry.alt_svc.filter(|_| session.is_some());
         let session = session.map(|session| TlsSession {
             version: session.version,
             cipher: session.cipher,
@@ -81,7 +80,13 @@ impl RequestHandler {
             options: session.options,
             peer_certificates: session.peer_certificates,
         });
-        let mut connection = Connection::new(ends.remote, entry.name.clone(), session);
+        let connection = Connection::new(ends.remote, entry.name.clone(), session);
+        Self::of(entry, connection, ends.local.ip(), false)
+    }
+
+    fn of(entry: Arc<Entry>, mut connection: Connection, local: IpAddr, is_quic: bool) -> Self {
+        let trusted = entry.proxies.trusts(connection.remote.ip());
+        let alt_svc = entry.alt_svc.filter(|_| connection.tls.is_some() && !is_quic);
         connection.append_forwarded_for = entry.append_forwarded_for;
         connection.read_timeout = entry.h1.read_timeout;
         if let Some(observer) = &entry.observer {
@@ -89,14 +94,28 @@ impl RequestHandler {
             connection.noted = CapturedFields { size, headers };
         }
         connection.defers_forwarded = entry.tracer.is_none() && !connection.noted.headers;
-        let local = ends.local.ip();
         let observer = entry.observer.as_ref().map(Local::of);
-        Self { entry, connection: Arc::new(connection), local, trusted, alt_svc, observer }
+        Self { entry, connection: Arc::new(connection), local, trusted, is_quic, alt_svc, observer }
     }
 
     /// For a connection that speaks HTTP/3 already.
     pub(super) fn over_quic(entry: Arc<Entry>, ends: Endpoints, session: tls::Session) -> Self {
-        Self { alt_svc: None, ..Self::new(entry, ends, Some(session)) }
+        Self { alt_svc: None, is_quic: true, ..Self::new(entry, ends, Some(session)) }
+    }
+
+    /// For the same connection after a reload, with other addresses if `ends` has some. It takes over the upstream connections
+    /// that are bound to `latest`.
+    pub(super) fn renew(&self, entry: Arc<Entry>, ends: Option<Endpoints>, latest: &Self) -> Self {
+        let (remote, local) =
+            ends.map_or((self.connection.remote, self.local), |it| (it.remote, it.local.ip()));
+        let mut connection =
+            Connection::new(remote, entry.name.clone(), self.connection.tls.as_deref().cloned());
+        connection.own = latest.connection.own.clone();
+        Self::of(entry, connection, local, self.is_quic)
+    }
+
+    pub(super) fn is_between(&self, ends: Endpoints) -> bool {
+        (self.connection.remote, self.local) == (ends.remote, ends.local.ip())
     }
 
     pub(super) fn entry(&self) -> &Entry {
@@ -111,6 +130,7 @@ impl RequestHandler {
         mut parts: Box<Parts>,
         body: Body,
         interim: Option<Informational>,
+        refusal: Option<StatusCode>,
     ) -> impl Future<Output = Response> + Send + use<> {
         let mut exchange = Exchange::new(self.connection.clone(), Instant::now());
         exchange.informational = interim;
@@ -119,7 +139,7 @@ impl RequestHandler {
         }
         let exchange = Arc::new(exchange);
         // In front of all that observes, as Go's server and Traefik do.
-        let ours = local_status(&parts);
+        let ours = local_status(&parts).or(refusal);
         let mut observation = match ours {
             None => {
                 Observation::begin(self.observer.as_ref(), self.entry.observed, &exchange, &parts)
@@ -357,7 +377,7 @@ fn local_response(status: StatusCode) -> Response {
     if status == StatusCode::OK {
         return Response::new(Body::Empty);
     }
-    plain_text(status, "Not Implemented\n")
+    plain_text(status, format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
 /// True where the request's host has other TLS options than the handshake had: its client may have shown no
@@ -365,17 +385,6 @@ fn local_response(status: StatusCode) -> Response {
 fn is_misdirected(tls: &TlsSession, host: &str, entry_point: &EntryPoint) -> bool {
     tls.server_name.as_deref() != Some(host)
         && entry_point.tls.options_of(host).is_none_or(|options| *options != tls.options)
-}
-
-impl h1::Service for RequestHandler {
-    fn call(
-        &self,
-        parts: Box<Parts>,
-        body: Body,
-        interim: Option<Informational>,
-    ) -> impl Future<Output = Response> + Send {
-        self.exchange(parts, body, interim)
-    }
 }
 
 fn panicked(route: &Routed) -> ProxyError {

@@ -11,6 +11,7 @@ use socket2::{Domain, Socket, TcpKeepalive, Type};
 use super::EPHEMERAL_PORT_ATTEMPTS;
 use super::address::Address;
 use super::datagrams::Datagrams;
+use super::registry::{self, Kind, Request};
 
 /// Connections that the kernel holds until they are accepted; it caps this at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -32,17 +33,21 @@ pub(super) fn floating_addresses() -> &'static [IpAddr] {
 
 /// Binds one port for both protocols on the current runtime, for a server that is not an entry point.
 pub fn bind_tcp_and_udp(address: &str) -> io::Result<(tokio::net::TcpListener, Datagrams)> {
+    let request = |kind| Request { owner: "", address, kind, may_be_activated: false };
     let address: Address = address.parse().map_err(io::Error::other)?;
     let mut tries = if address.port == 0 { EPHEMERAL_PORT_ATTEMPTS } else { 1 };
     loop {
         tries -= 1;
-        let tcp = listen(&address, false, 1)?.pop().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let tcp = registry::open(request(Kind::Stream), || listen(&address, false, 1))?;
         let same_port = Address { port: tcp.local_addr()?.port(), ..address.clone() };
-        let udp = match receive(&same_port, false, 1) {
+        let udp = match registry::open(request(Kind::Datagram), || receive(&same_port, false, 1)) {
             Err(_) if tries > 0 => continue,
-            sockets => sockets?.pop().ok_or(io::ErrorKind::AddrNotAvailable)?,
+            sockets => sockets?,
         };
-        return Ok((tcp.try_into()?, Datagrams::new(udp.try_into()?)?));
+        let (listener, socket) = (tcp.duplicate::<TcpListener>()?, udp.duplicate::<UdpSocket>()?);
+        registry::retain([tcp, udp]);
+        super::socket_buffers::enlarge_listeners("cluster.dns", std::slice::from_ref(&socket));
+        return Ok((listener.try_into()?, Datagrams::new(socket.try_into()?)?));
     }
 }
 
@@ -69,12 +74,6 @@ pub(super) fn receive_at(
     cores: usize,
 ) -> io::Result<Vec<UdpSocket>> {
     Ok(open_at(address, Type::DGRAM, shared, cores)?.into_iter().map(Into::into).collect())
-}
-
-/// The listener that systemd opened, once for each core. Whichever is first accepts a connection, and keeps it.
-pub(super) fn inherited(listener: &Socket, cores: usize) -> io::Result<Vec<TcpListener>> {
-    configure(listener)?;
-    (0..cores.max(1)).map(|_| listener.try_clone().map(Into::into)).collect()
 }
 
 fn open(address: &Address, kind: Type, shared: bool, cores: usize) -> io::Result<Vec<Socket>> {
@@ -136,7 +135,7 @@ fn bound(address: SocketAddr, kind: Type, share_port: bool) -> io::Result<Socket
     Ok(socket)
 }
 
-fn configure(listener: &Socket) -> io::Result<()> {
+pub(super) fn configure(listener: &Socket) -> io::Result<()> {
     listener.set_tcp_nodelay(true)?;
     listener.set_tcp_keepalive(
         &TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL),

@@ -19,7 +19,7 @@ use super::options::{EncodedCharacters, Options};
 const FEW_FIELDS: usize = 16;
 
 /// The steps, with their options.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Pipeline {
     aliases: Option<Aliases>,
     sanitize_path: bool,

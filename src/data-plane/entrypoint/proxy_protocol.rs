@@ -17,7 +17,7 @@ const V2_START: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V2_FIXED_BYTES: usize = 16;
 
 /// Whose header is believed. That of others is read and ignored.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Policy(Proxies);
 
 impl Policy {

@@ -23,8 +23,10 @@ use tokio::net::TcpStream;
 use tracing::debug;
 
 use super::Entry;
+use super::connection_handler::ConnectionHandler;
 use super::dispatch::{self, Step};
 use super::exchange::{Endpoints, RequestHandler};
+use super::probe;
 use super::proxy_protocol::{self, Parsed};
 use super::stream::{ConnectionGuard, Stream};
 
@@ -98,19 +100,30 @@ async fn set_up(
         opened = read_preamble(socket, ends, &entry, streams.as_deref()) => opened?,
         () = drain.first_request_expired() => None,
     };
+    let direct = ends;
     let Some(Dispatched { socket, first, speaks, ends }) = opened else { return Ok(None) };
+    probe::note_visit(&direct);
     Ok(Some(match speaks {
         Destination::Http(Protocol::Http1) => {
             let stream = Stream::new(Bytes::new(), socket, open);
-            http1(stream, first, RequestHandler::new(entry, ends, None), drain)
+            http1(
+                stream,
+                first,
+                ConnectionHandler::new(RequestHandler::new(entry, ends, None), direct),
+                drain,
+            )
         }
         Destination::Http(Protocol::Http2) => {
             let stream = Stream::new(first, socket, open);
-            http2(stream, RequestHandler::new(entry, ends, None), drain)
+            http2(
+                stream,
+                ConnectionHandler::new(RequestHandler::new(entry, ends, None), direct),
+                drain,
+            )
         }
         // A handshake takes several kilobytes, which only the connections that have one allocate.
         Destination::Http(Protocol::Tls) => {
-            pinned(|| https(entry, Stream::new(first, socket, open), ends, drain)).await?
+            pinned(|| https(entry, Stream::new(first, socket, open), ends, direct, drain)).await?
         }
         Destination::Other { route, starttls } => {
             pinned(|| routed(&route, Stream::new(first, socket, open), ends, starttls)).await?
@@ -118,17 +131,18 @@ async fn set_up(
     }))
 }
 
-/// Completes the TLS handshake, which selects the HTTP version.
+/// Completes the TLS handshake, which selects the HTTP version. `direct` are the addresses without a PROXY header.
 async fn https(
     entry: Arc<Entry>,
     stream: Stream,
     ends: Endpoints,
+    direct: Endpoints,
     drain: Drain,
 ) -> Result<ServeFuture, SetupError> {
     let local = ends.local.ip();
     let tls::Accepted { stream, session, http2: is_http2 } =
         tls::accept(stream, &entry.tls(local), entry.proofs.as_deref(), local).await?;
-    let requests = RequestHandler::new(entry, ends, Some(session));
+    let requests = ConnectionHandler::new(RequestHandler::new(entry, ends, Some(session)), direct);
     Ok(if is_http2 {
         http2(stream, requests, drain)
     } else {
@@ -165,7 +179,7 @@ struct Dispatched {
 }
 
 /// Reads the PROXY header, if enabled, and enough bytes to dispatch the connection. `None` if the client closed without
-/// sending.
+/// sending, or was another peer's probe.
 async fn read_preamble(
     mut socket: TcpStream,
     mut ends: Endpoints,
@@ -186,6 +200,9 @@ async fn read_preamble(
                     socket.write_all(&[tcp::POSTGRES_ANSWER]).await?;
                     starttls = true;
                     continue;
+                }
+                Step::Stream(_) if first.is_empty() && probe::intercept_unread(&socket) => {
+                    return Ok(None);
                 }
                 Step::Stream(route) => {
                     let speaks = Destination::Other { route, starttls };
@@ -224,6 +241,9 @@ async fn read_preamble(
                 }
                 Parsed::Malformed => return Err(SetupError::ProxyHeader),
             }
+        }
+        if probe::intercept(&socket, &first) {
+            return Ok(None);
         }
     }
 }
@@ -276,7 +296,7 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-fn http1<IO>(io: IO, first: Bytes, requests: RequestHandler, drain: Drain) -> ServeFuture
+fn http1<IO>(io: IO, first: Bytes, requests: ConnectionHandler, drain: Drain) -> ServeFuture
 where
     IO: Socket + Send + 'static,
 {
@@ -287,7 +307,7 @@ where
     })
 }
 
-fn http2<IO>(io: IO, requests: RequestHandler, drain: Drain) -> ServeFuture
+fn http2<IO>(io: IO, requests: ConnectionHandler, drain: Drain) -> ServeFuture
 where
     IO: Socket + Send + 'static,
 {

@@ -1,15 +1,19 @@
 //! Entry points over loopback.
 
+use std::net::SocketAddr;
 use std::sync::Barrier;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_base::cores::Cores;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
 use pontoon_observe::Summary;
 use pontoon_observe::trace::Traces;
-use pontoon_plan::{EntryPoint, Plan, Route};
+use pontoon_plan::{EntryPoint, Observed, Plan, Route};
 use pontoon_router::{Entry as Routed, Rule, Syntax, Table};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::*;
@@ -95,7 +99,7 @@ fn serving(options: &str) -> Fixture {
     let plan = plan::Handle::default();
     let entry_points = [(Arc::from("web"), Arc::new(entry_point))].into();
     plan.store(Arc::new(Plan { generation: 1, entry_points, ..Plan::default() }));
-    let shared = Shared::new(plan, Some(seen.clone()), None);
+    let shared = Shared::new(plan).with_observers(Some(seen.clone()), None);
     let mut options: Options = serde_json::from_str(options).unwrap();
     options.address = "127.0.0.1:0".to_owned();
     let bound = bind("web", &options, &shared).unwrap();
@@ -273,7 +277,7 @@ async fn a_client_that_leaves_early_is_told_as_499() {
 async fn a_taken_port_is_an_error_that_names_it() {
     let fixture = serving("{}");
     let options = Options { address: fixture.address.to_string(), ..Options::default() };
-    let shared = Shared::new(plan::Handle::default(), None, None);
+    let shared = Shared::new(plan::Handle::default());
     let error = bind("again", &options, &shared).err().unwrap().to_string();
     assert!(error.starts_with("entry point `again`: cannot listen on `127.0.0.1:"), "{error}");
     fixture.cores.end();

@@ -9,12 +9,12 @@ mod session;
 mod silence;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_plan as plan;
 use pontoon_udp::Route;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -22,6 +22,7 @@ use tracing::debug;
 
 use self::queue::{Queue, Usage};
 use self::session::Session;
+use super::Slot;
 use super::datagrams::{Client, Datagrams};
 use super::drops::{Drops, Reason};
 use super::socket_buffers::Overflows;
@@ -37,11 +38,8 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(5);
 
 /// One core's part of a UDP entry point.
 pub(super) struct Core {
-    pub(super) name: Arc<str>,
-    pub(super) plan: plan::Handle,
+    pub(super) slot: Arc<Slot>,
     pub(super) drops: Arc<Drops>,
-    /// Silence after which a session ends.
-    pub(super) idle: Duration,
     pub(super) sessions_max: usize,
     /// A session has a socket, and takes a place as a connection does.
     pub(super) limit: Arc<Semaphore>,
@@ -50,28 +48,36 @@ pub(super) struct Core {
 }
 
 /// What the receiver and the sessions of one core share.
-struct Listener {
+pub(super) struct Listener {
     core: Core,
     socket: Datagrams,
     queues: Mutex<HashMap<Client, Arc<Queue>>>,
     usage: Usage,
     session_ended: Notify,
+    /// Another process reads the socket.
+    is_released: AtomicBool,
 }
 
 /// Receives datagrams. After `stop` it starts no new session, and ends with the last one.
-pub(super) async fn receive(socket: Datagrams, core: Core, stop: CancellationToken) {
-    let (overflows, drops) = (Overflows::new(&socket), core.drops.clone());
+pub(super) fn start(socket: Datagrams, core: Core, stop: CancellationToken) -> Weak<Listener> {
     let listener = Arc::new(Listener {
         core,
         socket,
         queues: Mutex::default(),
         usage: Usage::default(),
         session_ended: Notify::new(),
+        is_released: AtomicBool::new(false),
     });
+    listener.core.sessions.spawn(receive(listener.clone(), stop));
+    Arc::downgrade(&listener)
+}
+
+async fn receive(listener: Arc<Listener>, stop: CancellationToken) {
+    let (overflows, drops) = (Overflows::new(&listener.socket), &listener.core.drops);
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     let mut stopped = std::pin::pin!(stop.cancelled());
     let (mut stopping, mut batched) = (false, 0);
-    while !stopping || !listener.queues.lock().is_empty() {
+    while !stopping || (listener.has_sessions() && !listener.is_released.load(Relaxed)) {
         let received = tokio::select! {
             biased;
             () = &mut stopped, if !stopping => {
@@ -84,7 +90,7 @@ pub(super) async fn receive(socket: Datagrams, core: Core, stop: CancellationTok
         let (bytes, client) = match received {
             Ok((count, client)) => (buffer.get(..count).unwrap_or_default(), client),
             Err(error) => {
-                debug!(%error, entry_point = %listener.core.name, "receiving failed");
+                debug!(%error, entry_point = %listener.core.slot.load().name, "receiving failed");
                 tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
@@ -101,6 +107,16 @@ pub(super) async fn receive(socket: Datagrams, core: Core, stop: CancellationTok
 }
 
 impl Listener {
+    pub(super) fn has_sessions(&self) -> bool {
+        !self.queues.lock().is_empty()
+    }
+
+    /// Once it is stopped, the receiver does not wait for the sessions.
+    pub(super) fn release(&self) {
+        self.is_released.store(true, Relaxed);
+        self.session_ended.notify_one();
+    }
+
     /// Queues a datagram for the session of `client`, which it starts if necessary.
     fn dispatch(
         self: &Arc<Self>,
@@ -114,7 +130,7 @@ impl Listener {
         if let Some(queue) = queues.get(&client) {
             return push(queue);
         }
-        if stopping {
+        if stopping || self.core.slot.is_removed() {
             return Err(Reason::Shutdown);
         }
         let route = self.route(client).ok_or(Reason::NoRouter)?;
@@ -133,7 +149,8 @@ impl Listener {
 
     /// The router for `client` in the current plan.
     fn route(&self, client: Client) -> Option<Arc<Route>> {
-        let (plan, name) = (self.core.plan.load(), &self.core.name);
+        let entry = self.core.slot.load();
+        let (plan, name) = (entry.plan.load(), &entry.name);
         let near = client.local.and_then(|local| plan.near(name, local.to_canonical()));
         let near = near.and_then(|entry| entry.datagrams.clone());
         near.or_else(|| plan.entry_points.get(name)?.datagrams.clone())
@@ -170,17 +187,17 @@ mod tests {
         let route = Route { name: "r@test".into(), service };
         let datagrams = Some(Arc::new(route));
         let entry = EntryPoint { datagrams, ..EntryPoint::default() };
-        let plan = plan::Handle::default();
+        let plan = pontoon_plan::Handle::default();
         let entry_points = std::collections::BTreeMap::from([("dns".into(), Arc::new(entry))]);
         plan.store(Arc::new(Plan { generation: 1, entry_points, ..Plan::default() }));
         let (sessions, stop) =
             (Group::new(tokio::runtime::Handle::current()), CancellationToken::new());
         let limit = Arc::new(Semaphore::new(100));
+        let options = serde_json::json!({"udp": {"timeout": format!("{}ms", idle.as_millis())}});
+        let options = serde_json::from_value(options).unwrap();
         let core = Core {
-            name: "dns".into(),
-            plan,
+            slot: Slot::new(crate::Entry::new("dns", &options, &crate::Shared::new(plan)).unwrap()),
             drops: Drops::of("dns"),
-            idle,
             sessions_max,
             limit: limit.clone(),
             sessions: sessions.clone(),
@@ -188,7 +205,7 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let socket = Datagrams::new(socket).unwrap();
-        sessions.spawn(receive(socket, core, stop.clone()));
+        start(socket, core, stop.clone());
         (address, sessions, limit, stop)
     }
 

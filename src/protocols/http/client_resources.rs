@@ -1,23 +1,23 @@
 //! Upstream resources that belong to one client connection and are dropped with it, such as NTLM-authenticated connections.
 
 use std::any::Any;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 /// Beyond this many resources, the oldest is dropped.
 const RESOURCES_MAX: usize = 8;
 
-/// The resources of one client connection. Allocates nothing until the first is stored.
-#[derive(Default)]
-pub struct ClientResources(OnceLock<Box<Resources>>);
+/// The resources of one client connection. Allocates nothing until the first is stored; later clones share them.
+#[derive(Clone, Default)]
+pub struct ClientResources(OnceLock<Arc<Resources>>);
 
 type Resources = Mutex<Vec<Box<dyn Any + Send>>>;
 
 impl ClientResources {
     /// From now on the client may have things of its own.
     pub fn begin(&self) {
-        self.0.get_or_init(Box::default);
+        self.0.get_or_init(Arc::default);
     }
 
     pub fn is_used(&self) -> bool {
@@ -25,7 +25,7 @@ impl ClientResources {
     }
 
     pub fn put(&self, resource: impl Any + Send) {
-        let mut resources = self.0.get_or_init(Box::default).lock();
+        let mut resources = self.0.get_or_init(Arc::default).lock();
         // Dropped behind the lock.
         let _first = (resources.len() >= RESOURCES_MAX).then(|| resources.remove(0));
         resources.push(Box::new(resource));

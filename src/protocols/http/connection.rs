@@ -109,7 +109,7 @@ impl CachedValue {
 }
 
 /// What a TLS handshake settled.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TlsSession {
     /// As Traefik writes it in logs and metrics: `1.2`, `1.3`.
     pub version: &'static str,

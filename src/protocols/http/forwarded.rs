@@ -42,7 +42,7 @@ const MANAGED: [&str; 13] = [
 ];
 
 /// The entry point's part of the forwarded headers.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Forwarded {
     /// Headers that go on although `Connection` lists them, in lower case.
     kept: Vec<String>,

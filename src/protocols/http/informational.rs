@@ -55,7 +55,7 @@ impl Informational {
     }
 
     /// Sets other time limits for the request.
-    pub(crate) fn set_deadlines(&self, deadlines: Deadlines) {
+    pub fn set_deadlines(&self, deadlines: Deadlines) {
         match self {
             Self::Http1(interim) => interim.set_deadlines(deadlines),
             Self::Http2(interim) => interim.set_deadlines(deadlines),

@@ -3,24 +3,21 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use pontoon_http::h3;
 use pontoon_tls as tls;
-use socket2::Type;
 use tracing::warn;
 
 use super::ids::{CORES_MAX, ConnectionIds, ResetPolicy};
 use super::secret_file::SecretFile;
 use crate::drops::Drops;
-use crate::{Address, Error, Options, Shared, h3_settings, inherited, listen, socket_buffers};
+use crate::registry::{self, Kind, Request, SocketSet};
+use crate::{Address, Error, Options, Shared, listen, socket_buffers};
 
 /// The sockets of one local address, one for each core.
 pub(crate) struct Sockets {
-    pub(crate) by_core: Vec<UdpSocket>,
-    /// systemd has opened them, and passes them to the next process.
-    pub(super) is_inherited: bool,
+    pub(super) by_core: Vec<UdpSocket>,
+    pub(super) registered: Arc<SocketSet>,
     pub(super) port: u16,
     pub(super) common: tls::quic::Common,
-    pub(super) settings: Arc<h3::Settings>,
     pub(super) ids: Arc<ConnectionIds>,
     pub(super) drops: Arc<Drops>,
     pub(super) secret_file: Option<Arc<SecretFile>>,
@@ -38,15 +35,12 @@ pub(crate) fn bind(
 ) -> Result<Vec<Sockets>, Error> {
     let (port, cores) = (address.port, shared.limits.len().min(CORES_MAX));
     let failed = |source| Error::Receive { name: name.to_owned(), port, source };
-    let inherited = inherited::take(name, Type::DGRAM).map_err(failed)?;
-    let is_inherited = inherited.is_some();
-    let main = match inherited {
-        // One core reads it: the others would take parts of its clients' handshakes.
-        Some(socket) => vec![UdpSocket::from(socket)],
-        None => listen::receive(address, options.reuse_port, cores).map_err(failed)?,
-    };
-    let Some(first) = main.first() else { return Ok(Vec::new()) };
-    let address = first.local_addr().map_err(failed)?;
+    let label = format!("{}:{port}", address.host);
+    let request =
+        Request { owner: name, address: &label, kind: Kind::Datagram, may_be_activated: true };
+    let main = registry::open(request, || listen::receive(address, options.reuse_port, cores))
+        .map_err(failed)?;
+    let (address, is_inherited) = (main.local_addr().map_err(failed)?, main.is_activated());
     // The clients of an ephemeral port do not find the next process.
     let needs_file = shared.quic_resets.is_none() && !options.address.ends_with(":0");
     let secret_file = if needs_file { secret_file(name, address) } else { None };
@@ -56,7 +50,10 @@ pub(crate) fn bind(
     let floating = listen::floating_addresses();
     let mut listeners = vec![(address.ip(), main)];
     for &ip in floating.iter().filter(|ip| !is_inherited && is_wildcard_for(address, **ip)) {
-        match listen::receive_at(SocketAddr::new(ip, port), true, cores) {
+        let local = SocketAddr::new(ip, port);
+        let label = local.to_string();
+        let request = Request { address: &label, may_be_activated: false, ..request };
+        match registry::open(request, || listen::receive_at(local, true, cores)) {
             Ok(sockets) => listeners.push((ip, sockets)),
             Err(error) => {
                 warn!(%error, %ip, "HTTP/3 clients will notice late that this address has moved");
@@ -66,7 +63,8 @@ pub(crate) fn bind(
     let common =
         tls::quic::Common::new().map_err(|source| Error::Quic { name: name.to_owned(), source })?;
     let mut all = Vec::new();
-    for (ip, by_core) in listeners {
+    for (ip, registered) in listeners {
+        let by_core: Vec<UdpSocket> = registered.for_cores(cores).map_err(failed)?;
         socket_buffers::enlarge_listeners(name, &by_core);
         let ids = if floating.contains(&ip) {
             let scope = format!("address {ip} {port}");
@@ -76,10 +74,9 @@ pub(crate) fn bind(
         };
         all.push(Sockets {
             by_core,
-            is_inherited,
+            registered,
             port,
             common: common.clone(),
-            settings: Arc::new(h3_settings(options)),
             ids: Arc::new(ids),
             drops: Drops::of(name),
             secret_file: secret_file.clone(),
@@ -88,7 +85,7 @@ pub(crate) fn bind(
     Ok(all)
 }
 
-fn is_wildcard_for(listener: SocketAddr, ip: IpAddr) -> bool {
+pub(crate) fn is_wildcard_for(listener: SocketAddr, ip: IpAddr) -> bool {
     listener.ip().is_unspecified() && (listener.is_ipv6() || ip.is_ipv4())
 }
 

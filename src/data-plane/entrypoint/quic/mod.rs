@@ -4,29 +4,35 @@
 //! accepted it ([`steer`]). 0-RTT is disabled, because early data can be replayed.
 
 mod bind;
+pub mod fuzzing;
 mod ids;
+mod listener;
 mod secret_file;
 mod steer;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_http::h3;
 use pontoon_tls as tls;
-use quinn::{Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime, VarInt};
+use quinn::{Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime};
 use quinn::{Runtime as _, crypto};
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-pub(super) use self::bind::{Sockets, bind};
+pub(super) use self::bind::{Sockets, bind, is_wildcard_for};
 pub use self::ids::{Issuer, ResetPolicy};
+pub(super) use self::listener::Listener;
 
 use self::ids::{ConnectionIds, Generator};
 use self::secret_file::SecretFile;
 use self::steer::{Mailbox, SteeringSocket};
-use super::Entry;
+use super::Slot;
+use super::connection_handler::ConnectionHandler;
 use super::connection_limit::{Batcher, ConnectionLimit};
 use super::drops::{Drops, Reason};
 use super::exchange::{Endpoints, RequestHandler};
@@ -45,28 +51,24 @@ const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const INCOMING_MAX: usize = 256;
 const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const INCOMING_BYTES_EACH: u64 = 64 * 1024;
-/// What clients are told whose requests took longer than a drain (RFC 9114, 8.1).
-const NO_ERROR: VarInt = VarInt::from_u32(0x100);
-/// The time allowed for sending `CONNECTION_CLOSE` frames.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What the cores' endpoints share.
-pub(super) struct Shared {
+struct Shared {
     ids: Arc<ConnectionIds>,
     drops: Arc<Drops>,
     mailboxes: Arc<[Mailbox]>,
     endpoint: EndpointConfig,
     base: ServerConfig,
     common: tls::quic::Common,
-    settings: Arc<h3::Settings>,
     port: u16,
-    is_inherited: bool,
+    /// Another process will read the sockets.
+    has_successor: AtomicBool,
     /// Stays locked while there may be connections.
     _secret_file: Option<Arc<SecretFile>>,
 }
 
 impl Shared {
-    pub(super) fn new(sockets: &Sockets) -> Self {
+    fn new(sockets: &Sockets) -> Self {
         let mut endpoint = EndpointConfig::new(sockets.ids.reset_key.clone());
         // After a crash, all clients need a reset at once. It amplifies nothing, being smaller than the packet that causes it.
         endpoint.min_reset_interval(Duration::ZERO);
@@ -83,15 +85,14 @@ impl Shared {
             endpoint,
             base,
             common: sockets.common.clone(),
-            settings: sockets.settings.clone(),
             port: sockets.port,
-            is_inherited: sockets.is_inherited,
+            has_successor: sockets.registered.is_activated().into(),
             _secret_file: sockets.secret_file.clone(),
         }
     }
 
     /// The endpoint of a core. Its runtime must have been entered.
-    pub(super) fn endpoint(&self, core: usize, socket: UdpSocket) -> std::io::Result<Endpoint> {
+    fn endpoint(&self, core: usize, socket: UdpSocket) -> std::io::Result<Endpoint> {
         let core = u8::try_from(core).map_err(std::io::Error::other)?;
         let runtime = Arc::new(TokioRuntime);
         let steered = SteeringSocket {
@@ -111,26 +112,25 @@ impl Shared {
 }
 
 /// One core's part.
-pub(super) struct Core {
-    pub(super) entry: Arc<Entry>,
-    pub(super) shared: Arc<Shared>,
+struct Core {
+    entry: Arc<Slot>,
+    shared: Arc<Shared>,
     /// Bounds the core's connections over all entry points.
-    pub(super) slots: Arc<ConnectionLimit>,
+    slots: Arc<ConnectionLimit>,
     /// The connections, and who accepts them; its stop token tells them to drain.
-    pub(super) connections: Group,
+    connections: Group,
+    intake: Mutex<Batcher>,
     /// Held by each handshake under way.
-    pub(super) handshakes: Arc<()>,
+    handshakes: Arc<()>,
 }
 
 /// Accepts connections until `acceptors` are told to end, and ends with the last of them. From then on others are refused until
 /// the core ends: the kernel gives this core a part of those who come, also while only other cores have requests under way. Where
 /// the socket outlives us they hear nothing, and ask again when the next process is there.
-pub(super) async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group) {
+async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group) {
     let (stop, accepting) = (acceptors.stop_token(), acceptors.hold());
-    let connections = core.connections.stop_token();
-    let mut intake = Batcher::new(core.slots.clone(), connections, core.entry.closing.clone());
     while let Some(Some(incoming)) = stop.run_until_cancelled(endpoint.accept()).await {
-        start(&core, incoming, &mut intake);
+        start(&core, incoming);
     }
     drop(accepting);
     let (refusing, shared) = (endpoint.clone(), core.shared.clone());
@@ -138,20 +138,19 @@ pub(super) async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group
     tokio::spawn(async move {
         while let Some(incoming) = refusing.accept().await {
             shared.drops.add(Reason::Shutdown, 1);
-            if shared.is_inherited { incoming.ignore() } else { incoming.refuse() }
+            if shared.has_successor.load(Relaxed) { incoming.ignore() } else { incoming.refuse() }
         }
     });
     endpoint.wait_idle().await;
 }
 
-/// Closes the connections that remain after the grace period.
-pub(super) async fn force_close(endpoint: &Endpoint) {
-    endpoint.close(NO_ERROR, b"");
-    // Clients that have not heard it find out by themselves.
-    drop(tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await);
-}
-
-fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Batcher) {
+fn start(core: &Arc<Core>, incoming: Incoming) {
+    let entry = core.entry.load();
+    if entry.h3.is_none() || core.entry.is_removed() {
+        core.shared.drops.add(Reason::Shutdown, 1);
+        incoming.refuse();
+        return;
+    }
     let under_way = Arc::strong_count(&core.handshakes) - 1;
     if under_way >= HANDSHAKES_MAX && !incoming.remote_address_validated() {
         // Who may not be told to retry is refused.
@@ -159,12 +158,12 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Batcher) {
         return;
     }
     let Ok(permit) = core.slots.free().clone().try_acquire_owned() else {
-        debug!(entry_point = %core.entry.name, "QUIC connection rejected: connection limit reached");
+        debug!(entry_point = %entry.name, "QUIC connection rejected: connection limit reached");
         core.shared.drops.add(Reason::SessionLimit, 1);
         incoming.refuse();
         return;
     };
-    let open = ConnectionGuard::new(&core.entry, permit, intake.next(), &core.connections);
+    let open = ConnectionGuard::new(&entry, permit, core.intake.lock().next(), &core.connections);
     let local = incoming.local_ip().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
     let ends = Endpoints {
         remote: canonical(incoming.remote_address()),
@@ -186,7 +185,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Batcher) {
 fn crypto_config(core: &Core, local: IpAddr) -> Arc<dyn crypto::ServerConfig> {
     let entry = core.entry.clone();
     let common = core.shared.common.clone();
-    let tables = move || entry.tls(local);
+    let tables = move || entry.load().tls(local);
     Arc::new(tls::quic::Handshake { common, tables, local, protocol: h3::PROTOCOL })
 }
 
@@ -198,9 +197,9 @@ async fn connection(
     ends: Endpoints,
     open: ConnectionGuard,
 ) {
-    let is_on_demand = core.entry.tls(ends.local.ip()).is_on_demand();
+    let is_on_demand = open.entry().tls(ends.local.ip()).is_on_demand();
     let ordering = if is_on_demand { tls::issued::WAIT_MAX } else { Duration::ZERO };
-    let limit = core.entry.read_timeout.min(HANDSHAKE_TIMEOUT_MAX + ordering);
+    let limit = open.entry().read_timeout.min(HANDSHAKE_TIMEOUT_MAX + ordering);
     let drain = open.drain();
     let connected = timeout_at(Instant::now() + limit, connecting);
     let connected = tokio::select! {
@@ -217,8 +216,9 @@ async fn connection(
     let Some(session) = session else {
         return debug!(peer = %ends.remote, "the handshake negotiated no parameters");
     };
-    let requests = RequestHandler::over_quic(core.entry.clone(), ends, session);
-    let settings = core.shared.settings.clone();
+    let requests = RequestHandler::over_quic(open.entry().clone(), ends, session);
+    let requests = ConnectionHandler::new(requests, ends);
+    let Some(settings) = open.entry().h3.clone() else { return };
     drop(core);
     let service = move |parts, body, interim| requests.exchange(parts, body, interim);
     h3::serve(connection, settings, service, drain).await;

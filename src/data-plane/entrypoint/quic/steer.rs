@@ -32,6 +32,8 @@ struct Queue {
     buffers: VecDeque<(Box<[u8]>, RecvMeta)>,
     bytes: usize,
     reader: Option<Waker>,
+    /// Another process reads the socket.
+    is_closed: bool,
 }
 
 impl Mailbox {
@@ -51,14 +53,21 @@ impl Mailbox {
         true
     }
 
-    /// Fills in what is queued. If that is nothing, the caller is woken when there is something.
+    pub(super) fn close(&self) {
+        self.0.lock().is_closed = true;
+    }
+
+    /// Fills in what is queued. If that is nothing, the caller is woken when there is something. `None` once it is closed.
     fn take(
         &self,
         cx: &mut Context<'_>,
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
-    ) -> usize {
+    ) -> Option<usize> {
         let mut queue = self.0.lock();
+        if queue.is_closed {
+            return None;
+        }
         let mut count = 0;
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Some((bytes, queued)) = queue.buffers.pop_front() else { break };
@@ -72,7 +81,7 @@ impl Mailbox {
         if count == 0 {
             queue.reader = Some(cx.waker().clone());
         }
-        count
+        Some(count)
     }
 }
 
@@ -133,9 +142,10 @@ impl AsyncUdpSocket for SteeringSocket {
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let own = self.mailboxes.get(usize::from(self.core));
-        if let Some(count) = own.map(|own| own.take(cx, buffers, metas)).filter(|&count| count > 0)
-        {
-            return Poll::Ready(Ok(count));
+        match own.map_or(Some(0), |own| own.take(cx, buffers, metas)) {
+            None => return Poll::Pending,
+            Some(0) => {}
+            Some(count) => return Poll::Ready(Ok(count)),
         }
         let polled = self.socket.poll_recv(cx, buffers, metas);
         if let Poll::Ready(Ok(count)) = polled {

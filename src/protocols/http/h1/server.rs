@@ -92,6 +92,9 @@ pub trait Service {
         body: Body,
         interim: Option<Informational>,
     ) -> impl Future<Output = Response> + Send;
+
+    /// May replace the limits of the connection before a request is read.
+    fn update_settings(&self, _settings: &mut Arc<Settings>) {}
 }
 
 /// Why a connection stopped serving HTTP.
@@ -164,12 +167,16 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
     service: &impl Service,
     drain: &Drain,
 ) -> Result<(), CloseReason> {
+    service.update_settings(&mut session.settings);
     let mut connection = Connection::new(io.take().ok_or(CloseReason::Closed)?, session);
     let mut ended = connection.resume(event)?;
     while ended.is_none() && !(connection.wire.read.is_empty() && connection.wire.is_written()) {
         match poll_fn(|cx| connection.poll_head(cx, drain)).await {
             Ok(head) => match connection.exchange(head, service, drain).await? {
-                Disposition::KeepAlive => connection.begin_wait(),
+                Disposition::KeepAlive => {
+                    service.update_settings(&mut connection.session.settings);
+                    connection.begin_wait();
+                }
                 Disposition::Close => ended = Some(CloseReason::Closed),
                 Disposition::Upgrade(sender) => {
                     let (io, read) = connection.wire.into_parts();
