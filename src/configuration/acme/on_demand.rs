@@ -81,7 +81,7 @@ pub struct Gate {
     questions: Semaphore,
     names: Mutex<HashMap<String, watch::Receiver<()>>>,
     refusals: Mutex<Refusals>,
-    pub counts: Counts,
+    pub counts: Arc<Counts>,
 }
 
 /// Why the options cannot work, if so.
@@ -120,7 +120,7 @@ impl Gate {
             questions: Semaphore::new(QUESTIONS_MAX),
             names: Mutex::default(),
             refusals: Mutex::default(),
-            counts: Counts::default(),
+            counts: Arc::default(),
         }))
     }
 

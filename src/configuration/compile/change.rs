@@ -6,6 +6,7 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use pontoon_middleware::maintenance;
 
+use super::reconfigured::Routers;
 use super::source::{Objects, Source, Sources};
 
 /// Another object that one holds, or an object that has changed: `KIND` and qualified name.
@@ -54,6 +55,7 @@ pub(crate) struct Changes {
     pub objects: BTreeSet<Key>,
     /// Qualified names.
     pub routers: Vec<Arc<str>>,
+    pub all_routers: Routers,
     /// Something of certificates, stores or options.
     pub tls: bool,
 }

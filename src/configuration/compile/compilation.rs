@@ -8,6 +8,7 @@ use pontoon_plan::Plan;
 use pontoon_service::health::Checker;
 
 use super::advice::Advice;
+use super::reconfigured::Basis;
 use super::report::{self, Report};
 use super::settings::Settings;
 use super::source::{self, Sources};
@@ -35,10 +36,11 @@ pub struct Compiled {
 pub(super) struct Memory {
     /// What it was built from: with the provider `internal`, and without what exceeds the budget.
     pub(super) sources: Sources,
+    basis: Option<Basis>,
     ledger: budget::Ledger,
     /// The generation of the registry of plugins.
     plugins: u64,
-    maintenance: Arc<maintenance::Routers>,
+    pub(crate) maintenance: Arc<maintenance::Routers>,
     pub(super) objects: objects::Built,
     pub(super) tls: Arc<tls::Tls>,
     pub(super) routers: routers::all::All,
@@ -49,9 +51,25 @@ pub(super) struct Memory {
 }
 
 impl Memory {
+    fn outdated_basis(&self, settings: &Settings) -> Option<&Basis> {
+        self.basis.as_ref().filter(|basis| basis.generation != settings.generation)
+    }
+
+    fn next_ledger(&self, sources: &Sources, settings: &Settings) -> budget::Ledger {
+        match self.outdated_basis(settings) {
+            Some(_) => budget::Ledger::default().updated(sources, settings),
+            None => self.ledger.updated(sources, settings),
+        }
+    }
+
+    fn has_streams_of(&self, sources: &Sources, settings: &Settings) -> bool {
+        self.outdated_basis(settings).is_none() && streams::same(&self.sources, sources)
+    }
+
     fn changes(
         &self,
         sources: &Sources,
+        settings: &Settings,
         plugins: u64,
         maintenance: &maintenance::Routers,
     ) -> change::Changes {
@@ -60,6 +78,9 @@ impl Memory {
             changes.add_plugins(sources);
         }
         changes.add_maintenance(&self.maintenance, maintenance);
+        if let Some(basis) = self.outdated_basis(settings) {
+            basis.invalidate(settings, sources, &mut changes);
+        }
         changes
     }
 }
@@ -68,6 +89,11 @@ impl Compiled {
     /// [`Self::advice`], computed once for all callers. `settings` are those of the compilation.
     pub fn cached_advice(&self, settings: &Settings) -> &BTreeSet<Advice> {
         self.memory.advice.get_or_init(|| self.advice(Some(settings)))
+    }
+
+    /// False where the startup configuration has been reloaded since.
+    pub fn has_generation_of(&self, settings: &Settings) -> bool {
+        self.memory.outdated_basis(settings).is_none()
     }
 
     /// False where a plugin or a rule set has been loaded since.
@@ -94,14 +120,14 @@ impl Compiled {
     }
 }
 
-/// Compiles `sources`. `previous` is empty, or was compiled with these `settings`.
+/// Compiles `sources`, and keeps the unchanged objects of `previous`.
 pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
     let memory = &previous.memory;
-    let ledger = memory.ledger.updated(sources, settings);
+    let ledger = memory.next_ledger(sources, settings);
     let mut sources = ledger.admitted(settings, &memory.sources);
     sources.insert(source::INTERNAL.into(), settings.internal.clone());
     let (plugins, maintenance) = (settings.plugins.generation(), settings.maintenance.load_full());
-    let changes = memory.changes(&sources, plugins, &maintenance);
+    let changes = memory.changes(&sources, settings, plugins, &maintenance);
     let tls = if changes.tls || memory.sources.is_empty() {
         Arc::new(tls::Tls::compile(&sources, settings, &memory.tls))
     } else {
@@ -121,7 +147,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     let routers = routers::compile(&context, &changes, &dirty, &before);
     let (mut built, made) = objects.finish();
     let same_tls = Arc::ptr_eq(&tls, &memory.tls);
-    let streams = if same_tls && streams::same(&memory.sources, &sources) {
+    let streams = if same_tls && memory.has_streams_of(&sources, settings) {
         memory.streams.clone()
     } else {
         streams::compile(&sources, settings, &tls, &memory.streams)
@@ -154,6 +180,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         listed_certificates,
         memory: Arc::new(Memory {
             sources,
+            basis: Some(Basis::of(settings)),
             ledger,
             plugins,
             maintenance,

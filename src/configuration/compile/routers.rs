@@ -26,6 +26,7 @@ use super::conflicts;
 use super::models::draft;
 use super::object_report::Status;
 use super::objects::Built;
+use super::reconfigured::Routers;
 use super::source::{INTERNAL, is_rejected, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
 
@@ -47,7 +48,10 @@ fn affected(
     previous: &Previous<'_>,
 ) -> Option<BTreeSet<Arc<str>>> {
     let routers = previous.routers;
-    if routers.irregular.is_some() || !context.tls.accepts_as(previous.tls) {
+    if routers.irregular.is_some()
+        || changes.all_routers != Routers::Unaffected
+        || !context.tls.accepts_as(previous.tls)
+    {
         return None;
     }
     let mut origins: BTreeSet<Arc<str>> = changes.routers.iter().cloned().collect();
@@ -67,7 +71,7 @@ pub(super) fn compile(
 ) -> Outcome {
     affected(context, changes, dirty, previous)
         .and_then(|origins| compile_only(context, &origins, previous.routers))
-        .unwrap_or_else(|| compile_all(context, previous.routers))
+        .unwrap_or_else(|| compile_all(context, previous.routers, changes.all_routers))
 }
 
 /// A router as it is written, with the name of its provider.
@@ -130,7 +134,9 @@ fn compile_only(
     Some(Outcome { all, removed, added, anew: false })
 }
 
-fn compile_all(context: &Context<'_>, previous: &All) -> Outcome {
+fn compile_all(context: &Context<'_>, previous: &All, effect: Routers) -> Outcome {
+    let none = All::default();
+    let reusable = if effect == Routers::Rebuilt { &none } else { previous };
     let mut drafts = Vec::new();
     for (provider, source) in context.sources {
         for (name, options) in &source.routers {
@@ -139,11 +145,11 @@ fn compile_all(context: &Context<'_>, previous: &All) -> Outcome {
         }
     }
     for draft in &mut drafts {
-        parse(context, draft, previous);
+        parse(context, draft, reusable);
     }
     let conflicts = conflicts::settle(context, &mut drafts);
     previous.iter().for_each(|router| context.objects.begin(&router.name));
-    let mut after = finish_all(context, drafts, previous);
+    let mut after = finish_all(context, drafts, reusable);
     after.sort_by(|a, b| a.name.cmp(&b.name));
     let all = All::new(after.clone(), conflicts);
     let anew = all.irregular.is_some() || previous.irregular.is_some();

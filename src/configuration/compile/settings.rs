@@ -23,6 +23,8 @@ use super::source::Source;
 
 /// What the startup configuration says to the compiler.
 pub struct Settings {
+    /// Settings that differ in anything must differ in this.
+    pub generation: u64,
     /// By name.
     pub entry_points: BTreeMap<String, Model>,
     /// Routers of the Gateway API may name ports, which are opened for them.

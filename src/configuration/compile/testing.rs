@@ -30,6 +30,7 @@ pub fn settings() -> Settings {
     entry_points.insert("websecure".to_owned(), Model { tls, ..Model::default() });
     entry_points.insert("traefik".to_owned(), Model::default());
     Settings {
+        generation: 0,
         entry_points,
         opens_ports: false,
         precedence: vec!["file".to_owned()],

@@ -22,6 +22,7 @@ mod invalid_objects;
 pub mod labels;
 #[cfg(feature = "catalogs")]
 mod listing;
+pub mod replicas;
 pub mod retention;
 pub mod retry;
 pub mod source_errors;
@@ -65,9 +66,10 @@ pub mod kv;
 pub mod kv;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use pontoon_state::{Document, Map, Value};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -95,7 +97,7 @@ pub trait Provider: Send + Sync {
     /// As in `NAME@provider`.
     fn name(&self) -> &'static str;
 
-    /// True where each peer has a source of its own: it runs on all of them, and each has a document for it.
+    /// Whether it runs on every peer of a cluster, and sends an [inventory](replicas::inventory) instead of a configuration.
     fn is_local(&self) -> bool {
         false
     }
@@ -128,18 +130,18 @@ pub struct Place {
     pub line: Option<u32>,
 }
 
-/// The providers of this peer, once there are any. Clones share them.
+/// The providers of this peer. Clones share them.
 #[derive(Clone, Default)]
-pub struct Providers(Arc<OnceLock<Vec<Arc<dyn Provider>>>>);
+pub struct Providers(Arc<Mutex<Vec<Arc<dyn Provider>>>>);
 
 impl Providers {
     pub fn set(&self, all: &[Arc<dyn Provider>]) {
-        self.0.get_or_init(|| all.to_vec());
+        *self.0.lock() = all.to_vec();
     }
 
     /// Where an object of a provider is written. Blocks.
     pub fn place(&self, provider: &str, key: &str) -> Option<Place> {
-        let known = self.0.get()?.iter().find(|known| known.name() == provider)?;
+        let known = self.0.lock().iter().find(|known| known.name() == provider)?.clone();
         known.place(key)
     }
 }
@@ -153,9 +155,14 @@ fn each_namespace<T>(
     if namespaces.is_empty() {
         return vec![build(name, "")];
     }
-    // Once for each, and as long as the program runs.
-    let named = |namespace: &String| build(format!("{name}-{namespace}").leak(), namespace);
+    let named = |namespace: &String| build(interned(format!("{name}-{namespace}")), namespace);
     namespaces.iter().map(named).collect()
+}
+
+/// Leaks each name once, however often its provider is built.
+fn interned(name: String) -> &'static str {
+    static NAMES: Mutex<BTreeMap<String, &'static str>> = Mutex::new(BTreeMap::new());
+    NAMES.lock().entry(name).or_insert_with_key(|name| name.clone().leak())
 }
 
 /// The entries of a configuration; those that are the same as in `last` are its own.

@@ -1,18 +1,24 @@
-//! Startup configuration: what is read once, from a file, flags or the environment.
+//! Startup configuration: what a start or a reload reads from a file, flags or the environment.
 //!
 //! A table of contents: it puts the option types of all parts under Traefik's keys.
 
 mod arguments;
 mod check;
 mod cluster;
+mod dns_records;
+mod fitness;
 pub mod flags;
 mod load;
 pub mod not_built;
+mod notifications;
 mod options;
 mod presence;
 mod providers;
+mod reload;
 mod settle;
+pub mod shared;
 mod unsupported;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
@@ -25,11 +31,15 @@ use serde::{Deserialize, Serialize};
 pub use check::{misplaced, unknown};
 
 pub use cluster::{Backups, Cluster};
+pub use dns_records::{DnsRecord, RecordData, StaticRecord};
+pub use fitness::Fitness;
 pub use presence::{Dns, FloatingAddress};
 
 pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 
 pub use not_built::not_built;
+
+pub use notifications::{Notifications, Webhook, WebhookFormat};
 
 pub use options::{
     Api, ApiLogin, Bodies, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plan,
@@ -37,6 +47,8 @@ pub use options::{
 };
 
 pub use providers::{PRECEDENCE, Providers};
+pub use reload::{Changes, Current};
+pub use upgrade::Upgrade;
 
 /// The entry point that internal routers are on, unless said otherwise.
 const INTERNAL_ENTRY_POINT: &str = "traefik";
@@ -105,7 +117,12 @@ pub struct Startup {
     /// Pontoon extension. Limits of the compiled dynamic configuration.
     pub plan: Option<Plan>,
     /// Pontoon extension. Limit of the memory for bodies that are inspected, buffered or copied.
+    #[schemars(extend("x-machine-specific" = true))]
     pub bodies: Option<Bodies>,
+    /// Pontoon extension. Webhooks that are called when a problem begins or ends. Default: none.
+    pub notifications: Option<Notifications>,
+    /// Pontoon extension. Timeouts of `pontoon upgrade`.
+    pub upgrade: Option<Upgrade>,
     /// High availability with other peers. Default: standalone.
     pub cluster: Option<Cluster>,
 }

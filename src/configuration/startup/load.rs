@@ -84,6 +84,17 @@ pub enum LoadError {
     Refused(Vec<String>),
 }
 
+impl LoadError {
+    /// One line without excerpts of the file, which may hold secrets.
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Decode(errors) => errors.iter().map(Error::line).collect::<Vec<_>>().join("; "),
+            Self::Refused(problems) => problems.join("; "),
+            Self::Read { .. } | Self::Format(_) | Self::Nothing(_) => self.to_string(),
+        }
+    }
+}
+
 impl From<Error> for LoadError {
     fn from(error: Error) -> Self {
         Self::Decode(vec![error])

@@ -65,6 +65,12 @@ macro_rules! providers {
                 let all = [$(($name, $(cfg!(feature = $feature) &&)? self.$field.is_some())),*];
                 all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
             }
+
+            /// Whether both have the same options for `kind`, which is one of [`PRECEDENCE`].
+            pub fn agree_on(&self, other: &Self, kind: &str) -> bool {
+                let kind = if kind == "kubernetes" { "KubernetesIngress" } else { kind };
+                $(($name.eq_ignore_ascii_case(kind) && self.$field == other.$field))||*
+            }
         }
 
         impl Default for Providers {

@@ -53,13 +53,13 @@ impl Backups {
     pub fn start(
         cluster: Cluster,
         artifacts: Arc<Artifacts>,
-        schedule: Option<pontoon_startup::Backups>,
+        startup: pontoon_startup::Current,
         tasks: &Group,
     ) -> Arc<Self> {
         let backups = Arc::new(Self { cluster, artifacts, schedule_failure: Mutex::default() });
-        if let Some(options) = schedule {
-            tasks.spawn_until_stopped(schedule::run(backups.clone(), options));
-        }
+        tasks.spawn_until_stopped(
+            backups.cluster.replica().until_released(schedule::follow(backups.clone(), startup)),
+        );
         backups
     }
 

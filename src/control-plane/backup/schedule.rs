@@ -25,7 +25,21 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// After the start, when peers and providers are still arriving, and after a failure.
 const SHORT_DELAY: Duration = Duration::from_mins(1);
 
-pub(crate) async fn run(backups: Arc<Backups>, options: Options) {
+/// Runs the schedule of `cluster.backups`, and starts it again when that changes.
+pub(crate) async fn follow(backups: Arc<Backups>, mut startup: pontoon_startup::Current) {
+    let options_of = |startup: &pontoon_startup::Startup| startup.cluster.as_ref()?.backups.clone();
+    loop {
+        let options = options_of(&startup.borrow_and_update());
+        let changed = async { startup.wait_for(|now| options_of(now) != options).await.is_ok() };
+        tokio::select! {
+            () = run(backups.clone(), options.clone().unwrap_or_default()), if options.is_some() => return,
+            true = changed => *backups.schedule_failure.lock() = None,
+            else => return,
+        }
+    }
+}
+
+async fn run(backups: Arc<Backups>, options: Options) {
     let (directory, interval) =
         (PathBuf::from(&options.directory), Duration::from(options.interval));
     drop(backups.cluster.standing().wait_for(|standing| *standing == Standing::Member).await);

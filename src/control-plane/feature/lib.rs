@@ -1,6 +1,7 @@
 //! The interface between the core and its features, such as the cache or the firewall. `app/features.rs` lists them.
 
 pub mod api;
+pub mod problems;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +14,9 @@ use pontoon_middleware::plugin::{Builder, Registry};
 use pontoon_observe::family::Family;
 use pontoon_peers::MissingPeers;
 use pontoon_peers::lag::Monitored;
-use pontoon_startup::Startup;
-use serde::Serialize;
+use pontoon_startup::{Current, Startup};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// How long an installation waits until this peer uses the file.
@@ -45,6 +47,14 @@ pub trait Feature: Send + Sync {
         Ok(())
     }
 
+    /// Errors for which a reload is refused. It may block, and changes nothing.
+    fn check_reload(&self, _startup: &Startup) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Applies a reloaded startup configuration.
+    fn reload(&self, _startup: &Startup) {}
+
     /// Its API endpoints.
     fn routes(self: Arc<Self>) -> Vec<api::Route> {
         Vec::new()
@@ -62,6 +72,16 @@ pub trait Feature: Send + Sync {
     /// Adds its fields to `GET /api/cluster`.
     fn extend_status(&self, _status: &mut Value) {}
 
+    /// The fields that [`Self::extend_status`] adds.
+    fn status_schema(&self) -> Option<api::SchemaFn> {
+        None
+    }
+
+    /// The fields that [`Self::explain`] adds.
+    fn explain_schema(&self) -> Option<api::SchemaFn> {
+        None
+    }
+
     /// Adds its fields to one middleware of `GET /api/explain`.
     async fn explain(
         &self,
@@ -77,6 +97,7 @@ pub trait Feature: Send + Sync {
 pub struct Context {
     /// The name of this peer.
     pub name: String,
+    pub startup: Current,
     pub replica: Replica,
     pub lag: Arc<Monitored>,
     pub artifacts: Arc<Artifacts>,
@@ -100,7 +121,7 @@ impl Context {
 #[derive(Debug)]
 pub struct Diagnostic {
     pub severity: Severity,
-    /// Together with `subject`, it identifies the problem over time.
+    /// The label in metrics, in snake case. Together with `subject`, it identifies the problem over time.
     pub kind: &'static str,
     pub subject: Subject,
     pub title: String,
@@ -110,13 +131,26 @@ pub struct Diagnostic {
     pub grace: Duration,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// Sorts the worst first.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Requests fail, or nothing can be changed.
     Bad,
     /// An operator has to act soon.
+    #[default]
     Warn,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+        }
+    }
 }
 
 /// What a [`Diagnostic`] is about.
@@ -126,4 +160,12 @@ pub enum Subject {
     /// A peer, or an address or zone that peers share.
     Cluster(String),
     Middleware(String),
+    /// An HTTP router.
+    Router(String),
+    /// An HTTP service.
+    Service(String),
+    Provider(String),
+    /// A set of `pontoon apply`.
+    Set(String),
+    Webhook(String),
 }

@@ -28,6 +28,10 @@ impl Feature for Gateway {
         Ok(())
     }
 
+    fn reload(&self, startup: &Startup) {
+        peers::set_limits(startup);
+    }
+
     fn routes(self: Arc<Self>) -> Vec<Route> {
         api::routes(&self)
     }

@@ -27,8 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two sweeps of accounts and cache.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Takes keys and budgets from the store, and goes on in `tasks`.
-pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica, tasks: &Group) {
+/// Applies `hub`.
+pub(crate) fn set_limits(startup: &Startup) {
     let hub = startup.hub.clone().unwrap_or_default();
     for (limit, options) in
         [(&body::AI_BYTES_MAX, hub.aigateway), (&body::MCP_BYTES_MAX, hub.mcpgateway)]
@@ -41,6 +41,11 @@ pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica
             Relaxed,
         );
     }
+}
+
+/// Takes keys and budgets from the store, and goes on in `tasks`.
+pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica, tasks: &Group) {
+    set_limits(startup);
     let mut follower = Follower { gateway: gateway.clone(), replica: replica.clone(), keys: None };
     follower.catch_up();
     tasks.spawn_until_stopped(follower.run());

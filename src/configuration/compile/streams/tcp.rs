@@ -214,7 +214,10 @@ impl Work<'_> {
             return Err("router has no rule".into());
         }
         let kept = self.previous.routers.get(name);
-        let kept = kept.filter(|kept| Arc::ptr_eq(&kept.original, original));
+        let kept = kept.filter(|kept| {
+            Arc::ptr_eq(&kept.original, original)
+                && kept.report.options.rule_syntax == options.rule_syntax
+        });
         let kept = kept.and_then(|kept| kept.rule.clone());
         let rule = if let Some(rule) = kept {
             rule

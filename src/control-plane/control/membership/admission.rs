@@ -14,7 +14,7 @@ use pontoon_cluster::{
     Terms, TlsError,
 };
 use pontoon_config::value::read_text;
-use pontoon_startup::Startup;
+use pontoon_startup::Current;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -120,8 +120,7 @@ pub struct Admission {
     pub secrets: Vec<String>,
     /// Absent where flags or variables configure this peer.
     pub startup_file: Option<PathBuf>,
-    pub token_file: Option<PathBuf>,
-    pub startup: Startup,
+    pub startup: Current,
     /// Recent joins through this peer: [`Application::attempt`], and the name that was given.
     pub attempts: Mutex<VecDeque<(u64, String)>>,
 }
@@ -192,9 +191,14 @@ impl Admission {
         }
         let application: Application =
             serde_json::from_slice(&request).map_err(|error| error.to_string())?;
-        let (startup, tokens) =
-            (self.startup_file().map_err(|error| error.to_string())?, self.token_file.clone());
-        let options = self.startup.clone();
+        let startup = self.startup_file().map_err(|error| error.to_string())?;
+        let options = self.startup.borrow().clone();
+        let tokens = options
+            .api
+            .as_ref()
+            .map(|api| &api.token_file)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from);
         let read = move || {
             let dependencies = Dependencies::read(&options, &startup);
             Ok::<_, String>((shared(startup)?, tokens.map(shared).transpose()?, dependencies))

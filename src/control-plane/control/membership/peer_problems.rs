@@ -1,5 +1,7 @@
 //! What is wrong with the cluster, judged once for the log, the metrics, `cluster status` and the list of problems.
 
+mod options;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_cluster::{Cluster, PeerStatus, Role, Standing, Status};
 use pontoon_peers::Topic;
+use pontoon_startup::Current;
+use pontoon_startup::shared::SharedOptions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +30,8 @@ struct Setup {
     entry_points: BTreeSet<String>,
     /// A digest of the token file, if there is one.
     tokens: Option<String>,
+    /// Releases before 0.3 send none.
+    options: Option<Arc<options::Digests>>,
 }
 
 /// A kind of problem.
@@ -39,10 +45,11 @@ pub enum Kind {
     Plan,
     Tokens,
     Files,
+    StartupOptions,
 }
 
 impl Kind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NotMember,
         Self::NoQuorum,
         Self::NoLeader,
@@ -51,6 +58,7 @@ impl Kind {
         Self::Plan,
         Self::Tokens,
         Self::Files,
+        Self::StartupOptions,
     ];
 
     /// The name in metrics and the API.
@@ -64,6 +72,7 @@ impl Kind {
             Self::Plan => "plan",
             Self::Tokens => "tokens",
             Self::Files => "files",
+            Self::StartupOptions => "startup_options",
         }
     }
 
@@ -76,7 +85,12 @@ impl Kind {
     pub fn grace(self) -> Duration {
         Duration::from_secs(match self {
             Self::NoQuorum | Self::Secret | Self::EntryPoints => 0,
-            Self::NotMember | Self::NoLeader | Self::Plan | Self::Tokens | Self::Files => 3,
+            Self::NotMember
+            | Self::NoLeader
+            | Self::Plan
+            | Self::Tokens
+            | Self::Files
+            | Self::StartupOptions => 3,
         })
     }
 }
@@ -96,25 +110,23 @@ pub struct PeerProblem {
 pub struct PeerProblems {
     cluster: Cluster,
     files: Option<Arc<Files>>,
+    startup: Current,
     own: Arc<Mutex<Setup>>,
     others: Mutex<BTreeMap<String, Setup>>,
 }
 
 impl PeerProblems {
     /// From now on the other peers can compare their setup with this one's.
-    pub fn new(
-        cluster: Cluster,
-        entry_points: BTreeSet<String>,
-        files: Option<Arc<Files>>,
-    ) -> Self {
-        let own = Arc::new(Mutex::new(Setup { entry_points, tokens: None }));
+    pub fn new(cluster: Cluster, startup: Current, files: Option<Arc<Files>>) -> Self {
+        let entry_points = startup.borrow().entry_points.keys().cloned().collect();
+        let own = Arc::new(Mutex::new(Setup { entry_points, ..Setup::default() }));
         let shared = own.clone();
         TOPIC.serve(&cluster, move |_, ()| Some(shared.lock().clone()));
-        Self { cluster, own, files, others: Mutex::default() }
+        Self { cluster, startup, own, files, others: Mutex::default() }
     }
 
-    pub fn set_token_digest(&self, digest: String) {
-        self.own.lock().tokens = Some(digest);
+    pub fn set_token_digest(&self, digest: Option<String>) {
+        self.own.lock().tokens = digest;
     }
 
     /// The problems at this moment, those within their [`Kind::grace`] included.
@@ -129,7 +141,22 @@ impl PeerProblems {
 
     /// Keeps the setups of the others current, and logs each problem once, until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        stop.run_until_cancelled(async { tokio::join!(self.follow_others(), self.log()) }).await;
+        let all = async {
+            tokio::join!(self.follow_reloads(), self.follow_others(), self.log());
+        };
+        stop.run_until_cancelled(self.cluster.replica().until_released(all)).await;
+    }
+
+    async fn follow_reloads(&self) {
+        let (mut current, key) = (self.startup.clone(), self.cluster.derived_key("options").ok());
+        current.mark_changed();
+        while current.changed().await.is_ok() {
+            let startup = current.borrow_and_update().clone();
+            let digests = key.map(|key| options::Digests::new(SharedOptions::of(&startup), &key));
+            let mut own = self.own.lock();
+            own.entry_points = startup.entry_points.keys().cloned().collect();
+            own.options = digests.map(Arc::new);
+        }
     }
 
     async fn follow_others(&self) {
@@ -192,6 +219,11 @@ fn find(
             found.extend(setup.and_then(|setup| tokens(status, own, peer, setup)));
         }
     }
+    let compared = status.peers.iter().filter(|peer| peer.reachable).filter_map(|peer| {
+        let setup = if peer.name == status.name { own } else { others.get(&peer.name)? };
+        Some(options::Peer { status: peer, digests: setup.options.as_deref()? })
+    });
+    found.extend(options::find(&compared.collect::<Vec<_>>()));
     found
 }
 

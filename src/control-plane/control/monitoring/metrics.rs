@@ -1,7 +1,7 @@
 //! Metrics of the plan, certificates, servers and the cluster, collected at each scrape.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use pontoon_cluster::records::{Kind as RecordKind, Records};
 use pontoon_cluster::{Cluster, Histogram, Status};
@@ -30,10 +30,10 @@ pub struct MetricsSource {
     pub peer_problems: Option<Arc<PeerProblems>>,
     /// Metrics of features outside the core, such as the AI gateway.
     pub families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
-    pub resolvers: Option<Arc<Resolvers>>,
+    pub resolvers: Arc<Resolvers>,
     pub sessions: Sessions,
     /// Lines that the access log has dropped, where there is one.
-    pub dropped_lines: Option<Arc<AtomicU64>>,
+    pub dropped_lines: Box<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
 impl MetricsSource {
@@ -122,12 +122,12 @@ impl Source for MetricsSource {
                 errors::count() as f64,
             ),
         ];
-        if let Some(dropped) = &self.dropped_lines {
+        if let Some(dropped) = (self.dropped_lines)() {
             numbers.push(number(
                 "pontoon_access_log_dropped_lines_total",
                 "Access log lines that were dropped because the disk was too slow.",
                 Kind::Counter,
-                dropped.load(Ordering::Relaxed) as f64,
+                dropped as f64,
             ));
         }
         of_limits(&self.limits, &mut numbers);
@@ -143,8 +143,8 @@ impl Source for MetricsSource {
                 )
             });
         }
-        if let Some(resolvers) = &self.resolvers {
-            of_orders(resolvers, &mut numbers);
+        if !self.resolvers.options().is_empty() {
+            of_orders(&self.resolvers, &mut numbers);
         }
         of_records(&self.store.replica().records(), &mut numbers);
         of_sessions(&self.sessions, &mut numbers);
@@ -213,7 +213,7 @@ fn of_records(records: &Records, numbers: &mut Vec<Number>) {
 }
 
 fn of_orders(resolvers: &Resolvers, numbers: &mut Vec<Number>) {
-    if let Some(counts) = resolvers.gate.as_ref().map(|gate| &gate.counts) {
+    if let Some(counts) = resolvers.gate.load().as_ref().map(|gate| &gate.counts) {
         for (result, count) in [
             ("allowed", &counts.allowed),
             ("refused", &counts.refused),

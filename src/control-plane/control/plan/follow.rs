@@ -102,6 +102,7 @@ pub struct Outputs {
 pub struct Follower {
     store: Store,
     settings: Arc<Settings>,
+    reloads: watch::Receiver<Arc<Settings>>,
     plan: plan::Handle,
     shown: ViewWriter,
     answers: ChallengeResponses,
@@ -133,11 +134,18 @@ struct Compilation {
 }
 
 impl Follower {
-    pub fn new(store: Store, settings: Arc<Settings>, outputs: Outputs, tasks: Group) -> Self {
+    pub fn new(
+        store: Store,
+        mut reloads: watch::Receiver<Arc<Settings>>,
+        outputs: Outputs,
+        tasks: Group,
+    ) -> Self {
         let Outputs { plan, shown, answers } = outputs;
+        let settings = reloads.borrow_and_update().clone();
         Self {
             store,
             settings,
+            reloads,
             plan,
             shown,
             answers,
@@ -188,6 +196,7 @@ impl Follower {
                 () = stop.cancelled() => return,
                 changed = watch.changed() => if changed.is_err() { return },
                 Ok(()) = plugins.changed() => {}
+                Ok(()) = self.reloads.changed() => {}
                 () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {}
             }
         }
@@ -195,6 +204,11 @@ impl Follower {
 
     /// Applies what needs no new plan, and starts a compilation if one is due.
     async fn begin(&mut self) -> Option<Compilation> {
+        // Its files belong to the next process.
+        self.recovery.take_if(|_| self.store.replica().is_released());
+        let settings = self.reloads.borrow_and_update().clone();
+        settings.maintenance.store(self.settings.maintenance.load_full());
+        self.settings = settings;
         let stored = self.store.documents();
         // Before the revision is told: whoever waits for it wants these to be there.
         if !self.store.index().is_current(self.store.replica()) {
@@ -216,6 +230,7 @@ impl Follower {
                 || before.plans == 0
                 || !same(wanted, &self.documents)
                 || !before.compiled.has_plugins_of(&self.settings)
+                || !before.compiled.has_generation_of(&self.settings)
         }) else {
             self.keep_plan(&stored, stale);
             return None;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Revision, Role, level};
 use pontoon_peers::Topic;
 use pontoon_provider::{Entries, Provider, Updates, source_errors};
+use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use self::watcher::Watcher;
@@ -31,6 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 pub enum Error {
     #[error("this peer cannot read its files, or has no leader yet: see its log")]
     Unread,
+    #[error("this peer has no `providers.file`")]
+    Disabled,
     #[error("the leader runs an earlier release, which applies only its own files: upgrade it")]
     EarlierLeader,
     #[error(transparent)]
@@ -39,6 +41,8 @@ pub enum Error {
 
 #[derive(Default)]
 struct State {
+    /// The file or directory that is read; `None` without the provider.
+    path: Option<PathBuf>,
     own: Option<Entries>,
     /// The digest of this peer's files if they may replace the active version, and otherwise empty.
     candidate: Option<String>,
@@ -56,25 +60,42 @@ enum Agreement {
 pub struct Files {
     store: Store,
     cluster: Cluster,
-    /// The file or directory that is read.
-    path: PathBuf,
     state: Arc<Mutex<State>>,
 }
 
 impl Files {
     /// `None` without a cluster.
-    pub fn new(store: &Store, path: PathBuf) -> Option<Arc<Self>> {
+    pub fn new(store: &Store) -> Option<Arc<Self>> {
         let (cluster, state) = (store.cluster()?.clone(), Arc::<Mutex<State>>::default());
         let shared = state.clone();
         TOPIC.serve(&cluster, move |_, ()| shared.lock().candidate.clone());
-        Some(Arc::new(Self { store: store.clone(), cluster, path, state }))
+        Some(Arc::new(Self { store: store.clone(), cluster, state }))
     }
 
-    /// Runs `provider`, and publishes the changes that count, at most one each `throttle`.
-    pub fn start(self: Arc<Self>, provider: Arc<dyn Provider>, throttle: Duration, tasks: &Group) {
+    /// Forgets the files of a provider that has stopped. The next one reads `path`.
+    pub(crate) fn reset(&self, path: Option<PathBuf>) {
+        *self.state.lock() = State { path, ..State::default() };
+        self.cluster.report(|report| {
+            report.files.remove(PROVIDER);
+        });
+    }
+
+    /// If the provider returns, this peer counts as new. Otherwise its files would pass for a version that has been replaced.
+    pub(crate) async fn disable(&self) {
+        self.reset(None);
+        let data_dir = self.cluster.data_dir().to_owned();
+        drop(tokio::task::spawn_blocking(move || history::History::delete(&data_dir)).await);
+    }
+
+    /// Runs `provider` until `stop`, and publishes the changes that count, at most one each `throttle`.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        provider: Arc<dyn Provider>,
+        throttle: Duration,
+        stop: CancellationToken,
+    ) {
         info!(provider = PROVIDER, "Starting provider");
-        let stop = tasks.stop_token();
-        tasks.spawn_until_stopped(async move {
+        let work = Box::pin(async {
             while self.cluster.linearizable().await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -84,7 +105,7 @@ impl Files {
             }
             let (updates, intake) = Updates::channel();
             let read = async {
-                if let Err(error) = provider.run(updates, stop).await {
+                if let Err(error) = provider.run(updates, stop.clone()).await {
                     error!(%error, provider = PROVIDER, "provider stopped");
                     source_errors::note(PROVIDER, &[error.to_string()]);
                 }
@@ -92,10 +113,14 @@ impl Files {
             let watcher = Watcher::new(&self, &*provider, throttle).await;
             tokio::join!(read, watcher.run(intake));
         });
+        stop.run_until_cancelled(work).await;
     }
 
     /// Makes this peer's files the active version, whatever they were before.
     pub async fn publish(&self) -> Result<Revision, Error> {
+        if self.state.lock().path.is_none() {
+            return Err(Error::Disabled);
+        }
         if self.has_earlier_leader() {
             return Err(Error::EarlierLeader);
         }

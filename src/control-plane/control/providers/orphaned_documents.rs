@@ -17,6 +17,9 @@ use crate::leadership::leader::Duty;
 /// Between two looks.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
+/// How long [`release`] waits for the reports of peers that were reloaded just before.
+const RELEASE_POLLS: usize = 20;
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Whose documents the API writes, at every peer.
 const WRITTEN_BY_API: [&str; 2] = ["cluster", "rest"];
 
@@ -61,6 +64,23 @@ impl OrphanCollector {
                 }
             }
         }
+    }
+}
+
+/// Empties the document of a provider that a reload has removed, unless another peer may still have that provider.
+pub async fn release(store: Store, document: &'static str) {
+    for _ in 0..RELEASE_POLLS {
+        let is_orphaned = store.cluster().is_none_or(|cluster| {
+            is_unwritten(
+                document,
+                &cluster.status().peers.iter().map(providers_of).collect::<Vec<_>>(),
+            )
+        });
+        if is_orphaned && store.replace(document, &Entries::new()).await.is_ok() {
+            info!(document, reason = "its provider was removed", "document emptied");
+            return;
+        }
+        tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
     }
 }
 

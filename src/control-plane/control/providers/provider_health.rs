@@ -19,14 +19,18 @@ const EMPTY_IS_SUSPECT: Duration = Duration::from_secs(15);
 
 pub(crate) struct ProviderHealth {
     store: Store,
-    providers: Vec<Arc<dyn Provider>>,
+    providers: Mutex<Vec<Arc<dyn Provider>>>,
     /// The latest run of each provider, and when it has started or last had routes.
     runs: Mutex<BTreeMap<&'static str, (watch::Receiver<Health>, Instant)>>,
 }
 
 impl ProviderHealth {
-    pub(crate) fn new(store: Store, providers: Vec<Arc<dyn Provider>>) -> Self {
-        Self { store, providers, runs: Mutex::default() }
+    pub(crate) fn new(store: Store) -> Self {
+        Self { store, providers: Mutex::default(), runs: Mutex::default() }
+    }
+
+    pub(crate) fn set_providers(&self, providers: Vec<Arc<dyn Provider>>) {
+        *self.providers.lock() = providers;
     }
 
     pub(crate) fn track(&self, provider: &'static str, health: watch::Receiver<Health>) {
@@ -54,14 +58,19 @@ impl Dependencies for ProviderHealth {
     }
 
     fn failing(&self) -> BTreeMap<String, bool> {
-        self.providers.iter().map(|it| (it.name().to_owned(), self.is_failing(it.name()))).collect()
+        self.providers
+            .lock()
+            .iter()
+            .map(|it| (it.name().to_owned(), self.is_failing(it.name())))
+            .collect()
     }
 
     async fn probe(&self, name: &str) -> Ability {
-        let Some(provider) = self.providers.iter().find(|it| it.name() == name) else {
+        let provider = self.providers.lock().iter().find(|it| it.name() == name).cloned();
+        let Some(provider) = provider else {
             return Ability::None;
         };
-        let Some(source) = pontoon_provider::probe(&**provider).await else { return Ability::None };
+        let Some(source) = pontoon_provider::probe(&*provider).await else { return Ability::None };
         let active = self.store.document(name).unwrap_or_default();
         if count_routers(source.keys()) == 0
             || Missing::new(&active, &source).is_most_of(&active, &source)

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_acme::book::{Batch, Book, BookError};
@@ -23,6 +24,7 @@ use pontoon_acme::storage;
 use pontoon_acme::worker::{Counts, Worker};
 use pontoon_base::task::Group;
 use pontoon_tls::issued::Issued;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -37,59 +39,120 @@ use crate::plan::follow::View;
 /// Between two tries to write the file.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Where handshakes find the stored certificates. They are served even if no resolver is configured.
-pub fn served(store: &Store, resolvers: Option<&Resolvers>) -> Arc<dyn Issued> {
-    let gate = resolvers.and_then(|resolvers| resolvers.gate.clone());
-    Arc::new(index::Served { index: store.index().clone(), gate })
+/// The resolvers that can order, by name.
+type Configured = BTreeMap<String, Acme>;
+
+/// Options that are checked, and not in use yet.
+pub struct Prepared {
+    options: Configured,
+    gate: Option<Gate>,
 }
 
 /// All certificate resolvers.
 pub struct Resolvers {
-    /// Those that can order.
-    options: BTreeMap<String, Acme>,
+    options: watch::Sender<Arc<Configured>>,
     store: Store,
     view: View,
     pub(crate) counts: Arc<Counts>,
     outages: Arc<Outages>,
     /// Present if one has `onDemand`.
-    pub(crate) gate: Option<Arc<Gate>>,
+    pub(crate) gate: Arc<ArcSwapOption<Gate>>,
     /// Whose files cannot be read or made. Without a cluster they order nothing: it would be lost, and ordered again and
     /// again.
     unreadable: Mutex<BTreeSet<String>>,
 }
 
 impl Resolvers {
-    pub fn new(
+    /// Without any resolver.
+    pub fn new(store: Store, view: View) -> Self {
+        Self {
+            options: watch::Sender::default(),
+            store,
+            view,
+            counts: Arc::default(),
+            outages: Arc::default(),
+            gate: Arc::default(),
+            unreadable: Mutex::default(),
+        }
+    }
+
+    /// Where handshakes find the stored certificates. They are served even if no resolver is configured.
+    pub fn served(&self) -> Arc<dyn Issued> {
+        Arc::new(index::Served { index: self.store.index().clone(), gate: self.gate.clone() })
+    }
+
+    pub(crate) fn options(&self) -> Arc<Configured> {
+        self.options.borrow().clone()
+    }
+
+    fn shelf(&self) -> Arc<Shelf> {
+        Arc::new(Shelf::new(&self.store, &self.view, None))
+    }
+
+    pub fn prepare(
+        &self,
         options: &BTreeMap<String, Options>,
-        store: Store,
-        view: View,
         tasks: &Group,
-    ) -> Result<Self, OptionsError> {
+    ) -> Result<Prepared, OptionsError> {
         let acme = |(name, options): (&String, &Options)| {
             options.acme.clone().map(|acme| (name.clone(), acme))
         };
         let options: BTreeMap<_, _> = options.iter().filter_map(acme).collect();
         let on_demand =
             options.iter().filter_map(|(name, it)| Some((name, it.on_demand.as_ref()?)));
-        let gate = Gate::new(on_demand, Arc::new(Shelf::new(&store, &view, None)), tasks.clone())?
-            .map(Arc::new);
-        Ok(Self {
-            options,
-            store,
-            view,
-            counts: Arc::default(),
-            outages: Arc::default(),
-            gate,
-            unreadable: Mutex::default(),
-        })
+        let gate = Gate::new(on_demand, self.shelf(), tasks.clone())?;
+        Ok(Prepared { options, gate })
     }
 
-    /// Takes over what the resolvers' files hold: all of it where no cluster is configured; else, on the leader, what the
+    /// Why changed resolvers could not order. Blocks.
+    pub fn check(&self, prepared: &Prepared) -> Vec<String> {
+        let (active, book) = (self.options(), self.shelf() as Arc<dyn Book>);
+        let mut errors = Vec::new();
+        for (name, options) in
+            prepared.options.iter().filter(|(name, it)| active.get(*name) != Some(*it))
+        {
+            if let Err(error) = Resolver::new(name, options, &book) {
+                errors.push(format!("certificatesResolvers.{name}.acme: {error}"));
+            }
+            let file = PathBuf::from(&options.storage);
+            if self.store.cluster().is_none()
+                && let Err(error) = storage::read(&file).and_then(|_| storage::create(&file))
+            {
+                errors.push(format!("certificatesResolvers.{name}.acme.storage: {error}"));
+            }
+        }
+        errors
+    }
+
+    /// Orders by the prepared options from now on. Without a cluster, it first imports the files that are new to a resolver.
+    pub async fn commit(&self, Prepared { options, mut gate }: Prepared) {
+        let active = self.options();
+        if self.store.cluster().is_none() {
+            let unreadable = self.unreadable().clone();
+            let mut unread = options.clone();
+            unread
+                .retain(|name, it| unreadable.contains(name) || !has_same_file(&active, name, it));
+            self.load(&self.shelf(), &unread).await;
+            if *self.unreadable() != unreadable {
+                self.options.send_modify(|_| {});
+            }
+        }
+        if *active == options {
+            return;
+        }
+        if let (Some(new), Some(old)) = (&mut gate, self.gate.load_full()) {
+            new.counts = old.counts.clone();
+        }
+        self.gate.store(gate.map(Arc::new));
+        self.options.send_replace(Arc::new(options));
+    }
+
+    /// Takes over what the files of `resolvers` hold: all of it where no cluster is configured; else, on the leader, what the
     /// cluster does not know of yet.
-    async fn load(&self, book: &Shelf) {
+    async fn load(&self, book: &Shelf, resolvers: &Configured) {
         let mut files: BTreeMap<PathBuf, BTreeMap<String, Stored>> = BTreeMap::new();
-        for (name, options) in &self.options {
-            if self.store.inventory().is_known(name) {
+        for (name, options) in resolvers {
+            if self.store.cluster().is_some() && self.store.inventory().is_known(name) {
                 continue;
             }
             let path = PathBuf::from(&options.storage);
@@ -121,6 +184,7 @@ impl Resolvers {
             {
                 warn!(%error, resolver = name, "cannot import the stored certificates");
             }
+            self.unreadable().remove(name);
         }
     }
 
@@ -128,25 +192,26 @@ impl Resolvers {
         self.unreadable.lock()
     }
 
-    /// Puts what the resolvers' files hold in force, before anything is served. For a peer alone.
-    pub async fn restore(&self) {
-        self.load(&Shelf::new(&self.store, &self.view, None)).await;
-    }
-
     /// Where no cluster is configured: keeps the files as the documents are, until `stop` and once more then.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         let mut watch = self.store.watch();
-        let mut written = self.store.inventory();
+        let (mut written, mut written_for) = (self.store.inventory(), self.options());
+        let mut reloads = self.options.subscribe();
         loop {
             watch.borrow_and_update();
             let now = self.store.inventory();
-            let is_same = now.certificates().is_copy_of(written.certificates())
+            let options = reloads.borrow_and_update().clone();
+            let is_same = options == written_for
+                && now.certificates().is_copy_of(written.certificates())
                 && now.state().accounts == written.state().accounts;
             let (resolvers, old, new) = (self.clone(), written.clone(), now.clone());
-            let write = move || resolvers.write_files(&old, &new);
+            let (all, mut unmoved) = (options.clone(), Configured::clone(&options));
+            unmoved.retain(|name, it| has_same_file(&written_for, name, it));
+            let write =
+                move || write_files(&resolvers.files(&unmoved, &old), resolvers.files(&all, &new));
             let failed = !is_same && !tokio::task::spawn_blocking(write).await.unwrap_or(false);
             if !failed {
-                written = now;
+                (written, written_for) = (now, options);
             }
             if stop.is_cancelled() {
                 return;
@@ -154,34 +219,26 @@ impl Resolvers {
             let changed = async {
                 if failed {
                     tokio::time::sleep(RETRY_DELAY).await;
-                } else if watch.changed().await.is_err() {
-                    std::future::pending::<()>().await;
+                } else {
+                    tokio::select! {
+                        Ok(()) = watch.changed() => {}
+                        _ = reloads.changed() => {}
+                    }
                 }
             };
             stop.run_until_cancelled(changed).await;
         }
     }
 
-    /// Writes the files whose content differs in `new`; false if one cannot be written. Blocks.
-    fn write_files(&self, old: &Inventory, new: &Inventory) -> bool {
-        let (before, mut is_written) = (self.files(old), true);
-        for (path, stored) in self.files(new) {
-            if before.get(&path) != Some(&stored)
-                && let Err(error) = storage::write(&path, &stored)
-            {
-                is_written = false;
-                let file = path.display();
-                error!(%error, %file, "certificates are not stored: a restart would lose them");
-            }
-        }
-        is_written
-    }
-
     /// What each file is to hold.
-    fn files(&self, inventory: &Inventory) -> BTreeMap<PathBuf, BTreeMap<String, Stored>> {
+    fn files(
+        &self,
+        resolvers: &Configured,
+        inventory: &Inventory,
+    ) -> BTreeMap<PathBuf, BTreeMap<String, Stored>> {
         let mut files: BTreeMap<PathBuf, BTreeMap<String, Stored>> = BTreeMap::new();
         let unreadable = self.unreadable().clone();
-        for (name, options) in self.options.iter().filter(|(name, _)| !unreadable.contains(*name)) {
+        for (name, options) in resolvers.iter().filter(|(name, _)| !unreadable.contains(*name)) {
             let stored = Stored {
                 account: inventory.state().account(name, &options.ca_server).cloned(),
                 certificates: inventory.of_resolver(name).map(|one| one.issued()).collect(),
@@ -190,6 +247,28 @@ impl Resolvers {
         }
         files
     }
+}
+
+fn has_same_file(known: &Configured, name: &str, options: &Acme) -> bool {
+    known.get(name).is_some_and(|it| it.storage == options.storage)
+}
+
+/// Writes the files whose content differs in `new`; false if one cannot be written. Blocks.
+fn write_files(
+    old: &BTreeMap<PathBuf, BTreeMap<String, Stored>>,
+    new: BTreeMap<PathBuf, BTreeMap<String, Stored>>,
+) -> bool {
+    let mut is_written = true;
+    for (path, stored) in new {
+        if old.get(&path) != Some(&stored)
+            && let Err(error) = storage::write(&path, &stored)
+        {
+            is_written = false;
+            let file = path.display();
+            error!(%error, %file, "certificates are not stored: a restart would lose them");
+        }
+    }
+    is_written
 }
 
 /// Stores what a file held of one resolver.
@@ -243,11 +322,25 @@ impl Duty for Resolvers {
     }
 
     async fn run(&self, term: u64, stop: CancellationToken) {
+        let mut reloads = self.options.subscribe();
+        while !stop.is_cancelled() {
+            let options = reloads.borrow_and_update().clone();
+            // Orders in progress are repeated, as by a new leader.
+            tokio::select! {
+                () = Box::pin(self.order(&options, term, stop.clone())), if !options.is_empty() => return,
+                _ = stop.run_until_cancelled(reloads.changed()) => {}
+            }
+        }
+    }
+}
+
+impl Resolvers {
+    async fn order(&self, configured: &Configured, term: u64, stop: CancellationToken) {
         let shelf = Arc::new(Shelf::new(&self.store, &self.view, Some(term)));
         if self.store.cluster().is_some() {
             let ready = async {
                 shelf.begin_term().await;
-                self.load(&shelf).await;
+                self.load(&shelf, configured).await;
             };
             if stop.run_until_cancelled(ready).await.is_none() {
                 return;
@@ -256,7 +349,7 @@ impl Duty for Resolvers {
         let book: Arc<dyn Book> = shelf;
         let mut resolvers = Vec::new();
         let alone = self.store.cluster().is_none();
-        for (name, options) in &self.options {
+        for (name, options) in configured {
             if alone && self.unreadable().contains(name) {
                 continue;
             }
@@ -280,12 +373,12 @@ impl Dependencies for Resolvers {
     }
 
     fn failing(&self) -> BTreeMap<String, bool> {
-        self.options.keys().map(|name| (name.clone(), self.outages.contains(name))).collect()
+        self.options().keys().map(|name| (name.clone(), self.outages.contains(name))).collect()
     }
 
     async fn probe(&self, name: &str) -> Ability {
-        let book: Arc<dyn Book> = Arc::new(Shelf::new(&self.store, &self.view, None));
-        let built = self.options.get(name).map(|options| Resolver::new(name, options, &book));
+        let book: Arc<dyn Book> = self.shelf();
+        let built = self.options().get(name).map(|options| Resolver::new(name, options, &book));
         let Some(Ok(resolver)) = built else { return Ability::None };
         if !reachability::probe(&resolver).await {
             return Ability::None;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
+use pontoon_startup::Current;
 use pontoon_tls::Pair;
 use pontoon_tls::ocsp::{Error, Good, Question};
 use pontoon_upstream::outbound::{Client, Route};
@@ -68,8 +69,30 @@ enum Outcome {
     Failed,
 }
 
+/// Staples while `ocsp` is set, until `stop`. Responses outlast a change of the responders.
+pub async fn staple(mut startup: Current, store: Store, view: View, stop: CancellationToken) {
+    let mut stapler = Stapler::new(BTreeMap::new());
+    loop {
+        let options = startup.borrow_and_update().ocsp.clone();
+        if let Some(options) = &options {
+            stapler.overrides.clone_from(&options.responder_overrides);
+            stapler.known.values_mut().for_each(|known| known.due = Instant::now());
+        } else {
+            // Nothing would remove them when they expire.
+            stapler.forget_expired(Duration::MAX);
+            stapler.known.clear();
+        }
+        let changed = async { startup.wait_for(|now| now.ocsp != options).await.is_ok() };
+        tokio::select! {
+            () = stapler.run(&store, &view, &stop), if options.is_some() => return,
+            () = stop.cancelled() => return,
+            true = changed => {}
+        }
+    }
+}
+
 /// Keeps certificates stapled.
-pub struct Stapler {
+struct Stapler {
     /// Other responders, by that in the certificate.
     overrides: BTreeMap<String, String>,
     known: HashMap<Key, CachedResponse>,
@@ -78,12 +101,12 @@ pub struct Stapler {
 }
 
 impl Stapler {
-    pub fn new(overrides: BTreeMap<String, String>) -> Self {
+    fn new(overrides: BTreeMap<String, String>) -> Self {
         Self { overrides, known: HashMap::new(), told: HashMap::new() }
     }
 
     /// Runs until told to stop.
-    pub async fn run(mut self, store: Store, view: View, stop: CancellationToken) {
+    async fn run(&mut self, store: &Store, view: &View, stop: &CancellationToken) {
         let mut changed = view.changed();
         let (mut plans, mut stored) = (None, pontoon_cluster::Map::new());
         loop {

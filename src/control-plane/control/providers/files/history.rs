@@ -57,6 +57,12 @@ impl History {
         }
     }
 
+    /// Blocks.
+    pub(super) fn delete(data_dir: &Path) {
+        // Usually there is none.
+        drop(fs::remove_file(data_dir.join(FILE)));
+    }
+
     pub(super) fn note_active(&mut self, digest: String) {
         self.seen.retain(|seen| *seen != digest);
         self.seen.insert(0, digest);

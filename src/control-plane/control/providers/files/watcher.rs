@@ -85,7 +85,7 @@ impl<'a> Watcher<'a> {
     }
 
     async fn read(&mut self, entries: Option<Entries>) -> Option<Own> {
-        let (entries, path) = (entries?, self.files.path.clone());
+        let (entries, path) = (entries?, self.files.state.lock().path.clone()?);
         source_errors::spoke(PROVIDER);
         let describe = move || {
             let digest = digest_of(entries.iter().map(|(key, value)| (&**key, &**value)));

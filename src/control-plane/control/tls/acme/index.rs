@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::on_demand::Gate;
@@ -48,7 +48,7 @@ impl Index {
 /// What handshakes see. They never wait for an update.
 pub(super) struct Served {
     pub(super) index: Arc<Index>,
-    pub(super) gate: Option<Arc<Gate>>,
+    pub(super) gate: Arc<ArcSwapOption<Gate>>,
 }
 
 impl Issued for Served {
@@ -57,11 +57,11 @@ impl Issued for Served {
     }
 
     fn is_on_demand(&self) -> bool {
-        self.gate.is_some()
+        self.gate.load().is_some()
     }
 
     fn demand(&self, name: &str) -> Option<Pending> {
-        self.gate.as_ref()?.demand(&self.index.current.load(), name)
+        self.gate.load().as_ref()?.demand(&self.index.current.load(), name)
     }
 }
 

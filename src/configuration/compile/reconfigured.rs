@@ -1,0 +1,131 @@
+//! What a reload of the startup configuration invalidates. All other objects keep their connections, health and counters.
+
+use std::sync::{Arc, Weak};
+
+use pontoon_router::Syntax;
+use pontoon_upstream::Transport;
+
+use super::change::{Changes, Key};
+use super::settings::Settings;
+use super::source::Sources;
+
+/// The settings that are built into objects without being part of their options.
+pub(super) struct Basis {
+    pub(super) generation: u64,
+    internal_services: Vec<String>,
+    default_transport: Weak<Transport>,
+    precedence: Vec<String>,
+    default_syntax: Syntax,
+    traced: bool,
+}
+
+/// The effect of other settings on the routers.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Routers {
+    #[default]
+    Unaffected,
+    /// All are compiled, and those with an equal result stay.
+    Compared,
+    Rebuilt,
+}
+
+impl Basis {
+    pub(super) fn of(settings: &Settings) -> Self {
+        Self {
+            generation: settings.generation,
+            internal_services: settings.internal_services.keys().cloned().collect(),
+            default_transport: Arc::downgrade(&settings.default_transport),
+            precedence: settings.precedence.clone(),
+            default_syntax: settings.default_syntax,
+            traced: settings.traced,
+        }
+    }
+
+    /// Adds what has to be built again with `settings`.
+    pub(super) fn invalidate(&self, settings: &Settings, sources: &Sources, changes: &mut Changes) {
+        let next = Self::of(settings);
+        let internal = self.internal_services.iter().chain(&next.internal_services);
+        changes.objects.extend(internal.map(|name| Key::service(name.as_str())));
+        let has_other_transport = !self.default_transport.ptr_eq(&next.default_transport);
+        let has_other_spans = self.traced != next.traced;
+        for (provider, source) in sources {
+            let stale = source.services.iter().filter(|(_, options)| {
+                has_other_transport || (has_other_spans && !options.middlewares.is_empty())
+            });
+            changes
+                .objects
+                .extend(stale.map(|(name, _)| Key::service(format!("{name}@{provider}"))));
+        }
+        let are_stale = has_other_spans
+            || self.precedence != next.precedence
+            || self.default_syntax != next.default_syntax;
+        changes.all_routers = if are_stale { Routers::Rebuilt } else { Routers::Compared };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{example, settings, sources};
+    use crate::{Compiled, Model, compile};
+
+    const VARIANTS: [fn(&mut Settings); 8] = [
+        |_| {},
+        |it| drop(it.entry_points.remove("web")),
+        |it| drop(it.entry_points.insert("more".to_owned(), Model::default())),
+        |it| it.entry_points.get_mut("web").unwrap().udp = true,
+        |it| it.entry_points.get_mut("web").unwrap().middlewares = vec!["m@file".to_owned()],
+        |it| (it.default_syntax, it.written_syntax) = (Syntax::V2, Some("v2".to_owned())),
+        |it| it.traced = true,
+        |it| it.budget.memory.0 = 1,
+    ];
+
+    fn variant(change: fn(&mut Settings), generation: u64) -> Settings {
+        let mut settings = Settings { generation, ..settings() };
+        change(&mut settings);
+        settings
+    }
+
+    #[test]
+    fn a_reload_gives_the_result_of_a_start() {
+        let mut configuration = example();
+        configuration["http"]["routers"]["v2"] =
+            json!({"rule": "Path(`/a`, `/b`)", "service": "s"});
+        let services = json!({"s": {"loadBalancer": {"servers": [{"address": "127.0.0.1:1"}]}}});
+        let router = json!({"rule": "HostSNI(`a.test`, `b.test`)", "service": "s", "tls": {}});
+        configuration["tcp"] = json!({"routers": {"v2": router}, "services": services});
+        configuration["udp"] = json!({"routers": {"r": {"service": "s"}}, "services": services});
+        let sources = sources(&configuration);
+        let summary = |compiled: &Compiled| {
+            let all = compiled.plan.entry_points.iter();
+            let all =
+                all.map(|(name, it)| (name.clone(), it.streams.is_some(), it.datagrams.is_some()));
+            (compiled.digest.clone(), all.collect::<Vec<_>>())
+        };
+        let started = VARIANTS.map(|it| compile(&sources, &variant(it, 1), &Compiled::default()));
+        for (to, change) in VARIANTS.into_iter().enumerate() {
+            let settings = variant(change, 2);
+            for (from, previous) in started.iter().enumerate() {
+                assert_eq!(
+                    summary(&compile(&sources, &settings, previous)),
+                    summary(&started[to]),
+                    "{from} to {to}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_entry_point_leaves_the_others_as_they_are() {
+        let (sources, mut settings) = (sources(&example()), settings());
+        let before = compile(&sources, &settings, &Compiled::default());
+        settings.generation += 1;
+        settings.entry_points.insert("more".to_owned(), Model::default());
+        let after = compile(&sources, &settings, &before);
+        let router = |compiled: &Compiled| compiled.memory.routers.get("a@file").unwrap().clone();
+        assert!(Arc::ptr_eq(&router(&before), &router(&after)));
+        assert!(after.plan.entry_points.contains_key("more"));
+    }
+}
