@@ -15,7 +15,6 @@ use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use pontoon_identity::Login;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::diagnosis::{self, cache::Diagnosis};
 use super::guesses::Guesses;
 use super::large_bodies::{check_size, spool, timed_out, too_large, unreadable};
 use super::list::Query;
@@ -83,9 +82,7 @@ impl NativeApi {
             reads,
             watches,
             summary: super::summary::cache::Shared::default(),
-            diagnosis: Diagnosis::default(),
         });
-        diagnosis::start(&inner);
         drop(inner.parts.control.spawn(share_token_digest(Arc::downgrade(&inner))));
         Ok(Self(inner))
     }
@@ -128,16 +125,20 @@ impl NativeApi {
             && parts.extensions.get::<Owner>().is_some();
         let login = parts.extensions.get::<Login>().cloned();
         let own_login = login.clone();
+        let requirement = call.requirement(&values, &query);
         let identified = control.spawn_blocking(move || {
             if is_free {
-                return Ok((String::new(), Caller::Owner, Some(tokens::Role::Admin)));
+                return Ok((String::new(), Caller::Owner, Some(tokens::Role::Admin), None));
+            }
+            if let Some(token) = inner.authorize_limited(call.callers, &requirement, &headers)? {
+                return Ok((token.name.to_string(), Caller::Token, None, token.limits));
             }
             let role = inner.role(&headers, own_login.as_ref());
             inner
                 .authorize(call.callers, &headers, own_login.as_ref())
-                .map(|(author, caller)| (author, caller, role))
+                .map(|(author, caller)| (author, caller, role, None))
         });
-        let (author, caller, role) = identified.await.map_err(|_error| interrupted())??;
+        let (author, caller, role, limits) = identified.await.map_err(|_error| interrupted())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let permit = permit(&self.0, &call, announced)?;
         // A body that is announced and does not come would hold the place of a call that needs none.
@@ -150,7 +151,8 @@ impl NativeApi {
             }
             _ => (gather(body, call.body_bytes_max).await?, None),
         };
-        let head = RequestHead { headers: parts.headers, query, author, caller, role, login };
+        let head =
+            RequestHead { headers: parts.headers, query, author, caller, role, login, limits };
         let asked = ApiRequest { head, body, spooled, values, permit };
         let work = match call.target {
             Target::Core(work) => work(self.0.clone(), asked),
@@ -162,10 +164,10 @@ impl NativeApi {
 
 /// Lets the other peers compare their token files with this one's.
 async fn share_token_digest(inner: Weak<ApiState>) {
-    while let Some(inner) = inner.upgrade() {
+    while let Some(inner) = inner.upgrade().filter(|it| !it.parts.superseded.is_cancelled()) {
         let share = move || {
-            let (tokens, problems) = (inner.tokens.as_ref()?, inner.parts.peer_problems.as_ref()?);
-            problems.set_token_digest(tokens.digest());
+            let problems = inner.parts.peer_problems.as_ref()?;
+            problems.set_token_digest(inner.tokens.as_ref().map(Tokens::digest));
             Some(())
         };
         if !matches!(tokio::task::spawn_blocking(share).await, Ok(Some(()))) {
@@ -188,8 +190,13 @@ impl Handler for NativeApi {
 }
 
 /// What parameters of a write can be, where that is not any text.
-const PARAMETER_VALUES: [(&str, &[&str]); 3] =
-    [("dryRun", &["true", "false"]), ("wait", &["all"]), ("force", &["true", "false"])];
+const PARAMETER_VALUES: [(&str, &[&str]); 5] = [
+    ("dryRun", &["true", "false"]),
+    ("wait", &["all"]),
+    ("cluster", &["true", "false"]),
+    ("force", &["true", "false"]),
+    ("takeOver", &["true", "false"]),
+];
 
 /// Refuses what would be passed over: of `dryrun=true`, what was only to be tried would be done.
 fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {

@@ -70,7 +70,10 @@ impl Events {
     }
 
     async fn is_allowed(&mut self) -> bool {
-        if self.sender.is_closed() || self.inner.parts.readiness.draining.now() {
+        if self.sender.is_closed()
+            || self.inner.parts.superseded.is_cancelled()
+            || self.inner.parts.readiness.draining.now()
+        {
             return false;
         }
         let is_due = self.checked.elapsed() >= CHECK_INTERVAL;

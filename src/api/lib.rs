@@ -2,11 +2,13 @@
 //!
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
+mod audit;
 mod backups;
 pub mod calls;
 mod certificate_actions;
 mod certificates;
 mod changes;
+mod cluster_status;
 mod condition;
 pub mod dashboard;
 mod diagnosis;
@@ -33,12 +35,16 @@ pub mod parts;
 pub mod ping;
 mod placeholders;
 mod read;
+pub mod reload;
 mod replicated_tokens;
 mod requests;
 mod resolvers;
+mod response_schemas;
 pub mod rest;
 mod route;
+mod secrets;
 mod servers;
+mod sets;
 mod summary;
 pub mod support;
 mod tls_options;
@@ -56,14 +62,19 @@ use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use pontoon_backup::Backups;
 use pontoon_control::providers::files::Files;
-use pontoon_feature::api::{json_response, traefik_error, with_missing_peers};
+use pontoon_feature::api::{add_fields, json_response, traefik_error, with_missing_peers};
 use pontoon_peers::Gathered;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
+pub use diagnosis::Diagnosis;
 pub use document::OBJECT_KINDS;
 pub use features::RunningFeatures;
+pub use overview::EnabledFeatures;
+pub use reload::Reloader;
 
 use pontoon_base::task::run_blocking;
 use pontoon_compile::Report;
@@ -92,7 +103,7 @@ pub struct StartupInfo {
     pub entry_points: Vec<(String, Value)>,
     pub startup: support::StartupOptions,
     /// `features` of the overview.
-    pub features: Value,
+    pub features: EnabledFeatures,
     /// `providers` of the overview.
     pub providers: Vec<&'static str>,
     /// RFC 3339.
@@ -107,31 +118,65 @@ pub struct StartupInfo {
 #[derive(Clone)]
 pub struct ControlPlane {
     pub features: RunningFeatures,
+    pub diagnosis: Diagnosis,
     pub store: Store,
     pub providers: Providers,
     pub readiness: Readiness,
     pub traffic: Arc<ClusterTraffic>,
     pub requests: Requests,
+    pub watcher: Arc<pontoon_sets::watch::Watcher>,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// Present in a cluster.
     pub backups: Option<Arc<Backups>>,
-    /// Present in a cluster with `providers.file`.
+    /// Present in a cluster.
     pub files: Option<Arc<Files>>,
-    /// What has changed in the startup configuration file since the start.
-    pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
+    pub reloader: Reloader,
 }
 
 impl ControlPlane {
+    /// The name of this peer.
+    pub fn name(&self) -> &str {
+        &self.features.context.name
+    }
+
     /// Responds to the APIs of other peers, even if this one has none.
     pub fn serve_peers(&self) {
         if let Some(cluster) = self.store.cluster() {
-            diagnosis::serve_peers(cluster);
+            self.reloader.serve_peers(cluster);
             unhealthy_servers::serve_peers(cluster, self.readiness.view.clone());
         }
     }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct VersionInfo {
+    #[serde(rename = "Version")]
+    version: &'static str,
+    #[serde(rename = "Codename")]
+    codename: &'static str,
+    start_date: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    disable_dashboard_ad: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    dashboard_name: String,
+}
+
+/// JSON schemas of the options.
+#[derive(Serialize, JsonSchema)]
+struct OptionSchemas {
+    startup: Value,
+    dynamic: Value,
+    /// By the name of the plugin.
+    plugins: Value,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EntryPointName {
+    name: String,
 }
 
 /// Traefik's calls that are worked on at once; others wait. Each takes a thread.
@@ -200,15 +245,13 @@ impl TraefikApi {
     /// A router, where it is written, and the way behind it; a service or a middleware as Traefik shows it, or with its `source`.
     fn detail(&self, now: &ActivePlan, kind: Kind, one: Item<'_>, query: &list::Query) -> Value {
         let mut shown = one.to_json();
-        let Some(fields) = shown.as_object_mut() else { return shown };
         if kind.word() == "router" || query.get("withSource") == Some("true") {
             let place = kind.place(&self.providers, &now.compiled, one.name);
-            fields
-                .insert("source".to_owned(), place.map_or_else(|| json!({}), |place| json!(place)));
+            add_fields(&mut shown, &elements::Details { source: Some(elements::location(place)) });
         }
         if kind.word() == "router" {
             let flow = Flow::of_router(&now.compiled, &self.addresses, kind, one);
-            fields.insert("flow".to_owned(), json!(flow));
+            add_fields(&mut shown, &elements::RouterDetails { flow });
         }
         shown
     }
@@ -355,12 +398,12 @@ impl TraefikApi {
             .map_or_else(|| missing("certificate", name), |one| json_response(StatusCode::OK, &one))
     }
 
-    fn schemas(&self, masker: &Masker) -> Value {
-        json!({
-            "startup": (self.facts.startup.schema)(),
-            "dynamic": schemars::schema_for!(pontoon_dynamic::Configuration),
-            "plugins": masker.plugins.as_ref().map(|plugins| plugins.schemas()),
-        })
+    fn schemas(&self, masker: &Masker) -> OptionSchemas {
+        OptionSchemas {
+            startup: (self.facts.startup.schema)().to_value(),
+            dynamic: schemars::schema_for!(pontoon_dynamic::Configuration).to_value(),
+            plugins: json!(masker.plugins.as_ref().map(|plugins| plugins.schemas())),
+        }
     }
 
     fn dump(&self, report: &Report) -> Result<Response, ProxyError> {
@@ -374,28 +417,21 @@ impl TraefikApi {
             ("static-config.json", support::anonymize(self.facts.startup.redacted())),
             (
                 "runtime-config.json",
-                support::anonymize(elements::rawdata(report, &Masker::default())),
+                support::anonymize(json!(elements::rawdata(report, &Masker::default()))),
             ),
         ];
         support::dump(&files, pontoon_base::clock::now().as_secs())
             .map_err(|error| ProxyError::Internal(error.to_string()))
     }
 
-    fn version(&self) -> Value {
-        let mut version = json!({
-            "Version": env!("CARGO_PKG_VERSION"),
-            "Codename": "pontoon",
-            "startDate": self.facts.started,
-        });
-        if let Some(fields) = version.as_object_mut() {
-            if self.facts.disable_dashboard_ad {
-                fields.insert("disableDashboardAd".to_owned(), json!(true));
-            }
-            if !self.facts.dashboard_name.is_empty() {
-                fields.insert("dashboardName".to_owned(), json!(self.facts.dashboard_name));
-            }
+    fn version(&self) -> VersionInfo {
+        VersionInfo {
+            version: env!("CARGO_PKG_VERSION"),
+            codename: "pontoon",
+            start_date: self.facts.started.clone(),
+            disable_dashboard_ad: self.facts.disable_dashboard_ad,
+            dashboard_name: self.facts.dashboard_name.clone(),
         }
-        version
     }
 }
 
@@ -406,9 +442,7 @@ fn visible(kind: Kind, one: Item<'_>, element: Value, masker: &Masker) -> Value 
 
 fn named(options: &Value, name: &str) -> Value {
     let mut element = options.clone();
-    if let Some(fields) = element.as_object_mut() {
-        fields.insert("name".to_owned(), json!(name));
-    }
+    add_fields(&mut element, &EntryPointName { name: name.to_owned() });
     element
 }
 

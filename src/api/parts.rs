@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
 use pontoon_backup::Backups;
 use pontoon_base::clock;
 use pontoon_cluster::records::Kind;
@@ -20,15 +21,16 @@ use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::ClusterTraffic;
 use pontoon_control::providers::files::Files;
 use pontoon_feature::api::problem::{FieldError, Problem};
+use pontoon_feature::api::{PeerProgress, WriteProgress, Written};
 use pontoon_identity::Login;
-use pontoon_json::set;
 use pontoon_provider::Providers;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::diagnosis::cache::Diagnosis;
+use super::diagnosis::Diagnosis;
 use super::document;
 use super::features::RunningFeatures;
 use super::flow::Addresses;
@@ -38,14 +40,27 @@ use super::login_roles::LoginRoles;
 use super::mask::{Masker, redact_status};
 use super::ping::Readiness;
 use super::placeholders::Placeholders;
+use super::reload::Reloader;
 use super::replicated_tokens;
 use super::route::Routes;
 use super::summary::cache::Shared;
-use super::tokens::{self, Role, Token, Tokens};
+use super::tokens::{self, Requirement, Role, Token, TokenLimits, Tokens};
 pub(super) use pontoon_feature::api::problem::interrupted;
 
-/// Set once everything is there: the calls are a part of what these settings hold.
-pub type DeferredSettings = Arc<OnceLock<Weak<Settings>>>;
+/// The current settings. The reference is weak, because they hold the API.
+#[derive(Clone, Default)]
+pub struct DeferredSettings(Arc<Mutex<Weak<Settings>>>);
+
+impl DeferredSettings {
+    pub fn set(&self, settings: &Arc<Settings>) {
+        *self.0.lock() = Arc::downgrade(settings);
+    }
+
+    /// `None` during the start and the shutdown.
+    pub fn get(&self) -> Option<Arc<Settings>> {
+        self.0.lock().upgrade()
+    }
+}
 
 /// What the calls work on.
 pub struct Parts {
@@ -55,18 +70,21 @@ pub struct Parts {
     /// What this peer is called.
     pub name: String,
     pub features: RunningFeatures,
+    pub diagnosis: Diagnosis,
     pub traffic: Arc<ClusterTraffic>,
     pub requests: Requests,
+    pub watcher: Arc<pontoon_sets::watch::Watcher>,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// Present in a cluster.
     pub backups: Option<Arc<Backups>>,
-    /// Present in a cluster with `providers.file`.
+    /// Present in a cluster.
     pub files: Option<Arc<Files>>,
-    /// What has changed in the startup configuration file since the start.
-    pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
+    pub reloader: Reloader,
+    /// Cancelled when a reload changes who may use the API, which ends event streams.
+    pub superseded: CancellationToken,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
     pub settings: DeferredSettings,
     pub readiness: Readiness,
@@ -92,7 +110,7 @@ pub struct Parts {
 
 impl Parts {
     pub(super) fn settings(&self) -> Result<Arc<Settings>, Problem> {
-        self.settings.get().and_then(Weak::upgrade).ok_or_else(|| {
+        self.settings.get().ok_or_else(|| {
             Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the process is starting or shutting down",
@@ -111,7 +129,6 @@ pub(super) struct ApiState {
     pub(super) reads: Arc<Semaphore>,
     pub(super) watches: Arc<Semaphore>,
     pub(super) summary: Shared,
-    pub(super) diagnosis: Diagnosis,
     pub(super) placeholders: Placeholders,
     pub(super) guesses: Guesses,
 }
@@ -160,6 +177,7 @@ pub(super) struct RequestHead {
     /// Decides which secrets the caller sees.
     pub(super) role: Option<Role>,
     pub(super) login: Option<Login>,
+    pub(super) limits: Option<Arc<TokenLimits>>,
 }
 
 /// What has allowed a call.
@@ -175,7 +193,8 @@ pub(super) enum Caller {
 
 impl RequestHead {
     /// `value` as this caller may see it.
-    pub(super) fn visible(&self, mut value: Value) -> Value {
+    pub(super) fn visible(&self, value: impl Serialize) -> Value {
+        let mut value = json!(value);
         if self.role != Some(Role::Admin) {
             redact_status(&mut value);
         }
@@ -217,10 +236,7 @@ impl ApiState {
         headers: &HeaderMap,
         login: Option<&Login>,
     ) -> Result<(String, Caller), Problem> {
-        if callers.write() && !self.parts.writable {
-            let detail = "this peer does not accept writes: `api.writable` is false";
-            return Err(Problem::new(StatusCode::FORBIDDEN, detail));
-        }
+        self.check_writable(callers)?;
         if let Some((roles, login)) =
             self.valid_login(login).filter(|_| self.token_role(headers).is_none())
         {
@@ -245,16 +261,48 @@ impl ApiState {
         }
     }
 
-    /// Blocks.
-    pub(super) fn file_tokens(&self) -> Arc<[Token]> {
-        self.tokens.as_ref().map(Tokens::current).unwrap_or_default()
+    fn check_writable(&self, callers: Callers) -> Result<(), Problem> {
+        if callers.write() && !self.parts.writable {
+            let detail = "this peer does not accept writes: `api.writable` is false";
+            return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+        }
+        Ok(())
+    }
+
+    /// The request's token if it is limited, and the endpoint accepts it. [`Self::authorize`] rejects such tokens. Blocks.
+    pub(super) fn authorize_limited(
+        &self,
+        callers: Callers,
+        requirement: &Requirement,
+        headers: &HeaderMap,
+    ) -> Result<Option<Token>, Problem> {
+        if matches!(requirement, Requirement::Unlimited) {
+            return Ok(None);
+        }
+        let Some(token) = self.token(headers) else { return Ok(None) };
+        let Some(limits) = &token.limits else { return Ok(None) };
+        self.check_writable(callers)?;
+        limits.require(requirement, &token.name)?;
+        Ok(Some(token))
+    }
+
+    /// The request's token, if it is valid. Blocks.
+    pub(super) fn token(&self, headers: &HeaderMap) -> Option<Token> {
+        tokens::authenticate(&self.all_tokens()?, headers).ok().cloned()
+    }
+
+    /// Without those that have been revoked by command. Blocks.
+    pub(super) fn file_tokens(&self) -> Vec<Token> {
+        let all = self.tokens.as_ref().map(Tokens::current).unwrap_or_default();
+        let is_valid = |token: &&Token| !replicated_tokens::is_revoked(&self.parts.store, token);
+        all.iter().filter(is_valid).cloned().collect()
     }
 
     /// Those of the file and of the cluster; `None` where neither they nor logins are in use. Blocks.
     fn all_tokens(&self) -> Option<Vec<Token>> {
         let replicated = replicated_tokens::all(&self.parts.store);
         (replicated.is_some() || self.tokens.is_some() || self.parts.login_roles.is_some()).then(
-            || self.file_tokens().iter().cloned().chain(replicated.into_iter().flatten()).collect(),
+            || self.file_tokens().into_iter().chain(replicated.into_iter().flatten()).collect(),
         )
     }
 
@@ -297,45 +345,33 @@ impl ApiState {
     }
 
     /// `body` with the revision of a write, once that is active: here, or with `wait=all` on all peers.
-    pub(super) async fn with_progress(
+    pub(super) async fn with_progress<T>(
         &self,
         query: &Query,
         revision: Revision,
-        mut body: Value,
-    ) -> Value {
+        body: T,
+    ) -> Written<T> {
+        Written { body, progress: self.write_progress(query, revision).await }
+    }
+
+    pub(super) async fn write_progress(&self, query: &Query, revision: Revision) -> WriteProgress {
         let timeout = self.parts.timeout;
-        set(&mut body, "revision", json!(revision));
-        if let Some(cluster) =
-            self.parts.store.cluster().filter(|_| query.get("wait") == Some("all"))
-        {
-            let peers = cluster.wait_all(revision, timeout).await;
-            set(&mut body, "applied", json!(peers.iter().all(|(_, done)| *done)));
-            // An earlier release applies the revision, but disables objects with options that it does not know.
-            let mut earlier = cluster.status().peers;
-            earlier.retain(|peer| (1..pontoon_cluster::level::OWN).contains(&peer.level));
-            if !earlier.is_empty() {
-                set(
-                    &mut body,
-                    "earlierReleases",
-                    earlier.into_iter().map(|peer| peer.name).collect::<Value>(),
-                );
-            }
-            set(
-                &mut body,
-                "peers",
-                peers
-                    .iter()
-                    .map(|(name, done)| json!({"name": name, "applied": done}))
-                    .collect::<Value>(),
-            );
-        } else {
-            set(
-                &mut body,
-                "applied",
-                json!(self.parts.readiness.view.reached(revision, timeout).await),
-            );
+        let Some(cluster) = self.parts.store.cluster().filter(|_| query.get("wait") == Some("all"))
+        else {
+            let applied = self.parts.readiness.view.reached(revision, timeout).await;
+            return WriteProgress { revision, applied, earlier_releases: Vec::new(), peers: None };
+        };
+        let peers = cluster.wait_all(revision, timeout).await;
+        let mut earlier = cluster.status().peers;
+        earlier.retain(|peer| (1..pontoon_cluster::level::OWN).contains(&peer.level));
+        WriteProgress {
+            revision,
+            applied: peers.iter().all(|(_, applied)| *applied),
+            earlier_releases: earlier.into_iter().map(|peer| peer.name).collect(),
+            peers: Some(
+                peers.into_iter().map(|(name, applied)| PeerProgress { name, applied }).collect(),
+            ),
         }
-        body
     }
 
     pub(super) fn replica(&self) -> &Replica {

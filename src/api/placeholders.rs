@@ -5,6 +5,7 @@
 //! guesses to a list, and look for two equal placeholders.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::LazyLock;
 
 use aws_lc_rs::hmac;
 use pontoon_base::hex;
@@ -48,8 +49,9 @@ type Known = HashMap<u64, Value>;
 impl Placeholders {
     /// Without a cluster, the key ends with the process, as the document does.
     pub(super) fn new(cluster: Option<&Cluster>) -> Self {
+        static OF_PROCESS: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
         let key = cluster.and_then(|cluster| cluster.derived_key("placeholders").ok());
-        Self(hmac::Key::new(hmac::HMAC_SHA256, &key.unwrap_or_else(rand::random)))
+        Self(hmac::Key::new(hmac::HMAC_SHA256, &key.unwrap_or_else(|| *OF_PROCESS)))
     }
 
     /// Keys a digest of the configuration, against which a reader could otherwise test guesses offline.

@@ -1,19 +1,35 @@
 //! The routing table of Pontoon's own endpoints, with the role and limits of each.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
+use pontoon_dynamic::Configuration;
 use pontoon_feature::api::problem::Problem;
-use pontoon_feature::api::{Access, Handler, Route, blocking};
+use pontoon_feature::api::{
+    Access, Describe, Handler, Partial, Route, WriteProgress, Written, blocking,
+};
+use pontoon_feature::problems::ReportedProblem;
 use pontoon_http::Response;
-use serde_json::json;
+use pontoon_sets::watch::WatchReport;
+use schemars::JsonSchema;
+use serde_json::{Map, Value};
 
 use super::document::{Object, Write};
+use super::history::{ChangeSummary, HistoryEntry};
+use super::maintenance::{MaintenanceNotice, MaintenanceSwitch};
 use super::members::MemberAction;
 use super::parts::{ApiRequest, ApiState, Callers, PathValues};
+use super::replicated_tokens::{CreatedToken, JoinToken, OwnToken, RevokedToken, TokenSummary};
 use super::servers::ServerPath;
-use super::tokens::Role;
+use super::sets::NamedSet;
+use super::tokens::{Requirement, Role};
+use super::write::WriteResult;
+use super::{
+    certificate_actions, cluster_status, explain, members, on_demand, read, requests, resolvers,
+    response_schemas, servers, summary, traffic,
+};
 
 /// Largest body of what only reads: anybody may ask for that.
 const CHECKED_BYTES_MAX: usize = 8 << 20;
@@ -48,6 +64,8 @@ pub(super) struct Row {
     pub(super) is_probe: bool,
     /// The owner of the process needs no token for it: the first token has to come from somewhere.
     pub(super) is_for_owner: bool,
+    is_purge: bool,
+    responses: Describe,
     pub(super) target: Target,
 }
 
@@ -88,6 +106,8 @@ const fn with_defaults(
         is_watch: false,
         is_probe: false,
         is_for_owner: false,
+        is_purge: false,
+        responses: |none| none,
         target,
     }
 }
@@ -99,65 +119,104 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 51] = [
+static ROWS: &[Row] = &[
     row("GET", "/api/config", SECRETS, |inner, request| {
         Box::pin(async move { inner.read_document(&request.head).await })
-    }),
+    })
+    .responds(|it| it.json::<Configuration>(200).empty(304)),
     Row {
         body_bytes_max: DOCUMENT_BYTES_MAX,
         ..row("PUT", "/api/config", WRITE, |inner, request| {
             Box::pin(async move { inner.write(&Write::PutDocument, &request).await })
         })
+        .returns::<WriteResult>()
     },
     Row {
         body_bytes_max: DOCUMENT_BYTES_MAX,
         ..row("PATCH", "/api/config", WRITE, |inner, request| {
             Box::pin(async move { inner.write(&Write::PatchDocument, &request).await })
         })
+        .returns::<WriteResult>()
     },
     row("GET", "/api/config/history", READ, |inner, request| {
         Box::pin(async move { inner.history(&request.head) })
-    }),
+    })
+    .returns::<Vec<HistoryEntry>>(),
     row("GET", "/api/config/history/{revision}", READ, |inner, request| {
         Box::pin(async move {
             blocking(move || inner.change(&request.head, request.values.raw(0))).await
         })
-    }),
+    })
+    .returns::<HistoryEntry>(),
     Row {
-        parameters: &["revision"],
+        parameters: &["revision", "set", "source"],
         body_bytes_max: CHECKED_BYTES_MAX,
         ..row("POST", "/api/config/rollback", WRITE, |inner, request| {
             Box::pin(async move { inner.write(&Write::Rollback, &request).await })
         })
+        .returns::<WriteResult>()
     },
     Row {
         is_watch: true,
         ..row("GET", "/api/config/watch", READ, |inner, request| {
             Box::pin(async move { inner.watch(request).await })
         })
+        .responds(|it| it.events::<ChangeSummary>())
     },
     row("GET", "/api/config/{section}/{kind}/{name}", SECRETS, |inner, request| {
         Box::pin(async move { inner.read_object(&request.head, &object(&request.values)?).await })
-    }),
+    })
+    .responds(|it| it.json::<Map<String, Value>>(200).empty(304)),
     row("PUT", "/api/config/{section}/{kind}/{name}", WRITE, |inner, request| {
         Box::pin(
             async move { inner.write(&Write::PutObject(object(&request.values)?), &request).await },
         )
-    }),
+    })
+    .responds(|it| it.json::<WriteResult>(200).json::<WriteResult>(201)),
     row("DELETE", "/api/config/{section}/{kind}/{name}", WRITE, |inner, request| {
         Box::pin(async move {
             inner.write(&Write::DeleteObject(object(&request.values)?), &request).await
         })
-    }),
+    })
+    .responds(|it| it.json::<WriteResult>(200).empty(204)),
+    row("GET", "/api/sets", READ, |inner, _| Box::pin(blocking(move || Ok(inner.list_sets()))))
+        .returns::<Vec<NamedSet>>(),
+    row("GET", "/api/sets/{name}", READ, |inner, request| {
+        Box::pin(blocking(move || inner.read_set(&request.values.text(0))))
+    })
+    .returns::<NamedSet>(),
+    Row {
+        parameters: &["takeOver", "watch", "probe"],
+        body_bytes_max: DOCUMENT_BYTES_MAX,
+        ..row("PUT", "/api/sets/{name}", WRITE, |inner, request| {
+            Box::pin(async move {
+                inner.write(&Write::ApplySet(request.values.text(0)), &request).await
+            })
+        })
+        .returns::<WriteResult>()
+    },
+    row("DELETE", "/api/sets/{name}", WRITE, |inner, request| {
+        Box::pin(
+            async move { inner.write(&Write::DeleteSet(request.values.text(0)), &request).await },
+        )
+    })
+    .returns::<WriteResult>(),
+    row("GET", "/api/sets/{name}/watches/{revision}", READ, |inner, request| {
+        Box::pin(blocking(move || inner.read_watch(&request.values)))
+    })
+    .returns::<WatchReport>(),
     row("POST", "/api/check", READ, |inner, request| {
         Box::pin(async move { inner.check(&request.head, &request.body).await })
-    }),
+    })
+    .returns::<read::CheckResult>(),
     row("GET", "/api/cluster", ANY, |inner, request| {
         Box::pin(async move { inner.status(&request.head) })
-    }),
+    })
+    .returns::<cluster_status::ClusterStatus>(),
     row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, request| {
         Box::pin(async move { inner.backup(request.permit).await })
-    }),
+    })
+    .responds(|it| it.media(200, "application/octet-stream")),
     Row {
         parameters: &["force"],
         body_bytes_max: BACKUP_BYTES_MAX,
@@ -165,6 +224,7 @@ static ROWS: [Row; 51] = [
         ..row("POST", "/api/cluster/restore", ADMIN, |inner, request| {
             Box::pin(async move { inner.write(&Write::Restore, &request).await })
         })
+        .returns::<WriteResult>()
     },
     Row {
         is_for_owner: true,
@@ -172,13 +232,23 @@ static ROWS: [Row; 51] = [
         ..member("/api/cluster/join", |inner, request| {
             Box::pin(async move { inner.change_members(MemberAction::Join, &request.head).await })
         })
+        .returns::<members::Joined>()
+    },
+    Row {
+        parameters: &["cluster"],
+        ..for_owner("POST", "/api/reload", ADMIN, |inner, request| {
+            Box::pin(async move { inner.reload(&request.head).await })
+        })
+        .returns::<Vec<crate::reload::ReloadedPeer>>()
     },
     for_owner("POST", "/api/cluster/publish-files", ADMIN, |inner, request| {
         Box::pin(async move { inner.publish_files(&request.head).await })
-    }),
+    })
+    .returns::<Written<members::PublishedFiles>>(),
     member("/api/cluster/leave", |inner, request| {
         Box::pin(async move { inner.change_members(MemberAction::Leave, &request.head).await })
-    }),
+    })
+    .responds(|it| it.json::<members::MembersChanged>(200).json::<members::Leaving>(202)),
     member("/api/cluster/remove", |inner, request| {
         Box::pin(async move { inner.change_members(MemberAction::Remove, &request.head).await })
     }),
@@ -191,116 +261,154 @@ static ROWS: [Row; 51] = [
     member("/api/cluster/transfer", |inner, request| {
         Box::pin(async move { inner.change_members(MemberAction::Transfer, &request.head).await })
     }),
-    row("GET", "/api/explain", ANY, |inner, request| Box::pin(inner.explain(request.head))),
+    row("GET", "/api/explain", ANY, |inner, request| Box::pin(inner.explain(request.head)))
+        .returns::<Partial<explain::RequestExplanation>>(),
     row("GET", "/api/problems", ANY, |inner, request| {
         Box::pin(async move { inner.problems(&request.head).await })
-    }),
+    })
+    .returns::<Vec<ReportedProblem>>(),
+    row("GET", "/api/response-schemas", ANY, |inner, _| {
+        Box::pin(blocking(move || Ok(inner.response_schemas())))
+    })
+    .returns::<response_schemas::ResponseSchemas>(),
     row("GET", "/api/requests", READ, |inner, request| {
         Box::pin(async move { inner.requests(&request.head).await })
-    }),
+    })
+    .returns::<Vec<requests::RecentRequest>>(),
     Row {
         is_watch: true,
         ..row("GET", "/api/requests/watch", READ, |inner, request| {
             Box::pin(async move { inner.watch_requests(request).await })
         })
+        .responds(|it| it.events::<requests::RequestEvent>())
     },
     row("GET", "/api/resolvers", ANY, |inner, _| {
-        let names: Vec<_> =
-            inner.parts.resolvers.keys().map(|name| json!({ "name": name })).collect();
+        let names: Vec<_> = inner
+            .parts
+            .resolvers
+            .keys()
+            .map(|name| resolvers::ResolverName { name: name.clone() })
+            .collect();
         Box::pin(async move { Ok(super::json_response(StatusCode::OK, &names)) })
-    }),
+    })
+    .returns::<Vec<resolvers::ResolverName>>(),
     row("GET", "/api/tokens/self", SECRETS, |inner, request| {
         Box::pin(async move { blocking(move || inner.own_token(&request.head)).await })
-    }),
+    })
+    .returns::<OwnToken>(),
     for_owner("GET", "/api/tokens", Callers::Trusted(Role::Admin), |inner, _| {
         Box::pin(async move { blocking(move || Ok(inner.list_tokens())).await })
-    }),
+    })
+    .returns::<Vec<TokenSummary>>(),
     for_owner("POST", "/api/tokens", ADMIN, |inner, request| {
         Box::pin(async move { inner.create_token(&request.head, &request.body).await })
-    }),
+    })
+    .responds(|it| it.json::<CreatedToken>(201)),
     for_owner("DELETE", "/api/tokens/{name}", ADMIN, |inner, request| {
         Box::pin(async move { inner.revoke_token(&request.head, &request.values.text(0)).await })
-    }),
+    })
+    .returns::<RevokedToken>(),
     Row {
         parameters: &["ttl", "uses"],
         ..for_owner("POST", "/api/cluster/token", ADMIN, |inner, request| {
             Box::pin(async move { inner.join_token(&request.head) })
         })
+        .responds(|it| it.json::<JoinToken>(201))
     },
     Row {
         is_probe: true,
         ..row("GET", "/api/ready", ANY, |inner, _| Box::pin(async move { inner.ready() }))
+            .returns::<read::Ready>()
     },
-    row("GET", "/api/summary", ANY, |inner, _| Box::pin(async move { inner.summary().await })),
+    row("GET", "/api/summary", ANY, |inner, _| Box::pin(async move { inner.summary().await }))
+        .returns::<Partial<summary::ClusterSummary>>(),
     row("GET", "/api/traffic", ANY, |inner, request| {
         Box::pin(async move { inner.traffic(&request.head).await })
-    }),
+    })
+    .returns::<BTreeMap<String, traffic::TrafficSeries>>(),
     row("GET", "/api/maintenance", READ, |inner, _| {
         Box::pin(async move { Ok(inner.maintenance()) })
-    }),
+    })
+    .returns::<Vec<MaintenanceNotice>>(),
     action("PUT", "/api/maintenance/{router}", WRITE, |inner, request| {
         Box::pin(async move { inner.switch_maintenance(&request, true).await })
-    }),
+    })
+    .returns::<Written<MaintenanceSwitch>>(),
     action("DELETE", "/api/maintenance/{router}", WRITE, |inner, request| {
         Box::pin(async move { inner.switch_maintenance(&request, false).await })
-    }),
+    })
+    .returns::<Written<MaintenanceSwitch>>(),
     // As in `GET /api/http/services`.
     row("GET", "/api/servers", ANY, |inner, request| {
         Box::pin(async move { Ok(inner.servers(&request.head).await) })
-    }),
+    })
+    .returns::<Vec<servers::ServerInfo>>(),
     row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, request| {
         Box::pin(async move { inner.read_server(&request.head, &server(&request.values)?) })
-    }),
+    })
+    .returns::<servers::ServerInfo>(),
     row("PUT", "/api/servers/{service}/{server}/state", WRITE, |inner, request| {
         Box::pin(async move {
             inner.set_server_state(&request.head, &server(&request.values)?, &request.body).await
         })
-    }),
+    })
+    .returns::<servers::ServerChange>(),
     Row {
         knows_dry_run: false,
         body_bytes_max: IMPORT_BYTES_MAX,
         ..row("POST", "/api/certificates/import", WRITE, |inner, request| {
             Box::pin(async move { inner.import(&request.head, request.body.clone()).await })
         })
+        .returns::<resolvers::ImportResult>()
     },
     row("GET", "/api/certificates/export", Callers::Trusted(Role::Admin), |inner, request| {
         Box::pin(async move { Ok(inner.export(request.permit)) })
-    }),
+    })
+    .returns::<resolvers::AcmeFile>(),
     Row {
         knows_dry_run: false,
         ..row("POST", "/api/certificates/{name}/renew", WRITE, |inner, request| {
             Box::pin(async move { inner.renew(&request.head, &request.values.text(0)).await })
         })
+        .responds(|it| it.json::<certificate_actions::CertificateChange>(202))
     },
     Row {
         parameters: &["reason"],
         ..action("POST", "/api/certificates/{name}/revoke", ADMIN, |inner, request| {
             Box::pin(async move { inner.revoke(&request.head, &request.values.text(0)).await })
         })
+        .responds(certificate_actions::OPERATION_RESPONSES)
     },
     action("DELETE", "/api/certificates/{name}", WRITE, |inner, request| {
         Box::pin(
             async move { inner.delete_certificate(&request.head, &request.values.text(0)).await },
         )
-    }),
+    })
+    .returns::<certificate_actions::CertificateChange>(),
     action("POST", "/api/resolvers/{resolver}/rollover", ADMIN, |inner, request| {
         Box::pin(async move { inner.roll_key(&request.head, &request.values.text(0)).await })
-    }),
+    })
+    .responds(certificate_actions::OPERATION_RESPONSES),
     row("GET", "/api/resolvers/{resolver}/names", READ, |inner, request| {
         Box::pin(blocking(move || inner.allowed_names(&request.head, &request.values.text(0))))
-    }),
+    })
+    .returns::<Vec<on_demand::NameState>>(),
     action("PATCH", "/api/resolvers/{resolver}/names", WRITE, |inner, request| {
         Box::pin(async move { inner.edit_names(&request).await })
-    }),
+    })
+    .returns::<WriteProgress>(),
     row("GET", "/api/resolvers/{resolver}/names/{name}", READ, |inner, request| {
         Box::pin(async move { inner.name_state(&request.values) })
-    }),
+    })
+    .returns::<on_demand::NameState>(),
     action("PUT", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, request| {
         Box::pin(async move { inner.set_name(&request, true).await })
-    }),
+    })
+    .returns::<Written<on_demand::NameState>>(),
     action("DELETE", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, request| {
         Box::pin(async move { inner.set_name(&request, false).await })
-    }),
+    })
+    .returns::<Written<on_demand::NameState>>(),
 ];
 
 /// A write without a dry run.
@@ -325,7 +433,10 @@ const fn for_owner(
 
 /// A call that changes who is in the cluster.
 const fn member(path: &'static str, work: CoreHandler) -> Row {
-    Row { parameters: &["name", "address"], ..row("POST", path, ADMIN, work) }
+    Row {
+        parameters: &["name", "address"],
+        ..row("POST", path, ADMIN, work).returns::<members::MembersChanged>()
+    }
 }
 
 /// The object that a path names.
@@ -344,6 +455,29 @@ fn unknown() -> Problem {
 }
 
 impl Row {
+    pub(super) fn requirement(
+        &self,
+        values: &PathValues,
+        query: &super::list::Query,
+    ) -> Requirement {
+        match (self.path, query.get("set")) {
+            _ if self.is_purge => Requirement::Purge,
+            ("/api/tokens/self", _) => Requirement::AnyToken,
+            ("/api/config/rollback", Some(set)) => Requirement::Set(set.to_owned()),
+            (path, _) if path.starts_with("/api/sets/{name}") => Requirement::Set(values.text(0)),
+            _ => Requirement::Unlimited,
+        }
+    }
+
+    /// Declares 200 with JSON as its response.
+    const fn returns<T: JsonSchema>(self) -> Self {
+        self.responds(|it| it.json::<T>(200))
+    }
+
+    const fn responds(self, responses: Describe) -> Self {
+        Self { responses, ..self }
+    }
+
     /// The values of a path that is this row's.
     fn values(&self, path: &str) -> Option<PathValues> {
         let (mut pattern, mut given) = (self.path.split('/'), path.split('/'));
@@ -362,19 +496,36 @@ impl Row {
 impl Routes {
     pub(super) fn new(features: impl IntoIterator<Item = Route>) -> Self {
         let (mut rows, mut handlers) = (ROWS.to_vec(), Vec::new());
-        for Route { method, path, access, parameters, body_bytes_max, handler } in features {
+        for Route { method, path, access, parameters, body_bytes_max, responses, handler } in
+            features
+        {
             let callers = match access {
                 Access::Any => ANY,
                 Access::Read => READ,
-                Access::Write => WRITE,
+                Access::Write | Access::Purge => WRITE,
                 Access::Admin => ADMIN,
+                Access::Owner => Callers::Trusted(Role::Admin),
             };
             let defaults = with_defaults(method, path, callers, Target::Feature(handlers.len()));
             let body_bytes_max = body_bytes_max.unwrap_or(defaults.body_bytes_max);
-            rows.push(Row { body_bytes_max, parameters, knows_dry_run: false, ..defaults });
+            let is_purge = matches!(access, Access::Purge);
+            rows.push(Row {
+                is_purge,
+                body_bytes_max,
+                parameters,
+                responses,
+                is_for_owner: matches!(access, Access::Owner),
+                knows_dry_run: false,
+                ..defaults
+            });
             handlers.push(handler);
         }
         Self { rows, handlers }
+    }
+
+    /// The responses of each `METHOD PATH`.
+    pub(super) fn responses(&self) -> impl Iterator<Item = (String, Describe)> {
+        self.rows.iter().map(|row| (format!("{} {}", row.method, row.path), row.responses))
     }
 
     /// Whether a request belongs to these endpoints instead of Traefik's. Only `certificates` has both kinds.
@@ -455,7 +606,7 @@ mod tests {
 
     #[test]
     fn no_call_is_hidden_by_one_before_it() {
-        for row in &ROWS {
+        for row in ROWS {
             let path = row.path.replace("{section}/{kind}", "http/routers").replace('{', "");
             let method = row.method.parse().unwrap();
             assert_eq!(find(&method, &path.replace('}', "")), Ok(row.path), "{}", row.path);

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
-use pontoon_api::ControlPlane;
 use pontoon_api::ping::{Draining, Readiness};
+use pontoon_api::{ControlPlane, Reloader};
 use pontoon_backup::Backups;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
@@ -17,64 +17,71 @@ use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::ClusterTraffic;
 use pontoon_control::plan::follow::View;
 use pontoon_control::providers::files::Files;
+use pontoon_entrypoint::Listening;
 use pontoon_observe::Observers;
 use pontoon_provider::Providers;
-use pontoon_startup::{Origin, Startup};
-use tokio::sync::watch;
+use pontoon_sets::watch::{Environment, Watcher};
+use pontoon_startup::{Current, Origin};
 
 use super::features::Features;
-use super::{services, startup_changes};
+use super::services;
 
 pub(super) struct Inputs<'a> {
-    pub(super) startup: &'a Startup,
+    pub(super) startup: &'a Current,
     pub(super) origin: Origin,
+    pub(super) reloader: Reloader,
+    pub(super) listening: Listening,
     pub(super) observers: &'a Observers,
     pub(super) features: &'a Features,
 }
 
-pub(super) fn readiness(
-    startup: &Startup,
-    store: &Store,
-    draining: &Draining,
-    view: &View,
-) -> Readiness {
+pub(super) fn readiness(store: &Store, draining: &Draining, view: &View) -> Readiness {
     Readiness {
         draining: draining.clone(),
         view: view.clone(),
         cluster: store.cluster().cloned(),
-        // `rest` publishes only when it receives a request.
-        has_providers: startup.providers.names().iter().any(|name| *name != "Rest"),
+        has_providers: Arc::default(),
+        fitness: Arc::default(),
     }
 }
 
 pub(super) async fn start(
-    Inputs { startup, origin, observers, features }: Inputs<'_>,
+    Inputs { startup, origin, reloader, listening, observers, features }: Inputs<'_>,
     store: &Store,
     readiness: Readiness,
     tasks: &Group,
 ) -> Result<ControlPlane> {
     let cluster = store.cluster();
-    let traffic =
-        Arc::new(ClusterTraffic::new(observers.traffic().unwrap_or_default(), cluster.cloned()));
-    if observers.traffic().is_some() && cluster.is_some() {
-        tasks.spawn(traffic.clone().copy_others(tasks.stop_token()));
+    let traffic = Arc::new(ClusterTraffic::new(observers.traffic(), cluster.cloned()));
+    if cluster.is_some() {
+        let (mut startup, copy) =
+            (startup.clone(), traffic.clone().copy_others(tasks.stop_token()));
+        tasks.spawn_until_stopped(async move {
+            if startup.wait_for(|it| it.api.is_some()).await.is_ok() {
+                copy.await;
+            }
+        });
     }
     let startup_file = if let Origin::File(path) = origin { Some(path) } else { None };
-    let (changes, pending_restart) = watch::channel(None);
-    if let Some(path) = startup_file.clone() {
-        tasks.spawn(startup_changes::follow(path, startup.clone(), changes, tasks.stop_token()));
-    }
-    let files = startup.providers.file.as_ref().and_then(|file| {
-        Files::new(
-            store,
-            if file.directory.is_empty() { &file.filename } else { &file.directory }.into(),
-        )
-    });
+    let files = Files::new(store);
+    let diagnosis = features.diagnosis.clone();
     let features = features.start(startup, store, tasks).await?;
-    let schedule = startup.cluster.as_ref().and_then(|cluster| cluster.backups.clone());
+    let watcher = Watcher::new(Environment {
+        replica: store.replica().clone(),
+        view: readiness.view.clone(),
+        traffic: observers.traffic(),
+        addresses: listening,
+    });
     let plane = ControlPlane {
+        watcher,
+        diagnosis,
         backups: cluster.map(|cluster| {
-            Backups::start(cluster.clone(), features.context.artifacts.clone(), schedule, tasks)
+            Backups::start(
+                cluster.clone(),
+                features.context.artifacts.clone(),
+                startup.clone(),
+                tasks,
+            )
         }),
         store: store.clone(),
         providers: Providers::default(),
@@ -85,41 +92,38 @@ pub(super) async fn start(
         peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, files.clone(), tasks)),
         files,
         admission: admission(startup, startup_file, cluster)?,
-        pending_restart,
+        reloader,
     };
     plane.serve_peers();
     Ok(plane)
 }
 
 fn peer_problems(
-    startup: &Startup,
+    startup: &Current,
     cluster: &Cluster,
     files: Option<Arc<Files>>,
     tasks: &Group,
 ) -> Arc<PeerProblems> {
     control::monitoring::failing::serve(cluster);
-    let entry_points = startup.entry_points.keys().cloned().collect();
-    let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points, files));
+    let problems = Arc::new(PeerProblems::new(cluster.clone(), startup.clone(), files));
     tasks.spawn(problems.clone().run(tasks.stop_token()));
     problems
 }
 
 /// Lets machines with a join token fetch this peer's setup.
 fn admission(
-    startup: &Startup,
+    startup: &Current,
     startup_file: Option<PathBuf>,
     cluster: Option<&Cluster>,
 ) -> Result<Option<Arc<Admission>>> {
-    let (Some(cluster), Some(options)) = (cluster, &startup.cluster) else { return Ok(None) };
-    let token_file =
-        startup.api.as_ref().map(|api| &api.token_file).filter(|path| !path.is_empty());
+    let options = startup.borrow().cluster.clone();
+    let (Some(cluster), Some(options)) = (cluster, &options) else { return Ok(None) };
     let admission = Admission {
         cluster: cluster.clone(),
         secrets: control::membership::cluster::secrets(options)?,
         startup_file,
         startup: startup.clone(),
         attempts: Default::default(),
-        token_file: token_file.map(Into::into),
     };
     Ok(Some(admission.open()))
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
+use pontoon_cluster::Revision;
 use pontoon_control::plan::follow::View;
-use pontoon_entrypoint::{self as entrypoint, Serving, ports};
+use pontoon_entrypoint::{self as entrypoint, EntryPoints, Serving, ports};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
@@ -22,7 +24,10 @@ pub(super) struct Ports<'a> {
     shared: entrypoint::Shared,
     view: View,
     tasks: Group,
-    always: Vec<Serving>,
+    plans: watch::Receiver<Revision>,
+    /// False while something has to be retried, or closed later.
+    is_settled: bool,
+    pub(super) configured: EntryPoints,
     asked: BTreeMap<Arc<str>, DynamicPort>,
     /// Ports that could not be had, so that each is told once.
     failed: BTreeSet<Arc<str>>,
@@ -39,25 +44,42 @@ impl<'a> Ports<'a> {
         shared: entrypoint::Shared,
         view: View,
         tasks: Group,
-        always: Vec<Serving>,
+        configured: EntryPoints,
     ) -> Self {
         let (asked, failed) = (BTreeMap::new(), BTreeSet::new());
-        Self { cores, shared, view, tasks, always, asked, failed }
+        let mut plans = view.changed();
+        plans.mark_changed();
+        Self { cores, shared, view, tasks, plans, is_settled: true, configured, asked, failed }
     }
 
-    /// Opens and closes ports as plans ask for them, for ever.
-    pub(super) async fn follow(&mut self) {
-        let mut changed = self.view.changed();
-        loop {
-            changed.borrow_and_update();
-            let is_settled = self.update();
-            tokio::select! {
-                ended = changed.changed() => if ended.is_err() {
-                    std::future::pending::<()>().await;
-                },
-                () = tokio::time::sleep(RETRY_INTERVAL), if !is_settled => {}
-            }
+    pub(super) fn all(&self) -> impl Iterator<Item = &Serving> {
+        self.configured.all().chain(self.asked.values().map(|port| &port.serving))
+    }
+
+    /// Serves the entry points of a startup configuration. The ports of gateways get its observers and resolvers.
+    pub(super) async fn commit(
+        &mut self,
+        prepared: entrypoint::Prepared,
+    ) -> Result<(), entrypoint::Error> {
+        self.shared = prepared.shared().clone();
+        self.configured.commit(prepared, self.cores).await?;
+        self.asked.values().try_for_each(|port| port.serving.follow(&self.shared))
+    }
+
+    /// Waits until [`Self::maintain`] has something to do. It is cancel-safe.
+    pub(super) async fn due(&mut self) {
+        let is_pending = !self.is_settled || self.configured.is_closing();
+        tokio::select! {
+            Ok(()) = self.plans.changed() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if is_pending => {}
+            else => std::future::pending::<()>().await,
         }
+    }
+
+    /// Opens and closes the ports that the plan names, and releases those that a reload has removed.
+    pub(super) async fn maintain(&mut self) {
+        self.is_settled = self.update();
+        self.configured.close_idle().await;
     }
 
     /// False: a port is wanted that cannot be had now, or is there for nobody.
@@ -102,11 +124,14 @@ impl<'a> Ports<'a> {
         is_settled
     }
 
+    /// The longest `graceTimeOut`.
+    pub(super) fn grace(&self) -> Duration {
+        self.all().map(Serving::grace).max().unwrap_or_default()
+    }
+
     /// Ends all connections, each in the time that its entry point gives it.
     pub(super) async fn drain(&self) {
-        let asked = self.asked.values().map(|asked| &asked.serving);
-        let all = self.always.iter().chain(asked).map(Serving::drain);
-        if join_all(all).await.contains(&false) {
+        if join_all(self.all().map(Serving::drain)).await.contains(&false) {
             warn!("some connections were still open at the end of the grace period");
         }
     }

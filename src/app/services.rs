@@ -1,7 +1,8 @@
 //! Internal services, such as `api@internal` and `ping@internal`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use anyhow::Result;
 use http::StatusCode;
@@ -18,7 +19,6 @@ use pontoon_control::plan::follow;
 use pontoon_http::{Handler, SharedHandler};
 use pontoon_observe as observe;
 use pontoon_startup::Startup;
-use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +26,9 @@ use tracing::warn;
 
 use super::socket::MakeApi;
 use super::{CONTROL_GRACE, api_base_path, base_path, http_challenges};
+
+/// When the internal services were first built, since 1970.
+static STARTED: LazyLock<Duration> = LazyLock::new(pontoon_base::clock::now);
 
 /// Handlers that answer nothing, for a compilation that is only looked at.
 pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, SharedHandler> {
@@ -46,7 +49,7 @@ pub(super) fn internal_services(
     plane: &ControlPlane,
     more: Option<NativeApi>,
 ) -> HashMap<String, SharedHandler> {
-    let readiness = &plane.readiness;
+    let (readiness, started) = (&plane.readiness, *STARTED);
     let mut services: HashMap<String, SharedHandler> = HashMap::new();
     let mut add = |name: &str, handler: SharedHandler| {
         services.insert(format!("{name}@internal"), handler);
@@ -74,14 +77,18 @@ pub(super) fn internal_services(
                 })
                 .collect(),
             startup: support::StartupOptions::new(startup),
-            features: json!({
-                "tracing": if startup.tracing.is_some() { "OTLP" } else { "" },
-                "metrics": startup.metrics.as_ref().map(observe::options::Metrics::backend).unwrap_or_default(),
-                "accessLog": startup.access_log.is_some(),
-            }),
+            features: pontoon_api::EnabledFeatures {
+                tracing: if startup.tracing.is_some() { "OTLP" } else { "" },
+                metrics: startup
+                    .metrics
+                    .as_ref()
+                    .map(observe::options::Metrics::backend)
+                    .unwrap_or_default(),
+                access_log: startup.access_log.is_some(),
+            },
             providers: startup.providers.names(),
             started: OffsetDateTime::from_unix_timestamp(
-                i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(0),
+                i64::try_from(started.as_secs()).unwrap_or(0),
             )
             .ok()
             .and_then(|time| time.format(&Rfc3339).ok())
@@ -114,7 +121,9 @@ pub(super) fn api_of_commands(
     let startup = Startup { api: Some(Default::default()), ..startup.clone() };
     let plane = plane.clone();
     Box::new(move || {
-        let more = calls(&startup, &plane, settings, CancellationToken::new()).ok()?;
+        let more =
+            calls(&startup, &plane, settings, CancellationToken::new(), CancellationToken::new())
+                .ok()?;
         internal_services(&startup, &plane, more).remove("api@internal")
     })
 }
@@ -146,6 +155,7 @@ pub(super) fn calls(
     plane: &ControlPlane,
     settings: DeferredSettings,
     leave: CancellationToken,
+    superseded: CancellationToken,
 ) -> Result<Option<NativeApi>> {
     let Some(api) = &startup.api else { return Ok(None) };
     if api.writable && startup.cluster.is_none() {
@@ -160,12 +170,15 @@ pub(super) fn calls(
         name: own_name(&plane.store),
         traffic: plane.traffic.clone(),
         requests: plane.requests.clone(),
+        watcher: plane.watcher.clone(),
         peer_problems: plane.peer_problems.clone(),
         admission: plane.admission.clone(),
         files: plane.files.clone(),
+        reloader: plane.reloader.clone(),
+        superseded,
         backups: plane.backups.clone(),
-        pending_restart: plane.pending_restart.clone(),
         features: plane.features.clone(),
+        diagnosis: plane.diagnosis.clone(),
         settings,
         readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),

@@ -24,7 +24,43 @@ pub(crate) fn settings(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
 ) -> Result<Settings> {
-    settings_with(startup, internal_services, &Features::new(startup, None))
+    let transports = Transports::new(startup, None)?;
+    let settings =
+        settings_with(startup, internal_services, &Features::new(startup, None), &transports)?;
+    // `pontoon check` warns of bodies that can never be held.
+    limit_bodies(startup);
+    Ok(settings)
+}
+
+/// The transports `default@internal`, each with the options that it was built from.
+pub(super) struct Transports {
+    identity: Option<Identity>,
+    http: (upstream::Options, Arc<Transport>),
+    tcp: (tcp::options::ServersTransport, Arc<tcp::Transport>),
+}
+
+impl Transports {
+    /// Those of `previous` that are unchanged keep their connections.
+    pub(super) fn new(startup: &Startup, previous: Option<&Self>) -> Result<Self> {
+        let known = previous.and_then(|it| it.identity.clone());
+        let identity = startup.spiffe.as_ref().map(|_| known.unwrap_or_default());
+        let http_options = default_transport(&startup.servers_transport);
+        let http = match previous.filter(|it| it.http.0 == http_options) {
+            Some(previous) => previous.http.1.clone(),
+            None => Transport::of_services("default@internal", &http_options, identity.as_ref())
+                .context("serversTransport of the startup configuration")?,
+        };
+        let tcp_options = default_tcp_transport(startup);
+        let tcp = match previous.filter(|it| it.tcp.0 == tcp_options) {
+            Some(previous) => previous.tcp.1.clone(),
+            // Without the Workload API there is a TCP transport, too: it refuses servers with TLS.
+            None => {
+                tcp::Transport::build(&tcp_options, Some(&identity.clone().unwrap_or_default()))
+                    .context("tcpServersTransport of the startup configuration")?
+            }
+        };
+        Ok(Self { identity, http: (http_options, http), tcp: (tcp_options, tcp) })
+    }
 }
 
 /// As [`settings`], with the plugins that a running peer has loaded.
@@ -32,14 +68,15 @@ pub(super) fn settings_with(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
     features: &Features,
+    transports: &Transports,
 ) -> Result<Settings> {
-    let default_transport = default_transport(&startup.servers_transport);
-    let identity = startup.spiffe.as_ref().map(|_| Identity::default());
-    // Without the Workload API there is a TCP transport, too: it refuses servers with TLS.
-    let of_tcp = identity.clone().unwrap_or_default();
-    limit_bodies(startup)?;
+    ensure!(
+        body_limit(startup).is_none_or(|bytes| bytes >= 1 << 20),
+        "bodies.maxMemory must be at least 1Mi"
+    );
     let plan = startup.plan.clone().unwrap_or_default();
     Ok(Settings {
+        generation: 0,
         budget: budget(&plan)?,
         startup_timeout: plan.startup_timeout.into(),
         entry_points: startup
@@ -77,27 +114,18 @@ pub(super) fn settings_with(
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
         issued: None,
         sessions: Sessions::default(),
-        default_transport: Transport::of_services(
-            "default@internal",
-            &default_transport,
-            identity.as_ref(),
-        )
-        .context("serversTransport of the startup configuration")?,
-        default_tcp_transport: tcp::Transport::build(
-            &default_tcp_transport(startup),
-            Some(&of_tcp),
-        )
-        .context("tcpServersTransport of the startup configuration")?,
-        identity,
+        default_transport: transports.http.1.clone(),
+        default_tcp_transport: transports.tcp.1.clone(),
+        identity: transports.identity.clone(),
     })
 }
 
-/// `pontoon check` needs the limit too, to warn of bodies that can never be held.
-fn limit_bodies(startup: &Startup) -> Result<()> {
-    let bytes = startup.bodies.as_ref().and_then(|bodies| bodies.max_memory).map(|size| size.0);
-    ensure!(bytes.is_none_or(|bytes| bytes >= 1 << 20), "bodies.maxMemory must be at least 1Mi");
-    pontoon_http::held::BUDGET.set_limit(bytes);
-    Ok(())
+fn body_limit(startup: &Startup) -> Option<u64> {
+    Some(startup.bodies.as_ref()?.max_memory?.0)
+}
+
+pub(super) fn limit_bodies(startup: &Startup) {
+    pontoon_http::held::BUDGET.set_limit(body_limit(startup));
 }
 
 fn budget(plan: &startup::Plan) -> Result<Budget> {

@@ -8,13 +8,16 @@ use pontoon_base::task::Group;
 use pontoon_control as control;
 use pontoon_control::documents::Store;
 use pontoon_presence::Presence;
+use pontoon_relay::Relay;
 use pontoon_startup::{self as startup, Startup};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::CONTROL_GRACE;
-use super::ports::Ports;
+use super::handover::Handover;
+use super::running::Running;
 use super::systemd::Manager;
 
 /// Longest wait for the control plane's tasks where somebody has asked twice.
@@ -27,13 +30,14 @@ pub(super) struct ShutdownTriggers {
     /// Of a pod whose `StatefulSet` has become smaller: it leaves without being told.
     pub(super) cluster: Option<startup::Cluster>,
     pub(super) presence: Option<Presence>,
+    pub(super) handover: Handover,
 }
 
 /// Waits until this peer is told to end, and ends it in order: first `leave`, then clients, then the control plane. Who tells it
 /// a second time does not wait for them.
 pub(super) async fn serve_until(
-    ShutdownTriggers { mut ends, leaving, cluster, presence }: ShutdownTriggers,
-    mut serving: Ports<'_>,
+    ShutdownTriggers { mut ends, leaving, cluster, presence, mut handover }: ShutdownTriggers,
+    mut serving: Running<'_>,
     leave: impl FnOnce(),
     tasks: &Group,
     store: &Store,
@@ -48,14 +52,26 @@ pub(super) async fn serve_until(
             }
         }
         () = leaving.cancelled() => {}
-        () = serving.follow() => {}
+        mut successor = handover.serve(&mut serving) => {
+            let signal = wait_for_shutdown(&mut ends);
+            let is_served = handover.drain(&mut successor, &mut serving, signal).await;
+            let grace = if is_served { CONTROL_GRACE } else { CONTROL_GRACE_URGENT };
+            return end(tasks, store, &leaving, grace).await;
+        }
     }
+    serving.refuse_reloads();
     leave();
     let drain = async {
         if let Some(presence) = &presence {
             presence.withdraw().await;
         }
-        serving.drain().await;
+        let grace = serving.ports.grace();
+        let relayed = async {
+            if let Some(relay) = Relay::current() {
+                drop(timeout(grace, relay.drain()).await);
+            }
+        };
+        tokio::join!(serving.ports.drain(), relayed, handover.stop(grace));
     };
     let grace = tokio::select! {
         () = drain => CONTROL_GRACE,

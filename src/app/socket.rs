@@ -22,10 +22,10 @@ use pontoon_http::{
 use rustix::fs::{MemfdFlags, memfd_create};
 use subtle::ConstantTimeEq as _;
 use tokio::net::UnixStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tracing::warn;
 
-use super::liveness;
+use super::{handover, liveness};
 
 /// The header with the key.
 pub(crate) const KEY_FIELD: &str = "pontoon-key";
@@ -64,24 +64,36 @@ impl Socket {
 /// Gives the API, when the first command asks.
 pub(super) type MakeApi = Box<dyn FnOnce() -> Option<SharedHandler> + Send>;
 
+/// The API as the startup configuration has it.
+pub(super) struct Commands {
+    pub(super) api: LazyLock<Option<SharedHandler>, MakeApi>,
+    /// `api.basePath`, which commands need not know.
+    pub(super) base_path: String,
+}
+
+pub(super) type CurrentCommands = watch::Receiver<Option<Arc<Commands>>>;
+
 #[derive(Clone)]
 struct Server {
-    api: Arc<LazyLock<Option<SharedHandler>, MakeApi>>,
-    /// `api.basePath`, which commands need not know.
-    base_path: String,
+    commands: CurrentCommands,
+    upgrades: handover::Requests,
     key: String,
 }
 
-/// Answers commands until `tasks` end. The proxy does without a socket that cannot be made.
-pub(super) fn serve(api: MakeApi, base_path: String, tasks: &Group) {
+/// Accepts commands until `acceptor` ends, and serves them until `tasks` do. The proxy does without a socket that cannot be made.
+pub(super) fn serve(
+    commands: CurrentCommands,
+    upgrades: handover::Requests,
+    acceptor: &Group,
+    tasks: &Group,
+) {
     let key = format!("{:032x}", rand::random::<u128>());
-    if let Err(error) = listen(Server { api: Arc::new(LazyLock::new(api)), base_path, key }, tasks)
-    {
+    if let Err(error) = listen(Server { commands, upgrades, key }, acceptor, tasks) {
         warn!(%error, "commands on this machine need `--api`: there is no socket for them");
     }
 }
 
-fn listen(server: Server, tasks: &Group) -> io::Result<()> {
+fn listen(server: Server, acceptor: &Group, tasks: &Group) -> io::Result<()> {
     let user = UnixStream::pair()?.0.peer_cred()?.uid();
     let key = memfd_create(format!("{KEY_PREFIX}{}", server.key), MemfdFlags::CLOEXEC)?;
     let listener =
@@ -89,8 +101,9 @@ fn listen(server: Server, tasks: &Group) -> io::Result<()> {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let settings = Arc::new(h1::Settings { requests_max: Some(1), ..h1::Settings::default() });
     let (connections, stop) = (tasks.clone(), tasks.stop_token());
-    tasks.spawn(async move {
-        while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+    let closed = acceptor.stop_token();
+    acceptor.spawn(async move {
+        while let Some(accepted) = closed.run_until_cancelled(listener.accept()).await {
             let Ok((stream, _)) = accepted else {
                 // Out of open files.
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -122,8 +135,14 @@ impl h1::Service for Server {
                 "this socket is for the commands of `pontoon`\n",
             );
         }
+        if parts.method == http::Method::POST && parts.uri.path() == handover::PATH {
+            return handover::request(&self.upgrades).await;
+        }
+        let Some(commands) = self.commands.borrow().clone() else {
+            return ProxyError::NotFound.into_response();
+        };
         let (Some(api), Ok(uri)) =
-            (&**self.api, format!("{}{}", self.base_path, parts.uri).parse())
+            (&*commands.api, format!("{}{}", commands.base_path, parts.uri).parse())
         else {
             return ProxyError::NotFound.into_response();
         };

@@ -43,6 +43,21 @@ pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<Provi
     (providers.good, providers.problems)
 }
 
+/// Whether the providers of `kind` are built from the same options in both.
+pub(super) fn is_unchanged(kind: &str, old: &Startup, new: &Startup) -> bool {
+    let agree_on = |kind| old.providers.agree_on(&new.providers, kind);
+    let [before, after] = [old, new].map(|startup| {
+        startup.entry_points.iter().map(|(name, it)| (name, &it.address, it.http.tls.is_some()))
+    });
+    agree_on(kind)
+        && match kind {
+            "kubernetes" => old.core == new.core,
+            "kubernetesgateway" => agree_on("kubernetescrd") && before.eq(after),
+            "kubernetesingressnginx" => before.eq(after),
+            _ => true,
+        }
+}
+
 #[cfg(feature = "docker")]
 fn add_docker(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;

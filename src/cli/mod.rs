@@ -1,6 +1,7 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
 mod ai;
+mod apply;
 mod backup;
 mod ban;
 mod cache;
@@ -23,16 +24,21 @@ mod members;
 mod output;
 #[cfg(feature = "wasm")]
 mod plugin;
+mod problems;
 mod proxy;
 mod recover;
+mod reload;
 mod run;
 mod secret;
 mod server;
+mod sets;
 mod setup;
 mod tail;
 mod token;
+mod upgrade;
 mod upload;
 mod waf;
+mod webhook;
 
 use std::io::Read;
 use std::process::ExitCode;
@@ -41,6 +47,8 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use pontoon_config::value::{read_text, text_of};
 use pontoon_presence::helper;
 use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
+
+pub(crate) use output::with_causes;
 
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -82,10 +90,16 @@ enum Command {
     /// Validate configuration files without starting the proxy
     #[command(alias = "validate")]
     Check(check::Arguments),
+    /// Apply the startup file to the running proxy, without dropping a connection
+    Reload(reload::Arguments),
     /// Manage the cluster: setup, status, membership, backups
     Cluster(cluster::Arguments),
     /// Set this machine up as a further peer, with a token from `pontoon cluster init`
     Join(setup::join::Arguments),
+    /// Write files to the cluster as a named set, and optionally roll back if sites begin to fail
+    Apply(apply::Arguments),
+    /// List, show and delete the sets that `pontoon apply` has written
+    Sets(sets::Arguments),
     /// Read and change the configuration stored in the cluster
     Config(config::Arguments),
     /// Show which router matches a request, and why the others do not
@@ -111,8 +125,14 @@ enum Command {
     Server(server::Arguments),
     /// Show the live requests of all peers, with the reason of each failure
     Tail(tail::Arguments),
+    /// List the problems of all peers with their remedies; exit 0 if there are none
+    Problems(problems::Arguments),
+    /// Test the webhooks that announce problems
+    Webhook(webhook::Arguments),
     /// Create, list and revoke API tokens
     Token(token::Arguments),
+    /// Switch the running proxy to the installed binary, without dropping a connection
+    Upgrade(upgrade::Arguments),
     /// Check the local proxy, or `/ping` of the one with the given flags; exit 0 if healthy
     Healthcheck(healthcheck::Arguments),
     /// Print the version
@@ -169,7 +189,8 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn fail(error: &anyhow::Error) -> ExitCode {
-    output::error(&output::with_causes(error));
+    output::error(&with_causes(error));
+    crate::app::handover::report_failure(with_causes(error));
     ExitCode::FAILURE
 }
 
@@ -179,8 +200,11 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Certificate(arguments) => certificate::run(&arguments),
         Command::Check(arguments) => Ok(check::run(&arguments)),
+        Command::Reload(arguments) => reload::run(&arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Join(arguments) => setup::join::run(&arguments),
+        Command::Apply(arguments) => Ok(apply::run(&arguments)),
+        Command::Sets(arguments) => sets::run(&arguments),
         Command::Config(arguments) => config::run(&arguments),
         Command::Explain(arguments) => explain::run(&arguments),
         #[cfg(feature = "wasm")]
@@ -193,8 +217,11 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Geoip(arguments) => geoip::run(&arguments),
         Command::Maintenance(arguments) => maintenance::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
+        Command::Problems(arguments) => Ok(problems::run(&arguments)),
+        Command::Webhook(arguments) => webhook::run(&arguments),
         Command::Tail(arguments) => tail::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
+        Command::Upgrade(arguments) => upgrade::run(&arguments),
         Command::Healthcheck(arguments) => healthcheck::run(&arguments),
         Command::Version => {
             output::line(&version());

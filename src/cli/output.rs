@@ -120,7 +120,7 @@ pub(crate) fn error(text: &str) {
 }
 
 /// An error and its causes, without those that it tells itself.
-pub(super) fn with_causes(error: &anyhow::Error) -> String {
+pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     let mut told = error.to_string();
     for cause in error.chain().skip(1) {
         let cause = cause.to_string();

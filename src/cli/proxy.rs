@@ -90,7 +90,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     loaded.startup.providers.file = None;
     let routes = Some(entries_of(&text).map_err(anyhow::Error::msg)?);
     let started = |started: &Started<'_>| proxy.tell(started, arguments);
-    app::run(Start { loaded, routes, started: &started })
+    let inherited = app::handover::Inherited::receive()?;
+    app::run(Start { loaded, inherited, arguments: None, routes, started: &started })
         .map_err(|error| proxy.with_remedy(error, arguments))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -12,6 +12,7 @@ use pontoon_compile::Compiled;
 use pontoon_startup::{Inputs, Loaded, Origin, folders, load};
 
 use super::output;
+use crate::app::handover::Inherited;
 use crate::app::{self, Start, Started};
 
 /// Objects with mistakes that are named.
@@ -19,7 +20,11 @@ const NAMED_MAX: usize = 5;
 
 /// Runs until it is told to end.
 pub(super) fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let loaded = super::load(arguments)?;
+    let inherited = Inherited::receive()?;
+    let loaded = match inherited.as_ref().and_then(Inherited::fallback) {
+        Some(running) => running?,
+        None => super::load(arguments)?,
+    };
     let by_hand = stdout().is_terminal();
     // A container's only process may have a terminal and is a service all the same.
     let is_service = !by_hand || !stdin().is_terminal() || std::process::id() == 1;
@@ -38,7 +43,13 @@ pub(super) fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
             }
         }
     };
-    app::run(Start { loaded, routes: None, started: &started })?;
+    app::run(Start {
+        loaded,
+        inherited,
+        arguments: Some(arguments),
+        routes: None,
+        started: &started,
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -268,9 +268,9 @@ async fn requests_do_not_wait_for_a_tail_that_reads_nothing() {
 }
 
 #[tokio::test]
-async fn an_edit_of_the_startup_configuration_asks_for_a_restart() {
+async fn an_edit_of_the_startup_configuration_asks_for_a_reload() {
     let (running, _backend) = start().await;
-    let asks = || async { problem_titles(&running).await.concat().contains("needs a restart") };
+    let asks = || async { problem_titles(&running).await.concat().contains("needs a reload") };
     std::fs::write(running.path("pontoon.yml"), format!("{STARTUP}ping: {{}}\n")).unwrap();
     running.logged("`ping` has changed").await;
     eventually("the problem", || async { asks().await.then_some(()) }).await;

@@ -57,6 +57,19 @@ http:
 }
 
 #[tokio::test]
+async fn a_reload_turns_flattening_on_and_off() {
+    let (running, _, _backend) = start("cnameFlattening: false").await;
+    for (is_on, status) in [(true, 200), (false, 404)] {
+        running
+            .reload(&format!(
+                "{STARTUP}\nhostResolver: {{cnameFlattening: {is_on}, resolvConfig: resolv.conf}}\n"
+            ))
+            .await;
+        assert_eq!(get(&running, "shop.test").await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn a_host_matches_by_the_name_behind_it_and_is_looked_up_once() {
     let (running, count, _backend) = start("cnameFlattening: true").await;
     assert_eq!(get(&running, "Shop.test:80").await.status, 200);

@@ -69,6 +69,7 @@ mod smuggling;
 mod sources;
 mod spiffe;
 mod startup;
+mod startup_reload;
 mod support;
 mod survival;
 mod tcp;

@@ -1,7 +1,7 @@
 //! `pontoon cluster init`: writes the files of a cluster's first peer, and prints join tokens for the others.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
@@ -11,7 +11,8 @@ use pontoon_config::value::Duration;
 use pontoon_control::membership::admission::{TTL_MAX, USES_MAX, invite};
 use serde_json::{Value, json};
 
-use super::files::{Options, address};
+use super::docker;
+use super::files::{Options, Place, address};
 use super::section::with_cluster;
 use crate::cli::output;
 
@@ -25,6 +26,12 @@ pub(crate) struct Arguments {
     /// Add the certificate resolver `letsencrypt`, with this contact address
     #[arg(long)]
     email: Option<String>,
+    /// Serve the containers with the label `traefik.enable=true`, from the Docker socket of every peer
+    #[arg(long)]
+    docker: bool,
+    /// Serve /ready, /ping and /metrics on this port of the advertised address, without authentication, instead of on loopback
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    monitoring_port: Option<u16>,
     /// Print this many join tokens, each for one machine
     #[arg(long, value_name = "NUMBER", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=i64::from(USES_MAX)))]
     tokens: u32,
@@ -45,11 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let place = arguments.options.place()?;
     let secrets = [pontoon_cluster::new_secret()?];
     let mut files = vec![(place.path("secret"), format!("{}\n", secrets.concat()))];
-    let (path, mut text, format) = match &place.existing {
-        Some(it) if it.text == PACKAGED => (it.path.clone(), with_api_port(PACKAGED), it.format),
-        Some(it) => (it.path.clone(), it.text.clone(), it.format),
-        None => (place.path("pontoon.yml"), with_api_port(ENTRY_POINTS), Format::Yaml),
-    };
+    let (path, mut text, format) = configuration(arguments, &place, &advertise)?;
     let startup = place.existing.as_ref().map(|existing| &existing.startup);
     let is_extensible = format == Format::Yaml && !text.trim_start().starts_with('{');
     let adds_api = is_extensible && startup.is_none_or(|startup| startup.api.is_none());
@@ -81,6 +84,11 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let tokens = tokens.collect::<Result<Vec<_>, _>>()?;
     place.write(&files)?;
     pontoon_cluster::permit_founding(&place.data)?;
+    if arguments.docker {
+        output::line(
+            "On each machine, Pontoon's user needs access to the Docker socket: `usermod -aG docker pontoon`.",
+        );
+    }
     print_next_steps(&place.start_command(&path), &tokens, arguments.ttl);
     if adds_api {
         let file = output::quoted(&place.path("admin.token").display().to_string());
@@ -93,6 +101,43 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The startup configuration, still without the sections `api` and `cluster`.
+fn configuration(
+    arguments: &Arguments,
+    place: &Place,
+    advertise: &str,
+) -> anyhow::Result<(PathBuf, String, Format)> {
+    let own = match &place.existing {
+        Some(it) if it.text != PACKAGED => it,
+        Some(it) => {
+            return Ok((it.path.clone(), extend(PACKAGED, arguments, advertise)?, it.format));
+        }
+        None => {
+            let text = extend(ENTRY_POINTS, arguments, advertise)?;
+            return Ok((place.path("pontoon.yml"), text, Format::Yaml));
+        }
+    };
+    let path = own.path.display();
+    ensure!(
+        !arguments.docker || own.startup.providers.docker.is_some(),
+        "{path} exists: add `providers.docker` there, in the place of --docker"
+    );
+    ensure!(
+        arguments.monitoring_port.is_none(),
+        "{path} exists: set `ping.entryPoint` and `metrics.prometheus.entryPoint` there, in the place of --monitoring-port"
+    );
+    let mut text = own.text.clone();
+    if docker::needs_each_peer(&text, &own.startup) {
+        let edited = docker::with_each_peer(&text, own.format);
+        let verb = if edited.is_some() { "this sets" } else { "before the start, set" };
+        output::line(&format!(
+            "Each machine has its own Docker engine, so {verb} `providers.docker.runsOn: eachPeer`."
+        ));
+        text = edited.unwrap_or(text);
+    }
+    Ok((own.path.clone(), text, own.format))
 }
 
 /// `pontoon cluster found`
@@ -122,7 +167,7 @@ fn print_next_steps(start_command: &str, tokens: &[String], ttl: Duration) {
 /// The configuration that the Debian package installs.
 const PACKAGED: &str = include_str!("../../../deploy/package.d/pontoon.yml");
 
-const ENTRY_POINTS: &str = r#"# The startup configuration. `pontoon check` validates it; a change needs a restart.
+const ENTRY_POINTS: &str = r#"# The startup configuration. `pontoon check` validates it, and `pontoon reload` applies a change.
 entryPoints:
   web:
     address: ":80"
@@ -132,14 +177,36 @@ entryPoints:
 
 const API_ENTRY_POINT: &str = r#"
 entryPoints:
-  # The API, the dashboard and /ping, for this machine only.
+  # The API and the dashboard, for this machine only.
   traefik:
     address: "127.0.0.1:8080"
 "#;
 
-/// Adds the loopback entry point and `ping` to [`ENTRY_POINTS`] or [`PACKAGED`].
-fn with_api_port(text: &str) -> String {
-    text.replacen("\nentryPoints:\n", API_ENTRY_POINT, 1) + "\nping: {}\n"
+const DOCKER: &str = "\nproviders:\n  docker: {runsOn: eachPeer, exposedByDefault: false}\n";
+
+/// Adds the loopback entry point, monitoring and Docker to [`ENTRY_POINTS`] or [`PACKAGED`].
+fn extend(base: &str, arguments: &Arguments, advertise: &str) -> anyhow::Result<String> {
+    let (mut text, mut entry_points) = (base.to_owned(), API_ENTRY_POINT.to_owned());
+    if arguments.docker {
+        let section = "\nproviders:\n";
+        text =
+            if text.contains(section) { text.replacen(section, DOCKER, 1) } else { text + DOCKER };
+    }
+    let mut options = "{}";
+    if let Some(port) = arguments.monitoring_port {
+        let (host, peer_port) = advertise.rsplit_once(':').unwrap_or_default();
+        ensure!(
+            ![80, 443].contains(&port) && peer_port.parse() != Ok(port),
+            "--monitoring-port {port} is taken: choose another, such as 8080"
+        );
+        write!(entry_points, "  monitoring:\n    address: {}\n", json!(format!("{host}:{port}")))?;
+        // Routers without `entryPoints` must not be served there.
+        text = text.replace("{address:", "{asDefault: true, address:");
+        text = text.replace("\n    address:", "\n    asDefault: true\n    address:");
+        options = "{entryPoint: monitoring}";
+    }
+    write!(text, "\nping: {options}\n\nmetrics:\n  prometheus: {options}\n")?;
+    Ok(text.replacen("\nentryPoints:\n", &entry_points, 1))
 }
 
 fn api(token_file: &Path, is_on_port: bool) -> String {
@@ -156,7 +223,7 @@ mod tests {
     use crate::cli::setup::section::parse;
 
     /// What `init --email` makes of the `existing` configuration.
-    fn initialize(existing: Option<&str>) -> Startup {
+    fn initialize(existing: Option<&str>, flags: &[&str]) -> Startup {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pontoon.yml");
         if let Some(text) = existing {
@@ -166,7 +233,7 @@ mod tests {
         let words =
             ["init", "--advertise=10.0.0.1", "--name=a", "--email=a@example.com", place.as_str()];
         let command = Arguments::augment_args(clap::Command::new("init"));
-        let matches = command.try_get_matches_from(words).unwrap();
+        let matches = command.try_get_matches_from(words.iter().chain(flags)).unwrap();
         assert_eq!(
             run(&Arguments::from_arg_matches(&matches).unwrap()).unwrap(),
             ExitCode::SUCCESS
@@ -177,17 +244,47 @@ mod tests {
     #[test]
     fn the_packaged_configuration_gets_all_that_a_new_one_has() {
         for existing in [None, Some(PACKAGED)] {
-            let startup = initialize(existing);
+            let startup = initialize(existing, &[]);
             assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
             assert_eq!(startup.providers.file.is_some(), existing.is_some());
             assert!(startup.certificates_resolvers.contains_key("letsencrypt"));
+            assert_eq!(json!(startup)["metrics"]["prometheus"]["entryPoint"], "traefik");
+            assert!(startup.providers.docker.is_none());
             assert!(startup.ping.is_some() && startup.api.unwrap().insecure);
         }
     }
 
     #[test]
+    fn the_monitoring_port_serves_neither_the_api_nor_sites() {
+        for existing in [None, Some(PACKAGED)] {
+            let startup = initialize(existing, &["--monitoring-port=8080"]);
+            assert_eq!(startup.entry_points["monitoring"].address, "10.0.0.1:8080");
+            assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
+            for (name, entry_point) in &startup.entry_points {
+                assert_eq!(entry_point.as_default, name.starts_with("web"), "{name}");
+            }
+            assert_eq!(json!(startup)["metrics"]["prometheus"]["entryPoint"], "monitoring");
+            assert_eq!(startup.ping.unwrap().entry_point, "monitoring");
+        }
+    }
+
+    #[test]
+    fn a_local_docker_socket_is_watched_by_each_peer() {
+        let own = "providers:\n  docker:\n    exposedByDefault: false\n";
+        for (existing, flag) in
+            [(None, "--docker"), (Some(PACKAGED), "--docker"), (Some(own), "--tokens=1")]
+        {
+            let docker = json!(initialize(existing, &[flag]).providers.docker);
+            assert_eq!(
+                [&docker["runsOn"], &docker["exposedByDefault"]],
+                [&json!("eachPeer"), &json!(false)]
+            );
+        }
+    }
+
+    #[test]
     fn an_edited_configuration_gets_a_resolver_but_no_port() {
-        let startup = initialize(Some(&PACKAGED.replace("INFO", "WARN")));
+        let startup = initialize(Some(&PACKAGED.replace("INFO", "WARN")), &[]);
         assert!(startup.certificates_resolvers.contains_key("letsencrypt"));
         assert!(!startup.entry_points.contains_key("traefik"));
     }

@@ -109,4 +109,11 @@ async fn good_responses_are_stapled_and_revoked_certificates_get_none() {
     .await;
     let text = shake(&running, "revoked.test").await;
     assert!(text.contains("OCSP response: no response sent"), "{text}");
+    for (startup, expected) in [(STARTUP, "no response sent"), (&*startup, "Cert Status: good")] {
+        running.reload(startup).await;
+        eventually(expected, || async {
+            shake(&running, "moved.test").await.contains(expected).then_some(())
+        })
+        .await;
+    }
 }

@@ -270,6 +270,15 @@ impl Running {
         String::from_utf8(command.output().await.unwrap().stdout).unwrap()
     }
 
+    /// Replaces the startup file, and applies it.
+    pub(crate) async fn reload(&self, startup: &str) {
+        std::fs::write(self.path("pontoon.yml"), startup).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let output =
+            command.args(["reload", "--pid", &self.pid().to_string()]).output().await.unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+
     /// A response of the API on the entry point `traefik`.
     pub(crate) async fn api(&self, path: &str) -> serde_json::Value {
         let answer = get(self.address("traefik"), path).await.unwrap();

@@ -63,7 +63,7 @@ class Authority(Case):
         self.until(lambda: "Listening on" in (self.root / "pebble.log").read_text())
         self.source, self.relays = Secure(), [Relay((host, port)) for _ in range(3)]
 
-    def add_ordering_peer(self, relay: Relay) -> None:
+    def resolvers(self, relay: Relay, **more: object) -> Json:
         acme = {
             "email": "admin@example.test",
             "caServer": f"https://{relay.address}/dir",
@@ -71,7 +71,10 @@ class Authority(Case):
             "keyType": "EC256",
             "httpChallenge": {"entryPoint": "web"},
         }
-        self.add_peer(self.source, certificatesResolvers={"ca": {"acme": acme}})
+        return {"ca": {"acme": {**acme, **more}}}
+
+    def add_ordering_peer(self, relay: Relay) -> None:
+        self.add_peer(self.source, certificatesResolvers=self.resolvers(relay))
 
     def order(self) -> None:
         start = time.monotonic()
@@ -87,6 +90,30 @@ class Authority(Case):
         self.until(lambda: self.statuses(self.source, "one"), {418})
         self.relays[self.leader()].set_fault(Fault.UNREACHABLE)
         self.order()
+
+    def test_a_reload_adds_a_resolver_to_a_cluster(self) -> None:
+        for _ in self.relays:
+            self.add_peer(self.source)
+        self.start()
+        self.until(lambda: self.statuses(self.source, "one"), {418})
+        self.reload(certificatesResolvers=self.resolvers(self.relays[0]))
+        self.order()
+
+    def test_a_reload_adds_a_resolver_and_moves_its_storage(self) -> None:
+        def is_stored(name: str) -> bool:
+            return self.source.host("secure") in (self.peers[0].home / name).read_text()
+
+        self.add_peer(self.source, clustered=False)
+        self.start()
+        self.reload(certificatesResolvers=self.resolvers(self.relays[0]))
+        self.assertEqual(self.api("http/routers/acme-http@internal")["status"], "enabled")
+        self.order()
+        self.until(lambda: is_stored("acme.json"))
+        self.reload(certificatesResolvers=None)
+        self.reload(certificatesResolvers=self.resolvers(self.relays[0], storage="moved.json"))
+        self.until(lambda: is_stored("moved.json"))
+        self.assertTrue(is_stored("acme.json"))
+        self.assertEqual(self.peers[0].log().count("certificate issued"), 1)
 
     def test_a_leader_without_the_resolver_hands_over(self) -> None:
         self.add_ordering_peer(self.relays[0])

@@ -1,7 +1,9 @@
 """Peers that each have their own startup configuration. The processes come from `../ai/harness.py`."""
 
+import json
 import os
 import random
+import subprocess
 import tempfile
 import time
 import unittest
@@ -65,6 +67,14 @@ class Case(unittest.TestCase):
             self.addCleanup(peer.kill)
         for peer in peers or self.peers:
             peer.wait()
+
+    def reload(self, **sections: object) -> None:
+        """Replaces these sections on all peers."""
+        for peer in self.peers:
+            file = peer.home / "pontoon.yml"
+            startup = {**json.loads(file.read_text()), **sections}
+            file.write_text(json.dumps({key: value for key, value in startup.items() if value is not None}))
+        subprocess.run([harness.PROGRAM, "reload", "--all", "--pid", str(self.peers[0].process.pid)], check=True)
 
     def running(self) -> list[Any]:
         return [peer for peer in self.peers if peer.process.poll() is None]

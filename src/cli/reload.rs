@@ -1,0 +1,50 @@
+//! `pontoon reload`: applies the startup file to a running peer.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::Args;
+use pontoon_api::reload::ReloadedPeer;
+
+use super::call::Call;
+use super::client::Api;
+use super::output;
+
+const HINT: &str = "\
+Open connections stay open, and log files are reopened in any case. An invalid file or a busy port changes nothing, and the \
+exit status is 1. Changed options that need a restart are named, and the others are applied.";
+
+#[derive(Args)]
+#[command(after_help = HINT)]
+pub(super) struct Arguments {
+    /// Reload all peers in turn, each from its own file, and stop at the first failure
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let response =
+        arguments.api.json(&Call::new("POST", format!("/api/reload?cluster={}", arguments.all)))?;
+    let peers: Vec<ReloadedPeer> =
+        serde_json::from_value(response).context("reading the response")?;
+    for ReloadedPeer { peer, source, applied, need_restart, warnings } in peers {
+        let applied = if applied.is_empty() {
+            "nothing to apply".to_owned()
+        } else {
+            format!("applied {}", applied.join(", "))
+        };
+        output::line(&output::one_line(&format!("{peer}: reloaded {source}: {applied}")));
+        if !need_restart.is_empty() {
+            output::line(&output::one_line(&format!(
+                "{peer}: a restart is needed for {}",
+                need_restart.join(", ")
+            )));
+        }
+        for warning in warnings {
+            output::error(&output::one_line(&format!("warning: {peer}: {warning}")));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
