@@ -8,6 +8,7 @@ mod commands;
 mod console;
 mod dns;
 mod files;
+mod fitness;
 mod founding;
 mod http3;
 mod identity;
@@ -17,6 +18,7 @@ mod links;
 mod members;
 mod missing_peers;
 pub(crate) mod news;
+mod owned_servers;
 pub(crate) mod peers;
 #[cfg(feature = "wasm")]
 mod plan_limits;

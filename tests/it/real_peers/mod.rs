@@ -27,6 +27,7 @@ pub(crate) mod pebble;
 mod presence;
 mod promises;
 mod redis;
+mod relay;
 mod sandbox;
 mod schemas;
 mod shells;

@@ -140,6 +140,21 @@ async fn a_slow_limit_keeps_its_upper_bound_at_each_step_of_an_upgrade() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn new_peers_relay_beside_one_of_the_previous_release() {
+    let mut peers = Peers::prepare("").await;
+    peers.all[2].program = input(PREVIOUS.variable);
+    peers.spawn(&ALL).await;
+    peers.put_service(0).await;
+    crate::cluster::owned_servers::add_owned_route(&peers, 0).await;
+    peers.keep(0, "all").await;
+    peers.wait_proxied(1, "/owned").await;
+    for peer in ALL {
+        peers.wait_proxied(peer, "/all").await;
+    }
+}
+
 async fn upgrade_with_crashing_leaders(release: Release) {
     // So few that a peer which was down needs a snapshot, from either release.
     let mut peers = cluster_of(release, "  snapshotThreshold: 3").await;

@@ -1,0 +1,28 @@
+//! The relay between peers on separate networks; the scenarios are in `relay.py`.
+
+use std::time::Duration;
+
+use super::{output_within, program, python};
+
+async fn scenario(name: &str) {
+    program("ip", "iproute2");
+    let mut command = python("relay.py", "json", "python3");
+    command.args([env!("CARGO_BIN_EXE_pontoon"), name]);
+    output_within(Duration::from_mins(3), &mut command).await;
+}
+
+#[tokio::test]
+async fn every_protocol_reaches_the_owners_server_and_nothing_outside_its_plan() {
+    program("openssl", "openssl");
+    scenario("protocols").await;
+}
+
+#[tokio::test]
+async fn no_request_fails_when_an_owner_is_unplugged_frozen_killed_or_stopped() {
+    scenario("lost_hosts").await;
+}
+
+#[tokio::test]
+async fn a_peer_without_a_route_relays_until_it_has_one_again() {
+    scenario("fallback").await;
+}
