@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::{Middleware, Next, Shared, because};
 
 const DEFAULT_MESSAGE: &str = "This service is down for maintenance.";
+/// The message of the failure that the response counts as.
+pub const REASON: &str = "the router is in maintenance";
 const RETRY_SECONDS: u32 = 60;
 
 /// The routers that are in maintenance, by qualified name.
@@ -57,6 +59,6 @@ impl Middleware for Closed {
         let mut response = plain_text(StatusCode::SERVICE_UNAVAILABLE, self.text.clone());
         response.headers_mut().insert(RETRY_AFTER, RETRY_SECONDS.into());
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        Ok(because("the router is in maintenance", response))
+        Ok(because(REASON, response))
     }
 }

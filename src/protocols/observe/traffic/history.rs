@@ -1,5 +1,6 @@
 //! What was counted in the last hour: for the whole in steps of ten seconds, for each name in steps of a minute.
 
+use super::RouterCounts;
 use super::durations::Durations;
 
 /// Steps of a moment: seconds from which the present rate is made.
@@ -7,6 +8,9 @@ const MOMENT: u32 = 8;
 /// Seconds after which durations weigh half as much.
 const FADES_AFTER: u32 = 60;
 const HOUR: u32 = 3600;
+/// A moment with fewer requests is not representative, so [`RECENT_STEPS`] stand in for it.
+const REPRESENTATIVE_REQUESTS: u32 = 20;
+const RECENT_STEPS: u32 = 5;
 
 /// Requests that have ended, and those of them with a status of 5xx, 4xx and 3xx.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,6 +29,10 @@ impl Count {
             client_errors: u32::from((400..500).contains(&status)),
             redirects: u32::from((300..400).contains(&status)),
         }
+    }
+
+    fn successes(self) -> u32 {
+        self.requests.saturating_sub(self.errors).saturating_sub(self.client_errors)
     }
 
     pub(super) fn add(&mut self, other: Self) {
@@ -79,6 +87,7 @@ impl<const LEN: usize> Ring<LEN> {
 pub(super) struct Hour<const LEN: usize> {
     /// The second in which it was first counted.
     since: u32,
+    total_successes: u64,
     moment: Ring<{ MOMENT as usize }>,
     steps: Ring<LEN>,
     durations: Durations,
@@ -108,6 +117,7 @@ impl<const LEN: usize> Hour<LEN> {
     pub(super) fn new(now: u32) -> Self {
         Self {
             since: now,
+            total_successes: 0,
             moment: Ring::new(now),
             steps: Ring::new(now / Self::STEP),
             durations: Durations::default(),
@@ -117,6 +127,7 @@ impl<const LEN: usize> Hour<LEN> {
 
     /// Adds what was counted in the second `now`.
     pub(super) fn add(&mut self, now: u32, count: Count, durations: &Durations) {
+        self.total_successes += u64::from(count.successes());
         self.moment.add(now, count);
         self.steps.add(now / Self::STEP, count);
         self.durations.fade((now / FADES_AFTER).saturating_sub(self.faded));
@@ -134,6 +145,25 @@ impl<const LEN: usize> Hour<LEN> {
         let (sum, seconds) = self.moment(now);
         let seconds = f64::from(seconds);
         (f64::from(sum.requests) / seconds, f64::from(sum.errors) / seconds)
+    }
+
+    pub(super) fn counts(&self, now: u32) -> RouterCounts {
+        let (mut sum, mut seconds) = self.moment(now);
+        if sum.requests < REPRESENTATIVE_REQUESTS {
+            let first = (now / Self::STEP).saturating_sub(RECENT_STEPS);
+            sum = Count::default();
+            for step in first..=now / Self::STEP {
+                sum.add(self.steps.at(step));
+            }
+            seconds = now.saturating_sub(self.since.max(first * Self::STEP)) + 1;
+        }
+        RouterCounts {
+            total_successes: self.total_successes,
+            seconds,
+            successes: sum.successes(),
+            server_errors: sum.errors,
+            client_errors: sum.client_errors,
+        }
     }
 
     /// What the last seconds have counted, and how many they are.

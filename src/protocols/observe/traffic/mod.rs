@@ -9,11 +9,12 @@
 
 mod durations;
 mod history;
+mod routers;
 mod wire;
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::cores::PerCore;
@@ -27,6 +28,8 @@ use super::Summary;
 use super::metrics::Mix;
 
 pub use self::history::Series;
+
+pub use self::routers::{FailureListener, RouterCounts};
 
 pub use self::wire::{NAMES_MAX, POINTS_MAX, Query, Statistics};
 
@@ -108,7 +111,10 @@ struct Hours {
 pub struct Traffic {
     started: Instant,
     cores: PerCore<Core>,
+    /// The second table of each core, without counts.
+    spare: Mutex<Vec<Core>>,
     hours: Mutex<Hours>,
+    listeners: PerCore<Vec<Weak<dyn FailureListener>>>,
 }
 
 impl Default for Traffic {
@@ -117,7 +123,9 @@ impl Default for Traffic {
         Self {
             started: Instant::now(),
             cores: PerCore::new(Core::default),
+            spare: Mutex::default(),
             hours: Mutex::new(hours),
+            listeners: PerCore::new(Vec::new),
         }
     }
 }
@@ -127,6 +135,9 @@ impl Traffic {
     pub(super) fn finished(&self, summary: &Summary<'_>) {
         if summary.is_built_in() {
             return;
+        }
+        if summary.status >= 400 {
+            self.notify_listeners(summary);
         }
         let count = Count::of(summary.status);
         let duration = (summary.status != 101).then_some(summary.duration);
@@ -156,11 +167,14 @@ impl Traffic {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut ticks = interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut spare = Vec::new();
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-            let now = u32::try_from(self.started.elapsed().as_secs()).unwrap_or(u32::MAX);
-            self.look(now, &mut spare);
+            self.flush();
         }
+    }
+
+    fn flush(&self) {
+        let mut spare = self.spare.lock();
+        self.look(u32::try_from(self.started.elapsed().as_secs()).unwrap_or(u32::MAX), &mut spare);
     }
 
     /// Adds what the cores have counted up to the second `now`. `spare` holds their other tables, without counts.
