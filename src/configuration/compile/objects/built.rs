@@ -99,7 +99,7 @@ impl Built {
         all.map(|(kind, name, needs)| (Key::new(kind, name.clone()), needs))
     }
 
-    pub(super) fn needs(&self, key: &Key) -> &[Key] {
+    pub(crate) fn needs(&self, key: &Key) -> &[Key] {
         let needs = match key.kind {
             Kind::Service => self.services.get(&*key.name).map(|record| &record.needs),
             Kind::Middleware => self.middlewares.get(&*key.name).map(|record| &record.needs),
