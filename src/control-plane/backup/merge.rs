@@ -9,8 +9,8 @@ use std::sync::Arc;
 use pontoon_acme::{operations, state as acme};
 use pontoon_cluster::records::{Kind, Records};
 use pontoon_cluster::{
-    API_TOKENS, CLIENT_KEYS, Document, Documents, Expected, Invitation, MEMBERS, RETIRED, Restore,
-    RestorePolicy, Revision, SERVER_STATES, Value, is_internal,
+    API_TOKENS, CLIENT_KEYS, Document, Documents, Expected, Invitation, MEMBERS, RETIRED,
+    REVOKED_TOKENS, Restore, RestorePolicy, Revision, SERVER_STATES, Value, is_internal,
 };
 use pontoon_control::plan::maintenance;
 use pontoon_control::providers::orphaned_documents;
@@ -47,7 +47,7 @@ impl Merge {
     }
 
     fn source(&self, name: &str, current: Option<&Arc<Document>>, is_saved: bool) -> Source {
-        if [MEMBERS, RETIRED].contains(&name) {
+        if [MEMBERS, RETIRED, pontoon_cluster::LAST_BAN, pontoon_cluster::DRAINED].contains(&name) {
             return Source::Cluster;
         }
         let Some(current) = current else { return Source::Backup };
@@ -60,7 +60,7 @@ impl Merge {
             SERVER_STATES | maintenance::DOCUMENT => Source::Backup,
             // Routes of providers may need a file that was installed later.
             _ if pontoon_artifacts::backup::names_files(name) && is_saved => Source::Backup,
-            Invitation::USES_DOCUMENT => Source::Both,
+            Invitation::USES_DOCUMENT | REVOKED_TOKENS => Source::Both,
             acme::DOCUMENT if self.is_descendant => Source::Both,
             _ if self.is_descendant || !is_saved => Source::Cluster,
             API_TOKENS | CLIENT_KEYS => Source::Both,
@@ -103,6 +103,7 @@ impl RestorePolicy for Merge {
             let saved = saved
                 .into_iter()
                 .flatten()
+                .filter(|(key, _)| !pontoon_sets::is_transient(key))
                 .filter(|(key, _)| !self.is_outdated_certificate(&name, key));
             let own = current.into_iter().flat_map(|document| document.entries.iter());
             let own = own.map(|(key, entry)| (key.to_string(), entry.bytes.clone()));
@@ -115,6 +116,7 @@ impl RestorePolicy for Merge {
             // These must not lose a change that is made while the restore is on its way.
             if [
                 API_TOKENS,
+                REVOKED_TOKENS,
                 CLIENT_KEYS,
                 Invitation::USES_DOCUMENT,
                 RETIRED,

@@ -12,6 +12,7 @@ use pontoon_cluster::{
 };
 use pontoon_control::plan::maintenance;
 use pontoon_control::providers::orphaned_documents;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::merge::{CREDENTIALS, Merge};
@@ -22,7 +23,8 @@ use crate::{Backups, Error, Summary};
 const LISTED_MAX: usize = 10_000;
 
 /// What a restore changes.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RestorePreview")]
 #[serde(rename_all = "camelCase", default)]
 pub struct Preview {
     pub backup: Summary,
@@ -122,8 +124,8 @@ impl Preview {
                     Some(entry) => (entry.bytes != *value).then_some(('~', key.as_str())),
                     None => Some(('+', key.as_str())),
                 });
-            self.objects
-                .extend(deleted.chain(written).map(|(sign, key)| format!("{sign} {key}@{name}")));
+            let objects = deleted.chain(written).filter(|(_, key)| !is_internal(key));
+            self.objects.extend(objects.map(|(sign, key)| format!("{sign} {key}@{name}")));
         }
         self.unlisted_objects = self.objects.len().saturating_sub(LISTED_MAX);
         self.objects.truncate(LISTED_MAX);

@@ -7,12 +7,14 @@ use std::io::Read;
 use pontoon_cluster::backup::{Backup, Snapshot};
 use pontoon_cluster::records::Kind;
 use pontoon_cluster::{API_TOKENS, CLIENT_KEYS, is_internal};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
 /// It is small enough for a header. What backups of earlier releases do not record is absent.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupSummary")]
 #[serde(rename_all = "camelCase", default)]
 pub struct Summary {
     pub cluster_id: Option<String>,
@@ -41,7 +43,10 @@ impl Summary {
             taken: (origin.taken_ms > 0).then(|| timestamp(origin.taken_ms).to_string()),
             possibly_stale: origin.is_possibly_stale,
             revision: state.revision.0,
-            objects: configuration.map(|(_, entries)| entries.len()).sum(),
+            objects: configuration
+                .flat_map(|(_, entries)| entries)
+                .filter(|(key, _)| !is_internal(key))
+                .count(),
             api_tokens: backup.entries(API_TOKENS).len(),
             client_keys: backup.entries(CLIENT_KEYS).len(),
             files: files.len(),
