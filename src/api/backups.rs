@@ -3,12 +3,12 @@
 use std::fs::File;
 
 use http::{HeaderValue, StatusCode};
-use pontoon_backup::{Backups, Error, Summary};
+use pontoon_backup::{Backups, Error, Preview, Summary};
 use pontoon_cluster::{Applied, RestoreAuthor, RestoreError, is_internal};
 use pontoon_control::providers::orphaned_documents;
 use pontoon_feature::api::problem::{Problem, with_causes};
 use pontoon_http::Response;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::large_bodies;
@@ -31,12 +31,8 @@ impl ApiState {
         Ok(response)
     }
 
-    /// The body of the response to a dry run.
-    pub(super) async fn preview_restore(&self, file: &File) -> Result<Value, Problem> {
-        let preview = self.backups()?.prepare(file).await.map_err(to_problem)?.preview;
-        Ok(
-            json!({ "dryRun": true, "needsForce": !self.has_only_provided().await?, "restore": preview }),
-        )
+    pub(super) async fn preview_restore(&self, file: &File) -> Result<Preview, Problem> {
+        Ok(self.backups()?.prepare(file).await.map_err(to_problem)?.preview)
     }
 
     /// Returns the outcome, and what has changed.
@@ -45,18 +41,18 @@ impl ApiState {
         file: &File,
         force: bool,
         author: RestoreAuthor<'_>,
-    ) -> Result<(Applied, Value), Problem> {
+    ) -> Result<(Applied, Preview), Problem> {
         let restoration = self.backups()?.prepare(file).await.map_err(to_problem)?;
         let force = force || self.has_only_provided().await?;
         let applied =
             self.backups()?.restore(file, &restoration, force, author).await.map_err(to_problem)?;
         let preview = restoration.preview;
         tracing::info!(restored = ?preview.restored_credentials, still_revoked = ?preview.revoked_credentials, "backup restored");
-        Ok((applied, json!(preview)))
+        Ok((applied, preview))
     }
 
     /// Whether providers write all documents that there are, so that a restore replaces nothing.
-    async fn has_only_provided(&self) -> Result<bool, Problem> {
+    pub(super) async fn has_only_provided(&self) -> Result<bool, Problem> {
         self.newest().await?;
         let documents = self.replica().documents();
         let mut filled =

@@ -1,104 +1,183 @@
 //! The diff of a write: each object before and after it, without its secrets.
 
-use bytes::Bytes;
+use std::collections::HashSet;
+
 use pontoon_cluster::{Change, ChangeKind, MEMBERS, PEOPLE, SERVER_STATES, is_internal};
 use pontoon_http::url::without_secrets;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
+use super::audit;
 use super::document::{Difference, Stored, path_of};
 use super::mask::{Masker, shape_of};
 
-/// Most bytes of objects that are told; of others only what happened to them.
+/// Beyond so many bytes of content, only the paths of objects are listed.
 const BYTES_MAX: usize = 1 << 20;
 
-/// The path of an entry of the document `provider`.
-pub(super) fn path_in(provider: &str, key: &str) -> String {
-    match (provider, key.split_once(' ')) {
-        (SERVER_STATES, Some((server, service))) => {
-            format!("state.servers.{service} {}", without_secrets(server))
-        }
-        (MEMBERS, _) => format!("state.members.{key}"),
-        _ => path_of(key),
+/// What happens to one object.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ObjectChange {
+    /// Such as `http.routers.shop`.
+    path: String,
+    change: ObjectAction,
+    /// The options that differ, although they look equal without their secrets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hidden_changes: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<Value>,
+    /// The response has no room for `before` and `after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<bool>,
+}
+
+/// A `transferred` object only gets another owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum ObjectAction {
+    Created,
+    Changed,
+    Deleted,
+    Transferred,
+}
+
+/// An object of a change in the history.
+struct Touched<'a> {
+    key: &'a str,
+    action: ObjectAction,
+    before: Option<&'a [u8]>,
+}
+
+impl ObjectChange {
+    fn new(provider: &str, key: &str, change: ObjectAction) -> Self {
+        let path = match (provider, key.split_once(' ')) {
+            (SERVER_STATES, Some((server, service))) => {
+                format!("state.servers.{service} {}", without_secrets(server))
+            }
+            (MEMBERS, _) => format!("state.members.{key}"),
+            _ => audit::path(provider, key).unwrap_or_else(|| path_of(key)),
+        };
+        Self { path, change, hidden_changes: None, before: None, after: None, omitted: None }
     }
 }
 
-/// Changes as they are told, within their limit.
+/// The objects of a write, without their content.
+pub(super) fn of_difference(difference: &Difference, transferred: &[String]) -> Vec<ObjectChange> {
+    actions(difference, transferred).map(|(key, it)| ObjectChange::new(PEOPLE, key, it)).collect()
+}
+
+/// The objects of a change in the history, without their content.
+pub(super) fn listed(change: &Change) -> impl ExactSizeIterator<Item = ObjectChange> {
+    touched(change).into_iter().map(|it| ObjectChange::new(&change.provider, it.key, it.action))
+}
+
+fn actions<'a>(
+    difference: &'a Difference,
+    transferred: &'a [String],
+) -> impl Iterator<Item = (&'a String, ObjectAction)> {
+    let written = difference.set.keys().map(|key| {
+        let is_new = difference.created.contains(key);
+        (key, if is_new { ObjectAction::Created } else { ObjectAction::Changed })
+    });
+    let transferred = transferred.iter().filter(|key| !difference.set.contains_key(*key));
+    written
+        .chain(transferred.map(|key| (key, ObjectAction::Transferred)))
+        .chain(difference.deleted.iter().map(|key| (key, ObjectAction::Deleted)))
+}
+
+fn touched(change: &Change) -> Vec<Touched<'_>> {
+    let (metadata, objects): (Vec<_>, Vec<_>) =
+        change.keys.iter().partition(|it| !is_internal(&change.provider) && is_internal(&it.key));
+    let mut all = Vec::new();
+    for object in objects {
+        let action = match (object.kind, &object.previous) {
+            (ChangeKind::Deleted, _) => ObjectAction::Deleted,
+            (ChangeKind::Set, Some(_)) => ObjectAction::Changed,
+            (ChangeKind::Set, None) => ObjectAction::Created,
+        };
+        let before = object.previous.as_ref().map(|entry| &*entry.bytes);
+        all.push(Touched { key: &object.key, action, before });
+    }
+    if !metadata.is_empty() {
+        let written: HashSet<&str> = all.iter().map(|it| it.key).collect();
+        let owned = metadata.into_iter().filter_map(|it| pontoon_sets::owned_key(&it.key));
+        let action = ObjectAction::Transferred;
+        all.extend(owned.filter(|key| !written.contains(key)).map(|key| Touched {
+            key,
+            action,
+            before: None,
+        }));
+    }
+    all
+}
+
+/// Changes with the content of their objects, within the limit.
 #[derive(Default)]
 pub(super) struct Changes {
-    told: Vec<Value>,
+    all: Vec<ObjectChange>,
     bytes: usize,
+    masker: Masker,
 }
 
 impl Changes {
     /// What a write would change of `stored`.
-    pub(super) fn of_write(stored: &Stored, difference: &Difference) -> Value {
-        let mut changes = Self::default();
-        let before = |key: &str| stored.get(key).map(|entry| entry.bytes.to_bytes());
-        for (key, after) in &difference.set {
-            changes.add(PEOPLE, key, before(key), Some(after.clone()));
+    pub(super) fn of_write(
+        masker: Masker,
+        stored: &Stored,
+        difference: &Difference,
+        transferred: &[String],
+    ) -> Vec<ObjectChange> {
+        let mut changes = Self { masker, ..Self::default() };
+        for (key, action) in actions(difference, transferred) {
+            let before = stored.get(key.as_str()).map(|entry| &*entry.bytes);
+            changes.add(PEOPLE, key, action, [before, difference.set.get(key).map(|it| &**it)]);
         }
-        for key in &difference.deleted {
-            changes.add(PEOPLE, key, before(key), None);
-        }
-        changes.told.into()
+        changes.all
     }
 
-    /// What a change has changed; `after` is what there was once it was done.
-    pub(super) fn of_change(change: &Change, after: &Stored) -> Value {
+    /// The first `limit` objects of a change; `after` is the document once it was made.
+    pub(super) fn of_change(change: &Change, after: &Stored, limit: usize) -> Vec<ObjectChange> {
         let mut changes = Self::default();
-        for one in &change.keys {
-            let before = one.previous.as_ref().map(|entry| entry.bytes.to_bytes());
-            let after = after.get(&*one.key).filter(|_| matches!(one.kind, ChangeKind::Set));
-            changes.add(
-                &change.provider,
-                &one.key,
-                before,
-                after.map(|entry| entry.bytes.to_bytes()),
-            );
+        for Touched { key, action, before } in touched(change).into_iter().take(limit) {
+            let after = after.get(key).filter(|_| action != ObjectAction::Deleted);
+            changes.add(&change.provider, key, action, [before, after.map(|entry| &*entry.bytes)]);
         }
-        changes.told.into()
+        changes.all
     }
 
-    fn add(&mut self, provider: &str, key: &str, before: Option<Bytes>, after: Option<Bytes>) {
-        let change = match (&before, &after) {
-            (None, _) => "created",
-            (Some(_), Some(_)) => "changed",
-            (Some(_), None) => "deleted",
-        };
-        let mut told = json!({ "path": path_in(provider, key), "change": change });
-        let size = before.as_ref().map_or(0, Bytes::len) + after.as_ref().map_or(0, Bytes::len);
-        let fits = self.bytes + size <= BYTES_MAX;
-        if let Some(fields) = told.as_object_mut() {
-            if fits {
-                self.bytes += size;
-                let [before, after] =
-                    [before, after].map(|bytes| serde_json::from_slice::<Value>(&bytes?).ok());
-                // The internal documents that have a history hold no secrets.
-                let redact = |object| {
-                    if is_internal(provider) {
-                        object
-                    } else {
-                        Masker::default().redact(shape_of(key), object)
-                    }
-                };
-                let shown = [&before, &after].map(|object| object.clone().map(redact));
+    fn add(
+        &mut self,
+        provider: &str,
+        key: &str,
+        action: ObjectAction,
+        versions: [Option<&[u8]>; 2],
+    ) {
+        let mut change = ObjectChange::new(provider, key, action);
+        let size: usize = versions.iter().flatten().map(|bytes| bytes.len()).sum();
+        if self.bytes + size > BYTES_MAX {
+            change.omitted = Some(true);
+        } else if action != ObjectAction::Transferred {
+            self.bytes += size;
+            let objects = versions.map(|bytes| serde_json::from_slice::<Value>(bytes?).ok());
+            let redact = |object| {
+                if is_internal(provider) {
+                    audit::redact(object)
+                } else {
+                    self.masker.redact(shape_of(key), object)
+                }
+            };
+            let shown = objects.clone().map(|object| object.map(redact));
+            if let ([Some(before), Some(after)], [Some(old), Some(new)]) = (&objects, &shown) {
                 let mut hidden = Vec::new();
-                if let (Some(before), Some(after), [Some(old), Some(new)]) =
-                    (&before, &after, &shown)
-                {
-                    find_hidden(&mut Vec::new(), [before, after, old, new], &mut hidden);
-                }
-                if !hidden.is_empty() {
-                    fields.insert("hiddenChanges".to_owned(), hidden.into());
-                }
-                let objects = ["before", "after"].into_iter().zip(shown);
-                fields
-                    .extend(objects.filter_map(|(name, object)| Some((name.to_owned(), object?))));
-            } else {
-                fields.insert("omitted".to_owned(), true.into());
+                find_hidden(&mut Vec::new(), [before, after, old, new], &mut hidden);
+                change.hidden_changes = Some(hidden).filter(|hidden| !hidden.is_empty());
             }
+            [change.before, change.after] = shown;
         }
-        self.told.push(told);
+        self.all.push(change);
     }
 }
 
@@ -118,21 +197,23 @@ fn find_hidden<'a>(path: &mut Vec<&'a str>, versions: [&'a Value; 4], found: &mu
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn what_is_too_much_is_left_out() {
         let mut changes = Changes::default();
-        let large = Bytes::from(format!("\"{}\"", "x".repeat(BYTES_MAX - 10)));
-        changes.add(PEOPLE, "http/routers/a", None, Some(large.clone()));
-        changes.add(PEOPLE, "http/routers/b", Some(large), None);
-        changes.add(PEOPLE, "http/routers/c", None, Some(Bytes::from_static(b"{}")));
-        let told: Vec<_> = changes.told.iter().map(|one| one["omitted"] == true).collect();
-        assert_eq!(told, [false, true, false]);
-        assert_eq!(changes.told[1]["change"], "deleted");
-        assert_eq!(
-            changes.told[2],
-            json!({"path": "http.routers.c", "change": "created", "after": {}})
-        );
+        let large = format!("\"{}\"", "x".repeat(BYTES_MAX - 10));
+        let large = Some(large.as_bytes());
+        changes.add(PEOPLE, "http/routers/a", ObjectAction::Created, [None, large]);
+        changes.add(PEOPLE, "http/routers/b", ObjectAction::Deleted, [large, None]);
+        changes.add(PEOPLE, "http/routers/c", ObjectAction::Created, [None, Some("{}".as_bytes())]);
+        assert_eq!(changes.all[0].omitted, None);
+        let rest = json!([
+            {"path": "http.routers.b", "change": "deleted", "omitted": true},
+            {"path": "http.routers.c", "change": "created", "after": {}},
+        ]);
+        assert_eq!(json!(changes.all[1..]), rest);
     }
 }

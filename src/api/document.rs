@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
 use percent_encoding::percent_decode_str;
-use pontoon_cluster::{Entry, Map as Entries};
+use pontoon_cluster::{Entry, Map as Entries, is_internal};
 use pontoon_config::decode::nearest;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::{self, Document, Format, Node};
@@ -14,7 +14,7 @@ use pontoon_dynamic::{Configuration, for_all_kinds};
 use pontoon_feature::api::problem::{FieldError, Problem};
 use serde_json::{Map, Value, json};
 
-/// Entries by key, as the log holds them.
+/// Entries by key, as the log holds them. Those whose keys begin with a dot describe sets, and are no objects.
 pub(crate) type Stored = Entries<Arc<str>, Entry>;
 /// Entries by key, as a write wants them.
 pub(crate) type Desired = BTreeMap<String, Bytes>;
@@ -50,6 +50,8 @@ pub(super) enum Write {
     PatchDocument,
     PutObject(Object),
     DeleteObject(Object),
+    ApplySet(String),
+    DeleteSet(String),
     Rollback,
     Restore,
 }
@@ -206,7 +208,7 @@ pub(crate) fn path_of(key: &str) -> String {
 /// The document as one JSON object in Traefik's form. `edit` gets the key and the object of each entry.
 pub(crate) fn to_json(stored: &Stored, mut edit: impl FnMut(&str, &mut Value)) -> Value {
     let mut root = Map::new();
-    for (key, entry) in stored {
+    for (key, entry) in stored.iter().filter(|(key, _)| !is_internal(key)) {
         let mut parts = key.splitn(3, '/');
         let (Some(section), Some(kind), Some(_)) = (parts.next(), parts.next(), parts.next())
         else {
@@ -308,7 +310,7 @@ impl Difference {
         let mut difference = Self {
             deleted: stored
                 .keys()
-                .filter(|key| !wanted.contains_key(&***key))
+                .filter(|key| !is_internal(key) && !wanted.contains_key(&***key))
                 .map(ToString::to_string)
                 .collect(),
             ..Self::default()
@@ -346,17 +348,6 @@ impl Difference {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.set.is_empty() && self.deleted.is_empty()
-    }
-
-    /// Paths of the objects and what happens to them.
-    pub(crate) fn to_json(&self) -> Value {
-        let set = self.set.keys().map(|key| {
-            let change = if self.created.contains(key) { "created" } else { "changed" };
-            json!({ "path": path_of(key), "change": change })
-        });
-        let deleted =
-            self.deleted.iter().map(|key| json!({ "path": path_of(key), "change": "deleted" }));
-        set.chain(deleted).collect()
     }
 }
 

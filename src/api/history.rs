@@ -7,22 +7,78 @@ use pontoon_cluster::{Change, Compacted, MEMBERS, PEOPLE, Revision, SERVER_STATE
 use pontoon_control::membership::members::FIRST_COPY;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
-use super::changes::Changes;
+use super::changes::{self, Changes, ObjectChange};
 use super::parts::{ApiState, RequestHead, number};
-use super::{json_response, watch};
+use super::{audit, json_response, watch};
 
 const LIMIT_DEFAULT: usize = 100;
 /// Objects that are listed for one change of a provider, which may have a hundred thousand.
 const OBJECTS_MAX: usize = 100;
+
+/// Who has changed which objects. It has no content, because documents hold secrets.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ChangeSummary {
+    revision: Revision,
+    time: Option<String>,
+    author: String,
+    pub(super) objects: Vec<ObjectChange>,
+    /// Further objects of a provider, which are not listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<usize>,
+    /// The set that was applied, deleted or rolled back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set: Option<String>,
+    /// The revision that a watch has undone with this change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rolled_back: Option<Revision>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct HistoryEntry {
+    #[serde(flatten)]
+    summary: ChangeSummary,
+    /// `cluster` for the API, the name of a provider, or a kind of state such as `servers`.
+    source: String,
+    /// Each object before and after; not in the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<ObjectChange>>,
+}
+
+impl ChangeSummary {
+    pub(super) fn of(change: &Change) -> Self {
+        let (objects, limit) = (changes::listed(change), objects_max(change));
+        let own = Some(change).filter(|change| change.provider == PEOPLE);
+        Self {
+            revision: change.revision,
+            time: timestamp(change.stamp_ms),
+            author: change.author.clone(),
+            omitted: objects.len().checked_sub(limit).filter(|omitted| *omitted > 0),
+            objects: objects.take(limit).collect(),
+            set: own.and_then(pontoon_sets::written_by).map(str::to_owned),
+            rolled_back: own.and_then(pontoon_sets::reverted_by),
+        }
+    }
+}
+
+impl HistoryEntry {
+    fn of(change: &Change) -> Self {
+        let source = source_of(&change.provider).to_owned();
+        Self { summary: ChangeSummary::of(change), source, changes: None }
+    }
+}
 
 /// The name of a document in the API.
 pub(super) fn source_of(provider: &str) -> &str {
     match provider {
         SERVER_STATES => "servers",
         MEMBERS => "members",
-        other => other,
+        other => audit::source(other).unwrap_or(other),
     }
 }
 
@@ -30,9 +86,9 @@ impl ApiState {
     /// Newest first.
     fn changes(&self, head: &RequestHead) -> impl Iterator<Item = Arc<Change>> {
         let source = head.query.get("source").map(str::to_owned);
-        self.replica().all_changes().into_iter().rev().filter(move |change| {
+        self.replica().all_changes().into_iter().rev().map(audit::as_action).filter(move |change| {
             source.as_ref().is_none_or(|source| source == source_of(&change.provider))
-                && !(change.provider == MEMBERS && change.author == FIRST_COPY)
+                && !is_bookkeeping(change)
         })
     }
 
@@ -58,10 +114,12 @@ impl ApiState {
         let start = self.start_of_all_sources().filter(|_| head.query.get("source").is_none());
         let is_listed =
             |change: &Arc<Change>| change.provider == PEOPLE || Some(change.revision) > start;
-        let changes = self.changes(head).filter(is_listed).take(limit.unwrap_or(LIMIT_DEFAULT));
+        let entries = self.changes(head).filter(is_listed).map(|change| HistoryEntry::of(&change));
+        // The first document of a provider may be empty, and the end of a watch changes no object.
+        let entries = entries.filter(|entry| !entry.summary.objects.is_empty());
         Ok(json_response(
             StatusCode::OK,
-            &changes.map(|change| listed(&change)).collect::<Vec<_>>(),
+            &entries.take(limit.unwrap_or(LIMIT_DEFAULT)).collect::<Vec<_>>(),
         ))
     }
 
@@ -85,32 +143,22 @@ impl ApiState {
             )));
         };
         let after = replica.document_at(&change.provider, revision).map_err(gone)?;
-        let mut shown = listed(&change);
-        if let Some(fields) = shown.as_object_mut() {
-            fields.insert("changes".to_owned(), Changes::of_change(&shortened(&change), &after));
-        }
-        Ok(json_response(StatusCode::OK, &shown))
+        let changes = Some(Changes::of_change(&change, &after, objects_max(&change)));
+        Ok(json_response(StatusCode::OK, &HistoryEntry { changes, ..HistoryEntry::of(&change) }))
     }
 }
 
-fn shortened(change: &Change) -> Change {
-    let limit = if change.provider == PEOPLE { usize::MAX } else { OBJECTS_MAX };
-    Change {
-        revision: change.revision,
-        stamp_ms: change.stamp_ms,
-        author: change.author.clone(),
-        provider: change.provider.clone(),
-        keys: change.keys.iter().take(limit).cloned().collect(),
-    }
+/// Whether a change only records what was already the case.
+pub(super) fn is_bookkeeping(change: &Change) -> bool {
+    change.provider == MEMBERS && change.author == FIRST_COPY
 }
 
-fn listed(change: &Change) -> Value {
-    let short = shortened(change);
-    let mut shown = watch::shown(&short);
-    if let Some(fields) = shown.as_object_mut() {
-        fields.insert("source".to_owned(), source_of(&change.provider).into());
-        let omitted = change.keys.len() - short.keys.len();
-        fields.extend((omitted > 0).then(|| ("omitted".to_owned(), omitted.into())));
-    }
-    shown
+/// RFC 3339.
+pub(super) fn timestamp(milliseconds: u64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(milliseconds) * 1_000_000);
+    time.ok()?.format(&Rfc3339).ok()
+}
+
+fn objects_max(change: &Change) -> usize {
+    if change.provider == PEOPLE { usize::MAX } else { OBJECTS_MAX }
 }

@@ -48,11 +48,19 @@ fn request(write: &Write, head: &RequestHead, body: &[u8]) -> bytes::Bytes {
         Write::DeleteObject(object) => ("delete", object.key.as_str()),
         Write::PutDocument => ("put", ""),
         Write::PatchDocument => ("patch", ""),
+        Write::ApplySet(set) => ("apply", set.as_str()),
+        Write::DeleteSet(set) => ("delete set", set.as_str()),
         Write::Rollback => ("rollback", head.query.get("revision").unwrap_or_default()),
         Write::Restore => ("restore", head.query.get("force").unwrap_or_default()),
     };
     add(name.as_bytes());
     add(object.as_bytes());
+    for name in ["set", "source", "takeOver", "watch", "probe"] {
+        for value in head.query.all(name) {
+            add(name.as_bytes());
+            add(value.as_bytes());
+        }
+    }
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
         for value in head.headers.get_all(&name) {
             add(name.as_str().as_bytes());
@@ -79,6 +87,7 @@ mod tests {
         RequestHead {
             role: None,
             login: None,
+            limits: None,
             headers: map,
             query: Query::parse(query),
             author: "ann".to_owned(),

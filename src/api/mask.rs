@@ -65,6 +65,18 @@ impl Masker {
         });
     }
 
+    /// Visits each string and number of an object, with the names that lead to it and its mark.
+    pub(super) fn each_marked(
+        &self,
+        shape: &Shape,
+        object: &mut Value,
+        visit: &mut impl FnMut(&[String], Mark, &Value),
+    ) {
+        walk(self.plugins.as_deref(), shape, object, &mut |path, shape, leaf| {
+            visit(path, mark_of(path, shape, leaf), leaf);
+        });
+    }
+
     /// Puts [`REDACTED`] in the place of each secret, and of all that a provider may have read from files.
     pub(super) fn redact(&self, shape: &Shape, mut object: Value) -> Value {
         walk(self.plugins.as_deref(), shape, &mut object, &mut |path, shape, leaf| {

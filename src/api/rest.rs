@@ -20,7 +20,9 @@ use tokio::runtime;
 use tokio::sync::Semaphore;
 
 use super::calls::gather;
-use super::json_response;
+use super::document::Desired;
+use super::mask::Masker;
+use super::{json_response, secrets};
 
 const PROVIDER: &str = "rest";
 /// Largest configuration.
@@ -70,8 +72,10 @@ impl Rest {
             ));
         }
         let configuration: Configuration = decode::json(&body).map_err(Problem::bad_request)?;
-        let entries = configuration.entries().into_iter();
-        let entries = entries.map(|(key, bytes)| (key.into(), bytes.into())).collect();
+        let objects: Desired =
+            configuration.entries().into_iter().map(|(key, it)| (key, it.into())).collect();
+        secrets::reject_templates(&Masker::default(), &objects)?;
+        let entries = objects.into_iter().map(|(key, bytes)| (key.into(), bytes.into())).collect();
         let (store, view) = (self.store.clone(), self.view.clone());
         let stored = self.control.spawn(async move {
             let revision = store.replace(PROVIDER, &entries).await?;

@@ -1,51 +1,21 @@
 //! `GET /config/watch`: each change of the document, as server-sent events.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
-use pontoon_cluster::{Change, ChangeKind, Cluster, PEOPLE, Replica, Revision, Standing};
+use pontoon_cluster::{Change, Cluster, PEOPLE, Replica, Revision, Standing};
 use pontoon_feature::api::problem::Problem;
-use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::changes::path_in;
 use super::events::{CHECK_INTERVAL, Events};
+use super::history::ChangeSummary;
 
 /// The provider whose document these calls are about.
 pub(crate) const PROVIDER: &str = PEOPLE;
 /// A watch ends when its peer has received no updates for this long, which outlasts an election.
 const ISOLATION_MAX: Duration = Duration::from_secs(5);
-
-/// A change as history and watch show it. What was changed to what is not told: documents hold secrets.
-pub(crate) fn shown(change: &Change) -> Value {
-    let nanoseconds = i128::from(change.stamp_ms) * 1_000_000;
-    let time = OffsetDateTime::from_unix_timestamp_nanos(nanoseconds)
-        .ok()
-        .and_then(|time| time.format(&Rfc3339).ok());
-    json!({
-        "revision": change.revision,
-        "time": time,
-        "author": change.author,
-        "objects": objects(change),
-    })
-}
-
-/// The paths of the objects that a change is about, and what happened to them.
-pub(crate) fn objects(change: &Change) -> Value {
-    let keys = change.keys.iter().map(|key| {
-        let what = match (key.kind, &key.previous) {
-            (ChangeKind::Deleted, _) => "deleted",
-            (ChangeKind::Set, Some(_)) => "changed",
-            (ChangeKind::Set, None) => "created",
-        };
-        json!({ "path": path_in(&change.provider, &key.key), "change": what })
-    });
-    keys.collect()
-}
 
 /// 410
 pub(crate) fn gone(floor: Revision) -> Problem {
@@ -80,7 +50,9 @@ pub(super) async fn feed(replica: Replica, mut from: Revision, mut events: Event
         };
         for change in changes {
             from = change.revision;
-            if !events.send(event(&change)).await {
+            if let Some(event) = event(&change)
+                && !events.send(event).await
+            {
                 return;
             }
         }
@@ -96,13 +68,17 @@ fn receives_updates(cluster: &Cluster) -> bool {
     is_member && status.leader.is_some() && status.reaches_majority() && cluster.trouble().is_none()
 }
 
-fn event(change: &Arc<Change>) -> Bytes {
-    format!("id: {}\nevent: change\ndata: {}\n\n", change.revision, shown(change)).into()
+/// `None` for a change that is only about sets, such as the end of their watch.
+fn event(change: &Change) -> Option<Bytes> {
+    let summary = ChangeSummary::of(change);
+    (change.keys.is_empty() || !summary.objects.is_empty()).then(|| {
+        format!("id: {}\nevent: change\ndata: {}\n\n", change.revision, json!(summary)).into()
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use pontoon_cluster::KeyChange;
+    use pontoon_cluster::{ChangeKind, KeyChange};
 
     use super::*;
 
@@ -123,6 +99,6 @@ mod tests {
             "author": "ann",
             "objects": [{ "path": "http.routers.a/b", "change": "created" }],
         });
-        assert_eq!(shown(&change), expected);
+        assert_eq!(json!(ChangeSummary::of(&change)), expected);
     }
 }

@@ -1,12 +1,17 @@
 //! Endpoints that change the document: precondition, validation, proposal, response.
 
+mod permission;
+mod response;
+mod rollback;
+mod sets;
+
 use std::collections::HashSet;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use pontoon_cluster::{
     Applied, Command, Document, Expected, Idempotency, Operation, PatchDocument, PutDocument,
     Refusal, Reply, RestoreAuthor, Revision,
@@ -17,18 +22,21 @@ use pontoon_compile::validation::{Verdict, judge};
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_http::url::redact_in_text;
-use serde_json::{Value, json};
+use pontoon_sets::edits::{self, Edits};
+use serde_json::json;
 
-use super::changes::Changes;
-use super::condition::{Condition, check, etag};
+use self::permission::ProposedChange;
+use self::response::WriteOutcome;
+use super::condition::{Condition, check};
 use super::document::{self, Desired, Difference, Object, Stored, Write};
-use super::idempotency;
-use super::json_response;
-use super::parts::{self, ApiState, RequestHead, mistakes, number};
+use super::parts::{self, ApiState, RequestHead, mistakes};
 use super::placeholders::changes_secret;
-use super::watch::{self, PROVIDER};
+use super::watch::PROVIDER;
+use super::{idempotency, secrets};
 
-/// Tries of a merge patch while others write, too.
+pub(super) use self::response::WriteResult;
+
+/// Attempts to write the whole document while others write, too.
 const ATTEMPTS_MAX: usize = 8;
 /// Longest wait for the plan to hold what was read.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,36 +71,11 @@ struct PendingWrite<'a> {
 /// A write that has been checked.
 struct Checked {
     difference: Difference,
+    /// The edits of the entries that describe sets.
+    metadata: Edits,
+    /// The keys of existing objects that get another owner.
+    transferred: Vec<String>,
     warnings: Vec<String>,
-}
-
-/// What became of a write.
-enum WriteOutcome {
-    /// A dry run: what it would do to what is there.
-    DryRun(Checked, Arc<Document>),
-    /// The response to a dry run of a restore.
-    DryRunRestore(Value),
-    Done(Done),
-}
-
-/// A write that was carried out.
-struct Done {
-    applied: Applied,
-    /// The objects that were changed.
-    changes: Value,
-    warnings: Vec<String>,
-    /// The revision that its subject had before, if that is known.
-    before: Option<Revision>,
-    /// All that a restore has changed.
-    restore: Option<Value>,
-}
-
-impl WriteOutcome {
-    fn done(applied: Applied, checked: Checked, before: Revision) -> Self {
-        let Checked { difference, warnings } = checked;
-        let changes = difference.to_json();
-        Self::Done(Done { applied, changes, warnings, before: Some(before), restore: None })
-    }
 }
 
 impl ApiState {
@@ -107,17 +90,17 @@ impl ApiState {
         if idempotency.is_none()
             && let Some(done) = self.write_optimistically(write, head, body).await?
         {
-            return self.written(write, head, &done).await;
+            return self.respond_to_write(write, head, done).await;
         }
         let now = self.newest().await?;
         let before = match &idempotency {
             Some(idempotency) => self.replica().answered(&head.author, idempotency),
             None => None,
         };
-        let ended = if let Some(applied) = before {
-            WriteOutcome::Done(self.replay(accepted(applied)?))
+        let outcome = if let Some(applied) = before {
+            self.replay(accepted(applied)?)
         } else {
-            let asked = PendingWrite {
+            let pending = PendingWrite {
                 head,
                 body,
                 spooled: spooled.as_ref(),
@@ -126,15 +109,9 @@ impl ApiState {
                 now,
                 expected_document: Expected::Any,
             };
-            self.execute(write, &asked).await?
+            self.execute(write, &pending).await?
         };
-        match ended {
-            WriteOutcome::DryRun(checked, now) => {
-                Ok(dry_run_response(&checked, &now, self.parts.store.cluster().is_some()))
-            }
-            WriteOutcome::DryRunRestore(body) => Ok(json_response(StatusCode::OK, &body)),
-            WriteOutcome::Done(done) => self.written(write, head, &done).await,
-        }
+        self.respond_to_write(write, head, outcome).await
     }
 
     /// Saves the round trips of the linearizable read between far peers: checks a write against this peer's copy of the
@@ -144,7 +121,7 @@ impl ApiState {
         write: &Write,
         head: &RequestHead,
         body: &Bytes,
-    ) -> Result<Option<Done>, Problem> {
+    ) -> Result<Option<WriteOutcome>, Problem> {
         let is_guarded =
             matches!(write, Write::PutObject(_) | Write::DeleteObject(_) | Write::PatchDocument);
         let is_far = self
@@ -159,7 +136,7 @@ impl ApiState {
         let Ok(_only) = self.optimistic_write.try_acquire() else { return Ok(None) };
         let (now, condition) = (self.local().await, Condition::of(&head.headers)?);
         let expected_document = Expected::still(now.revision);
-        let asked = PendingWrite {
+        let pending = PendingWrite {
             head,
             body,
             spooled: None,
@@ -168,121 +145,104 @@ impl ApiState {
             now,
             expected_document,
         };
-        match self.execute(write, &asked).await {
+        match self.execute(write, &pending).await {
             // A patch that changes nothing in this copy is not proposed at all.
-            Ok(WriteOutcome::Done(done)) => {
-                let is_unconfirmed =
-                    matches!(write, Write::PatchDocument) && done.applied.reply == Reply::Unchanged;
+            Ok(done) => {
+                let is_unconfirmed = matches!(write, Write::PatchDocument)
+                    && done.applied.as_ref().is_some_and(|it| it.reply == Reply::Unchanged);
                 Ok((!is_unconfirmed).then_some(done))
             }
             Err(problem) if problem.status().is_server_error() => Err(problem),
-            Ok(WriteOutcome::DryRun(..) | WriteOutcome::DryRunRestore(_)) | Err(_) => Ok(None),
+            Err(_) => Ok(None),
         }
     }
 
     async fn execute(
         &self,
         write: &Write,
-        asked: &PendingWrite<'_>,
+        pending: &PendingWrite<'_>,
     ) -> Result<WriteOutcome, Problem> {
         match write {
-            Write::PutDocument => self.put_document(asked).await,
-            Write::PatchDocument => self.patch_document(asked).await,
-            Write::PutObject(object) => self.put_object(asked, object).await,
-            Write::DeleteObject(object) => self.delete_object(asked, object).await,
-            Write::Rollback => self.rollback(asked).await,
-            Write::Restore => self.restore(asked).await,
+            Write::PutDocument => self.put_document(pending).await,
+            Write::PatchDocument => self.patch_document(pending).await,
+            Write::PutObject(object) => self.put_object(pending, object).await,
+            Write::DeleteObject(object) => self.delete_object(pending, object).await,
+            Write::ApplySet(set) => self.apply_set(pending, set).await,
+            Write::DeleteSet(set) => self.delete_set(pending, set).await,
+            Write::Rollback => self.rollback(pending).await,
+            Write::Restore => self.restore(pending).await,
         }
     }
 
-    /// What a write has changed that was carried out before: the history tells, as long as it goes back so far.
-    fn replay(&self, applied: Applied) -> Done {
-        let mut changes = json!([]);
-        if let Reply::Stored { revision, .. } = applied.reply {
-            let before = Revision(revision.0.saturating_sub(1));
-            let since = self.replica().changes_since(PROVIDER, before);
-            let own =
-                since.unwrap_or_default().into_iter().find(|change| change.revision == revision);
-            if let Some(change) = own {
-                changes = watch::objects(&change);
+    /// Replaces all objects. Only the difference goes into the log, so that a large document does not cost its size each time.
+    async fn put_document(&self, pending: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
+        let (head, mut now) = (pending.head, pending.now.clone());
+        let wanted = document::decode(pending.body, document::format(&head.headers)?)?;
+        let expected = pending.condition.expected(now.revision)?;
+        let wanted =
+            document::keep_names(self.with_secrets(head, wanted, &now.entries)?, &now.entries);
+        for attempt in 0..ATTEMPTS_MAX {
+            let difference = Difference::new(&now.entries, &wanted);
+            let checked =
+                self.check_direct(head, &now.entries, difference, &Strict::Whole(&wanted)).await?;
+            check(expected, now.revision)?;
+            if dry_run(head) {
+                return Ok(self.dry_run_outcome(checked, &now));
             }
-        }
-        Done { applied, changes, warnings: Vec::new(), before: None, restore: None }
-    }
-
-    async fn put_document(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
-        let PendingWrite { head, body, now, .. } = asked;
-        let wanted = document::decode(body, document::format(&head.headers)?)?;
-        let expected = asked.condition.expected(now.revision)?;
-        let wanted = document::keep_names(
-            self.with_secrets(asked.head, wanted, &now.entries)?,
-            &now.entries,
-        );
-        let checked =
-            self.checked(Difference::new(&now.entries, &wanted), &Strict::Whole(&wanted)).await?;
-        self.put(asked, wanted, expected, checked).await
-    }
-
-    /// Replaces the document. What it has already does not go into the log again: a large document that is put once more, as
-    /// it is, would cost its size each time.
-    async fn put(
-        &self,
-        asked: &PendingWrite<'_>,
-        wanted: Desired,
-        expected: Expected,
-        checked: Checked,
-    ) -> Result<WriteOutcome, Problem> {
-        let before = asked.now.revision;
-        if dry_run(asked.head) {
-            check(expected, before)?;
-            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
-        }
-        check(expected, before)?;
-        if before.0 > 0 {
+            let exists = now.revision.0 > 0;
             // With a key, that nothing was to be done must be remembered, too.
-            if checked.difference.is_empty() && asked.idempotency.is_none() {
-                return Ok(WriteOutcome::done(self.unchanged(), checked, before));
+            if exists && checked.difference.is_empty() && pending.idempotency.is_none() {
+                return Ok(WriteOutcome::done(self.unchanged(), checked, now.revision));
             }
-            let operation = patch_of(&checked.difference, Expected::still(before));
-            let applied = self.propose(asked, operation).await?;
+            // The whole document cannot lose against other writers, but would drop the entries that describe sets.
+            let has_sets = pontoon_sets::all(&now.entries).next().is_some();
+            let operation = if has_sets || (exists && attempt == 0) {
+                patch_of(&checked, Expected::still(now.revision))
+            } else {
+                Operation::Put(PutDocument {
+                    provider: PROVIDER.to_owned(),
+                    entries: wanted
+                        .iter()
+                        .map(|(key, it)| (key.clone(), it.clone().into()))
+                        .collect(),
+                    expected,
+                    fence: None,
+                })
+            };
+            let applied = self.propose(pending, operation).await?;
             let others_wrote = matches!(applied.reply, Reply::Conflict { .. });
             if !others_wrote || !matches!(expected, Expected::Any | Expected::Present) {
-                return Ok(WriteOutcome::done(accepted(applied)?, checked, before));
+                return Ok(WriteOutcome::done(accepted(applied)?, checked, now.revision));
             }
+            now = self.newest().await?;
         }
-        let put = PutDocument {
-            provider: PROVIDER.to_owned(),
-            entries: wanted.into_iter().map(|(key, bytes)| (key, bytes.into())).collect(),
-            expected,
-            fence: None,
-        };
-        let applied = accepted(self.propose(asked, Operation::Put(put)).await?)?;
-        Ok(WriteOutcome::done(applied, checked, before))
+        Err(Problem::busy("writes"))
     }
 
     /// Between reading and storing nobody else may have written: then it is done again with what is there now.
-    async fn patch_document(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
-        document::check_patch(&asked.head.headers)?;
-        let patch = document::patch(asked.body)?;
-        let mut now = asked.now.clone();
+    async fn patch_document(&self, pending: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
+        document::check_patch(&pending.head.headers)?;
+        let patch = document::patch(pending.body)?;
+        let mut now = pending.now.clone();
         for _ in 0..ATTEMPTS_MAX {
-            check(asked.condition.expected(now.revision)?, now.revision)?;
+            check(pending.condition.expected(now.revision)?, now.revision)?;
             let wanted = document::patched(&now.entries, &patch)?;
             let wanted = document::keep_names(
-                self.with_secrets(asked.head, wanted, &now.entries)?,
+                self.with_secrets(pending.head, wanted, &now.entries)?,
                 &now.entries,
             );
+            let difference = Difference::new(&now.entries, &wanted);
             let checked =
-                self.checked(Difference::new(&now.entries, &wanted), &Strict::Changed).await?;
-            if dry_run(asked.head) {
-                return Ok(WriteOutcome::DryRun(checked, now));
+                self.check_direct(pending.head, &now.entries, difference, &Strict::Changed).await?;
+            if dry_run(pending.head) {
+                return Ok(self.dry_run_outcome(checked, &now));
             }
             // With a key, that nothing was to be done must be remembered, too.
-            if checked.difference.is_empty() && asked.idempotency.is_none() {
+            if checked.difference.is_empty() && pending.idempotency.is_none() {
                 return Ok(WriteOutcome::done(self.unchanged(), checked, now.revision));
             }
-            let operation = patch_of(&checked.difference, Expected::still(now.revision));
-            let applied = self.propose(asked, operation).await?;
+            let operation = patch_of(&checked, Expected::still(now.revision));
+            let applied = self.propose(pending, operation).await?;
             if !matches!(applied.reply, Reply::Conflict { .. }) {
                 return Ok(WriteOutcome::done(accepted(applied)?, checked, now.revision));
             }
@@ -317,91 +277,81 @@ impl ApiState {
 
     async fn put_object(
         &self,
-        asked: &PendingWrite<'_>,
+        pending: &PendingWrite<'_>,
         object: &Object,
     ) -> Result<WriteOutcome, Problem> {
-        let set = object.decode(asked.body, document::format(&asked.head.headers)?)?;
-        let set = self.with_secrets(asked.head, set, &asked.now.entries)?;
-        let current = revision_of(&asked.now, object);
-        let expected = asked.condition.expected(current)?;
-        let difference = Difference::of_objects(&asked.now.entries, &set, &[]);
-        let checked = self.checked(difference, &Strict::Changed).await?;
-        if dry_run(asked.head) {
+        let set = object.decode(pending.body, document::format(&pending.head.headers)?)?;
+        let set = self.with_secrets(pending.head, set, &pending.now.entries)?;
+        let current = revision_of(&pending.now, object);
+        let expected = pending.condition.expected(current)?;
+        let difference = Difference::of_objects(&pending.now.entries, &set, &[]);
+        let checked = self
+            .check_direct(pending.head, &pending.now.entries, difference, &Strict::Changed)
+            .await?;
+        if dry_run(pending.head) {
             check(expected, current)?;
-            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
+            return Ok(self.dry_run_outcome(checked, &pending.now));
         }
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
             set: set.into_iter().map(|(key, bytes)| (key, bytes.into(), expected)).collect(),
-            expected_document: asked.expected_document,
+            expected_document: pending.expected_document,
             ..PatchDocument::default()
         };
-        let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
+        let applied = accepted(self.propose(pending, with_metadata(patch, &checked)).await?)?;
         Ok(WriteOutcome::done(applied, checked, current))
     }
 
     async fn delete_object(
         &self,
-        asked: &PendingWrite<'_>,
+        pending: &PendingWrite<'_>,
         object: &Object,
     ) -> Result<WriteOutcome, Problem> {
-        let current = revision_of(&asked.now, object);
-        let expected = asked.condition.expected(current)?;
-        if current.0 == 0 && asked.idempotency.is_none() {
+        let current = revision_of(&pending.now, object);
+        let expected = pending.condition.expected(current)?;
+        if current.0 == 0 && pending.idempotency.is_none() {
             return Err(missing(object));
         }
         let unwanted = std::slice::from_ref(&object.key);
-        let difference = Difference::of_objects(&asked.now.entries, &Desired::new(), unwanted);
-        let checked = self.checked(difference, &Strict::Changed).await?;
-        if dry_run(asked.head) {
+        let difference = Difference::of_objects(&pending.now.entries, &Desired::new(), unwanted);
+        let checked = self
+            .check_direct(pending.head, &pending.now.entries, difference, &Strict::Changed)
+            .await?;
+        if dry_run(pending.head) {
             check(expected, current)?;
-            return Ok(WriteOutcome::DryRun(checked, asked.now.clone()));
+            return Ok(self.dry_run_outcome(checked, &pending.now));
         }
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
             delete: vec![(object.key.clone(), expected)],
-            expected_document: asked.expected_document,
+            expected_document: pending.expected_document,
             ..PatchDocument::default()
         };
-        let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
+        let applied = accepted(self.propose(pending, with_metadata(patch, &checked)).await?)?;
         Ok(WriteOutcome::done(applied, checked, current))
     }
 
-    /// Going back is not refused for mistakes: what was in force may be put in force again.
-    async fn rollback(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
-        let revision = number(asked.head, "revision")?.map(Revision);
-        let revision = revision.ok_or_else(|| Problem::bad_request("`revision` is missing"))?;
-        let expected = asked.condition.expected(asked.now.revision)?;
-        let replica = self.replica();
-        if revision > replica.documents().revision {
-            return Err(Problem::not_found(format!("there is no revision {revision} yet")));
-        }
-        if replica.has_skipped(revision) {
-            return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
-        }
-        let then = replica
-            .document_at(PROVIDER, revision)
-            .map_err(|compacted| watch::gone(compacted.floor))?;
-        let wanted = unchanged(&then);
-        let checked =
-            self.checked(Difference::new(&asked.now.entries, &wanted), &Strict::Nothing).await?;
-        self.put(asked, wanted, expected, checked).await
-    }
-
     /// Replaces the documents of all providers; there is no revision of all of them to expect, and no trying.
-    async fn restore(&self, asked: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
-        if asked.condition != Condition::None {
+    async fn restore(&self, pending: &PendingWrite<'_>) -> Result<WriteOutcome, Problem> {
+        if pending.condition != Condition::None {
             return Err(Problem::bad_request("restoring supports no conditions"));
         }
-        let file = asked.spooled.ok_or_else(parts::interrupted)?;
-        if dry_run(asked.head) {
-            return self.preview_restore(file).await.map(WriteOutcome::DryRunRestore);
+        let file = pending.spooled.ok_or_else(parts::interrupted)?;
+        if dry_run(pending.head) {
+            let result = WriteResult {
+                restore: Some(Box::new(self.preview_restore(file).await?)),
+                needs_force: Some(!self.has_only_provided().await?),
+                ..WriteResult::default()
+            };
+            return Ok(WriteOutcome { result, applied: None, before: None });
         }
-        let force = asked.head.query.get("force") == Some("true");
+        let force = pending.head.query.get("force") == Some("true");
         let author =
-            RestoreAuthor { name: &asked.head.author, idempotency: asked.idempotency.clone() };
+            RestoreAuthor { name: &pending.head.author, idempotency: pending.idempotency.clone() };
         let (applied, changes) = self.restore_backup(file, force, author).await?;
-        Ok(WriteOutcome::Done(Done { restore: Some(changes), ..self.replay(applied) }))
+        let mut outcome = self.replay(applied);
+        outcome.result.restore = Some(Box::new(changes));
+        Ok(outcome)
     }
 
     /// The document as it is now, anywhere.
@@ -425,12 +375,40 @@ impl ApiState {
         documents.documents.get(PROVIDER).cloned().unwrap_or_default()
     }
 
-    /// What a write changes, if its objects will work.
-    async fn checked(
+    /// Checks a write that belongs to no set. It may change the objects of sets, so that an emergency needs no pipeline.
+    async fn check_direct(
         &self,
+        head: &RequestHead,
+        stored: &Stored,
         difference: Difference,
         strict: &Strict<'_>,
     ) -> Result<Checked, Problem> {
+        let change = ProposedChange {
+            head,
+            set: None,
+            stored,
+            difference: &difference,
+            transferred: &[],
+            probes: &[],
+        };
+        let mut warnings = self.check_change(&change, strict).await?;
+        warnings.extend(difference.set.keys().chain(&difference.deleted).filter_map(|key| {
+            let (path, set) = (document::path_of(key), pontoon_sets::owner(stored, key)?);
+            Some(format!("{path} belongs to the set `{set}`, whose next apply undoes this"))
+        }));
+        let metadata = edits::release(stored, difference.created.iter().chain(&difference.deleted));
+        Ok(Checked { difference, metadata, transferred: Vec::new(), warnings })
+    }
+
+    /// Every write passes here. Returns its warnings, if the caller may make it and its objects will work.
+    async fn check_change(
+        &self,
+        change: &ProposedChange<'_>,
+        strict: &Strict<'_>,
+    ) -> Result<Vec<String>, Problem> {
+        self.permit(change)?;
+        let difference = change.difference;
+        let templates = secrets::reject_templates(&self.masker(None), &difference.set)?;
         let mut keys: Vec<String> = difference.set.keys().cloned().collect();
         if let Strict::Whole(wanted) = strict {
             let routers = wanted.keys().filter(|key| key.starts_with("http/routers/"));
@@ -456,7 +434,8 @@ impl ApiState {
                 }
             }
         }
-        Ok(Checked { difference, warnings: verdict.warnings })
+        verdict.warnings.extend(templates);
+        Ok(verdict.warnings)
     }
 
     /// The verdict on a document that replaces the one that is there.
@@ -482,9 +461,9 @@ impl ApiState {
             sources.insert(PROVIDER.into(), document.clone());
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
             let named = named_files(&document, &keys);
-            let told: HashSet<&str> = named.iter().map(|fault| fault.key.as_str()).collect();
+            let reported: HashSet<&str> = named.iter().map(|fault| fault.key.as_str()).collect();
             let mut verdict = judge(&sources, &settings, &now.compiled, PROVIDER, &keys);
-            verdict.faults.retain(|fault| !told.contains(fault.key.as_str()));
+            verdict.faults.retain(|fault| !reported.contains(fault.key.as_str()));
             verdict.faults.extend(named);
             for fault in &mut verdict.faults {
                 fault.reason = redact_in_text(&fault.reason).into_owned().into();
@@ -502,64 +481,11 @@ impl ApiState {
 
     async fn propose(
         &self,
-        asked: &PendingWrite<'_>,
+        pending: &PendingWrite<'_>,
         operation: Operation,
     ) -> Result<Applied, Problem> {
-        let (author, idempotency) = (asked.head.author.clone(), asked.idempotency.clone());
+        let (author, idempotency) = (pending.head.author.clone(), pending.idempotency.clone());
         Ok(self.replica().propose(Command { operation, author, idempotency }).await?)
-    }
-
-    /// The answer to a write that was carried out, once it is in force.
-    async fn written(
-        &self,
-        write: &Write,
-        head: &RequestHead,
-        done: &Done,
-    ) -> Result<Response, Problem> {
-        let Done { applied, changes, warnings, before, restore } = done;
-        let (revision, tag, created) = match applied.reply {
-            Reply::Stored { revision, created } => (revision, Some(revision), created),
-            Reply::Unchanged | Reply::Conflict { .. } | Reply::Refused { .. } => {
-                if let Write::DeleteObject(object) = write {
-                    return Err(missing(object));
-                }
-                (applied.revision, *before, false)
-            }
-        };
-        let body = json!({ "revision": revision, "term": applied.term, "changes": changes });
-        let mut body = self.with_progress(&head.query, revision, body).await;
-        let mut add = |name: &str, value: Value| {
-            if let Some(fields) = body.as_object_mut() {
-                fields.insert(name.to_owned(), value);
-            }
-        };
-        add("durable", json!(self.parts.store.cluster().is_some()));
-        if let Some(restore) = restore {
-            add("restore", restore.clone());
-        }
-        if !warnings.is_empty() {
-            add("warnings", json!(warnings));
-        }
-        let mut response = json_response(StatusCode::OK, &body);
-        let headers = response.headers_mut();
-        headers.insert("pontoon-revision", HeaderValue::from(revision.0));
-        headers.insert("pontoon-term", HeaderValue::from(applied.term));
-        match write {
-            Write::DeleteObject(_) => {
-                if head.query.get("wait").is_none() && warnings.is_empty() {
-                    headers.remove(header::CONTENT_TYPE);
-                    *response.status_mut() = StatusCode::NO_CONTENT;
-                    *response.body_mut() = pontoon_http::Body::Empty;
-                }
-                return Ok(response);
-            }
-            Write::PutObject(_) if created => *response.status_mut() = StatusCode::CREATED,
-            _ => {}
-        }
-        if let Some(tag) = tag {
-            response.headers_mut().insert(header::ETAG, etag(tag));
-        }
-        Ok(response)
     }
 }
 
@@ -580,9 +506,9 @@ fn accepted(applied: Applied) -> Result<Applied, Problem> {
     Err(problem.with("term", json!(applied.term)))
 }
 
-fn patch_of(difference: &Difference, expected_document: Expected) -> Operation {
-    let any = Expected::Any;
-    Operation::Patch(PatchDocument {
+fn patch_of(checked: &Checked, expected_document: Expected) -> Operation {
+    let (difference, any) = (&checked.difference, Expected::Any);
+    let patch = PatchDocument {
         provider: PROVIDER.to_owned(),
         set: difference
             .set
@@ -592,16 +518,23 @@ fn patch_of(difference: &Difference, expected_document: Expected) -> Operation {
         delete: difference.deleted.iter().map(|key| (key.clone(), any)).collect(),
         expected_document,
         fence: None,
-    })
+    };
+    with_metadata(patch, checked)
+}
+
+fn with_metadata(mut patch: PatchDocument, checked: &Checked) -> Operation {
+    for (key, value) in checked.metadata.clone() {
+        match value {
+            Some(value) => patch.set.push((key, value, Expected::Any)),
+            None => patch.delete.push((key, Expected::Any)),
+        }
+    }
+    Operation::Patch(patch)
 }
 
 fn missing(object: &Object) -> Problem {
     let path = document::path_of(&object.key);
     Problem::not_found(format!("there is no {path}"))
-}
-
-fn unchanged(stored: &Stored) -> Desired {
-    stored.iter().map(|(key, entry)| (key.to_string(), entry.bytes.to_bytes())).collect()
 }
 
 fn revision_of(document: &Document, object: &Object) -> Revision {
@@ -610,15 +543,4 @@ fn revision_of(document: &Document, object: &Object) -> Revision {
 
 fn dry_run(head: &RequestHead) -> bool {
     head.query.get("dryRun") == Some("true")
-}
-
-/// What a dry run answers.
-fn dry_run_response(checked: &Checked, now: &Document, is_durable: bool) -> Response {
-    let body = json!({
-        "dryRun": true,
-        "durable": is_durable,
-        "changes": Changes::of_write(&now.entries, &checked.difference),
-        "warnings": checked.warnings,
-    });
-    json_response(StatusCode::OK, &body)
 }

@@ -1,0 +1,35 @@
+//! Changes that a watch has rolled back, or has found to fail.
+
+use pontoon_base::clock;
+use pontoon_cluster::PEOPLE;
+use pontoon_sets::watch::{WatchReport, WatchState, reports};
+
+use super::finding::{Finding, Severity};
+use crate::ControlPlane;
+
+/// Unless the set is applied again first.
+const LISTED_MS: u64 = 24 * 3600 * 1000;
+
+pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
+    let document = plane.store.document(PEOPLE).unwrap_or_default();
+    let is_recent = |it: &&WatchReport| clock::now_ms().saturating_sub(it.started_ms) < LISTED_MS;
+    let reports = reports(&document.entries);
+    reports.iter().filter(|it| it.state.has_failed()).filter(is_recent).map(finding).collect()
+}
+
+fn finding(report: &WatchReport) -> Finding {
+    let WatchReport { set, revision, reason, .. } = report;
+    let evidence = report.evidence.first().map(ToString::to_string).unwrap_or_default();
+    if report.state == WatchState::RolledBack {
+        return Finding::new(Severity::Warn, "sets", set, "change_rolled_back").with_text(
+            format!("A change of the set {set} was rolled back"),
+            format!("With revision {revision}, {evidence}."),
+            "Correct its files, and apply them again.".to_owned(),
+        );
+    }
+    Finding::new(Severity::Bad, "sets", set, "rollback_proposed").with_text(
+        format!("A change of the set {set} fails, and needs a decision"),
+        format!("With revision {revision}, {evidence}. It is still active, because {reason}."),
+        format!("Apply a correction, or run `{}`.", report.rollback_command()),
+    )
+}

@@ -1,0 +1,81 @@
+//! Lists the named sets, their objects and their watches.
+
+use http::StatusCode;
+use pontoon_cluster::{PEOPLE, Revision};
+use pontoon_feature::api::problem::Problem;
+use pontoon_http::Response;
+use pontoon_sets::watch::{WatchReport, find_report, reports};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::document::{Stored, path_of};
+use super::history::timestamp;
+use super::json_response;
+use super::parts::{ApiState, PathValues};
+
+/// The objects that one `pontoon apply` manages.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct NamedSet {
+    name: String,
+    /// When it was last applied or rolled back, and by whom.
+    revision: Revision,
+    time: Option<String>,
+    author: String,
+    /// Paths, such as `http.routers.shop`.
+    objects: Vec<String>,
+    /// Those that were written outside the set since. The next apply overwrites them.
+    edited: Vec<String>,
+    /// The running watches, and those that have ended since it was last applied; newest first.
+    watches: Vec<WatchReport>,
+}
+
+impl NamedSet {
+    fn read(stored: &Stored, name: &str, watches: &[WatchReport]) -> Option<Self> {
+        let (revision, write) = pontoon_sets::last_write(stored, name)?;
+        let keys: Vec<&str> = pontoon_sets::objects(stored, name).collect();
+        let is_edited = |key: &&str| stored.get(*key).is_some_and(|it| it.revision > revision);
+        Some(Self {
+            name: name.to_owned(),
+            revision,
+            time: timestamp(write.time_ms),
+            author: write.author,
+            objects: keys.iter().copied().map(path_of).collect(),
+            edited: keys.into_iter().filter(is_edited).map(path_of).collect(),
+            watches: watches.iter().filter(|watch| watch.set == name).cloned().collect(),
+        })
+    }
+}
+
+/// These read this peer's copy, so they work without a quorum. They block.
+impl ApiState {
+    pub(super) fn list_sets(&self) -> Response {
+        let document = self.replica().document(PEOPLE).unwrap_or_default();
+        let (stored, watches) = (&document.entries, reports(&document.entries));
+        let sets =
+            pontoon_sets::all(stored).filter_map(|name| NamedSet::read(stored, name, &watches));
+        json_response(StatusCode::OK, &sets.collect::<Vec<_>>())
+    }
+
+    pub(super) fn read_set(&self, name: &str) -> Result<Response, Problem> {
+        let document = self.replica().document(PEOPLE).unwrap_or_default();
+        let set = NamedSet::read(&document.entries, name, &reports(&document.entries));
+        Ok(json_response(StatusCode::OK, &set.ok_or_else(|| unknown_set(name))?))
+    }
+
+    pub(super) fn read_watch(&self, values: &PathValues) -> Result<Response, Problem> {
+        let revision = values.raw(1).parse().map(Revision);
+        let revision =
+            revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
+        let report = find_report(self.replica(), &values.text(0), revision);
+        let missing =
+            || Problem::not_found(format!("this set has no watch of revision {revision}"));
+        Ok(json_response(StatusCode::OK, &report.ok_or_else(missing)?))
+    }
+}
+
+pub(super) fn unknown_set(name: &str) -> Problem {
+    Problem::not_found(format!(
+        "there is no set `{}`: see `pontoon sets list`",
+        name.escape_debug()
+    ))
+}

@@ -1,0 +1,148 @@
+//! The outcome of a write of the document, and its response.
+
+use http::{HeaderValue, StatusCode, header};
+use pontoon_backup::Preview;
+use pontoon_cluster::{Applied, Document, PEOPLE, Reply, Revision};
+use pontoon_feature::api::WriteProgress;
+use pontoon_feature::api::problem::Problem;
+use pontoon_http::Response;
+use pontoon_sets::watch::{find_report, unresolved};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Checked, missing};
+use crate::changes::{self, Changes, ObjectChange};
+use crate::condition::etag;
+use crate::document::Write;
+use crate::json_response;
+use crate::parts::{ApiState, RequestHead};
+
+/// What a write has changed, or what it would change.
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WriteResult {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) dry_run: Option<bool>,
+    #[serde(flatten)]
+    pub(super) progress: Option<WriteProgress>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) term: Option<u64>,
+    /// A dry run also has each object before and after.
+    pub(super) changes: Vec<ObjectChange>,
+    /// False without a cluster: the change ends with the process.
+    pub(super) durable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) warnings: Option<Vec<String>>,
+    /// The revision whose watch decides on this write. If nothing has changed, it is that of an earlier write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) watch: Option<Revision>,
+    /// Of a restore: all that it changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) restore: Option<Box<Preview>>,
+    /// Of the dry run of a restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) needs_force: Option<bool>,
+}
+
+pub(super) struct WriteOutcome {
+    pub(super) result: WriteResult,
+    /// `None` for a dry run.
+    pub(super) applied: Option<Applied>,
+    /// The revision that its subject had before, if that is known.
+    pub(super) before: Option<Revision>,
+}
+
+impl WriteOutcome {
+    pub(super) fn done(applied: Applied, checked: Checked, before: Revision) -> Self {
+        let result = WriteResult {
+            changes: changes::of_difference(&checked.difference, &checked.transferred),
+            warnings: Some(checked.warnings).filter(|warnings| !warnings.is_empty()),
+            ..WriteResult::default()
+        };
+        Self { result, applied: Some(applied), before: Some(before) }
+    }
+}
+
+impl ApiState {
+    /// Secrets are hidden from every role, because a diff ends up in the logs of pipelines.
+    pub(super) fn dry_run_outcome(&self, checked: Checked, now: &Document) -> WriteOutcome {
+        let result = WriteResult {
+            changes: Changes::of_write(
+                self.masker(None),
+                &now.entries,
+                &checked.difference,
+                &checked.transferred,
+            ),
+            warnings: Some(checked.warnings),
+            ..WriteResult::default()
+        };
+        WriteOutcome { result, applied: None, before: None }
+    }
+
+    /// The outcome of an earlier write, with its changes for as long as the history has them.
+    pub(super) fn replay(&self, applied: Applied) -> WriteOutcome {
+        let mut result = WriteResult::default();
+        if let Reply::Stored { revision, .. } = applied.reply {
+            let before = Revision(revision.0.saturating_sub(1));
+            let since = self.replica().changes_since(PEOPLE, before).unwrap_or_default();
+            if let Some(change) = since.iter().find(|change| change.revision == revision) {
+                result.changes = changes::listed(change).collect();
+            }
+        }
+        WriteOutcome { result, applied: Some(applied), before: None }
+    }
+
+    /// Responds once the write is active.
+    pub(super) async fn respond_to_write(
+        &self,
+        write: &Write,
+        head: &RequestHead,
+        WriteOutcome { mut result, applied, before }: WriteOutcome,
+    ) -> Result<Response, Problem> {
+        result.durable = self.parts.store.cluster().is_some();
+        let Some(applied) = applied else {
+            result.dry_run = Some(true);
+            return Ok(json_response(StatusCode::OK, &result));
+        };
+        let (revision, tag, created) = match applied.reply {
+            Reply::Stored { revision, created } => (revision, Some(revision), created),
+            Reply::Unchanged | Reply::Conflict { .. } | Reply::Refused { .. } => {
+                if let Write::DeleteObject(object) = write {
+                    return Err(missing(object));
+                }
+                (applied.revision, before, false)
+            }
+        };
+        if let (Write::ApplySet(set), Some(_)) = (write, head.query.get("watch")) {
+            result.watch = self.deciding_watch(set, revision);
+        }
+        result.term = Some(applied.term);
+        result.progress = Some(self.write_progress(&head.query, revision).await);
+        let mut response = json_response(StatusCode::OK, &result);
+        let headers = response.headers_mut();
+        headers.insert("pontoon-revision", HeaderValue::from(revision.0));
+        headers.insert("pontoon-term", HeaderValue::from(applied.term));
+        match write {
+            Write::DeleteObject(_) => {
+                if head.query.get("wait").is_none() && result.warnings.is_none() {
+                    headers.remove(header::CONTENT_TYPE);
+                    *response.status_mut() = StatusCode::NO_CONTENT;
+                    *response.body_mut() = pontoon_http::Body::Empty;
+                }
+                return Ok(response);
+            }
+            Write::PutObject(_) if created => *response.status_mut() = StatusCode::CREATED,
+            _ => {}
+        }
+        if let Some(tag) = tag {
+            response.headers_mut().insert(header::ETAG, etag(tag));
+        }
+        Ok(response)
+    }
+
+    /// A repeated command changes nothing, and gets the verdict on its first attempt.
+    fn deciding_watch(&self, set: &str, revision: Revision) -> Option<Revision> {
+        let own = find_report(self.replica(), set, revision).map(|report| report.revision);
+        own.or_else(|| unresolved(&self.replica().document(PEOPLE)?.entries, set))
+    }
+}
