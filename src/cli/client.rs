@@ -21,6 +21,10 @@ use crate::app::socket::Socket;
 const USUAL_ADDRESS: &str = "http://127.0.0.1:8080";
 /// Longest wait for the next byte; a watch sends a comment more often than this.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
+/// A call with this header is repeated while the cluster elects a leader.
+pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
+const RETRIES_MAX: usize = 4;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Mistakes that are told one by one.
 const MISTAKES_MAX: usize = 50;
 
@@ -56,7 +60,7 @@ impl Api {
     /// Makes the call; an answer that is an error becomes one.
     pub(super) fn call(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
         let client = self.client()?;
-        let answer = client.send(call).map_err(|error| match &client.socket {
+        let answer = send_with_retries(&client, call).map_err(|error| match &client.socket {
             Some(socket) => error.context(format!("querying process {}", socket.pid)),
             None => self.unreached(&error),
         })?;
@@ -160,6 +164,20 @@ impl Api {
         }
         Ok(std::env::var("PONTOON_TOKEN").ok().filter(|token| !token.is_empty()))
     }
+}
+
+fn send_with_retries(client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
+    if call.headers.iter().any(|(name, _)| *name == IDEMPOTENCY_KEY) {
+        for _ in 0..RETRIES_MAX {
+            let response = client.send(call)?;
+            if !matches!(response.status, 503 | 504) {
+                return Ok(response);
+            }
+            #[expect(clippy::disallowed_methods, reason = "a command has no runtime to block")]
+            std::thread::sleep(RETRY_DELAY);
+        }
+    }
+    client.send(call)
 }
 
 /// Goes to standard error, once for each change of `names`: a command may make several requests.

@@ -1,13 +1,16 @@
 //! `pontoon config`: reads and changes the document of the provider `cluster` through any peer.
 
+pub(super) mod diff;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use pontoon_api::OBJECT_KINDS;
-use pontoon_config::decode::nearest;
+use pontoon_config::decode::{self, Root, nearest};
 use pontoon_config::encoding::read_text;
+use pontoon_config::node::{Document, Format};
 use serde_json::Value;
 
 use super::call::{Answer, Call};
@@ -17,13 +20,14 @@ use super::output;
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
   pontoon config get http/routers/shop            one object
-  pontoon config put routes.yaml                  replace the whole document
+  pontoon config put routes.yaml                  replace the whole document, sets included
   pontoon config put shop.yaml http/routers/shop  write one object
   pontoon config diff routes.yaml                 what `put` would change
-  pontoon config patch change.json                JSON merge patch: null deletes
+  pontoon config patch change.yaml                merge patch: null deletes
   pontoon config history                          who changed what, and when
-  pontoon config rollback 42                      restore revision 42
+  pontoon config rollback 42                      restore what revision 42 belongs to
 
+To add a site, or to use templates and several files, see `pontoon apply`.
 Pass a token with --token, --token-file or PONTOON_TOKEN; `pontoon token NAME` generates one.";
 
 #[derive(Args)]
@@ -34,7 +38,7 @@ pub(super) struct Arguments {
 }
 
 #[derive(Args)]
-struct Write {
+pub(super) struct Write {
     #[command(flatten)]
     api: Api,
     /// Write only if the document or object is still at this revision
@@ -71,9 +75,9 @@ enum Command {
         #[command(flatten)]
         write: Write,
     },
-    /// Apply a JSON merge patch (RFC 7396) to the document
+    /// Apply a merge patch (RFC 7396) to the document
     Patch {
-        /// File with the patch
+        /// File with the patch, in YAML, JSON or TOML
         file: PathBuf,
         #[command(flatten)]
         write: Write,
@@ -106,10 +110,16 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Roll back to an earlier revision
+    /// Restore the set that a revision belongs to, or the objects outside sets; refuses revisions of providers
     Rollback {
         /// Revision to restore
         revision: u64,
+        /// Restore this set as it was at that revision, whatever the revision belongs to
+        #[arg(long, value_name = "NAME", value_parser = super::sets::name)]
+        set: Option<String>,
+        /// Restore the whole document as it was at that revision; deletes all objects and sets that were added since
+        #[arg(long, conflicts_with = "set")]
+        all: bool,
         #[command(flatten)]
         write: Write,
     },
@@ -134,11 +144,12 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let mut call = Call::new("PUT", place(path.as_deref()));
             call.body = read(file)?;
             call.headers.push(("Content-Type", media_type(file).to_owned()));
-            write.send(call)
+            note_deletions(&show_written(write.call(call)?)?);
+            Ok(ExitCode::SUCCESS)
         }
         Command::Patch { file, write } => {
             let mut call = Call::new("PATCH", "/api/config");
-            call.body = read(file)?;
+            call.body = read_as_json(file)?;
             call.headers.push(("Content-Type", "application/merge-patch+json".to_owned()));
             write.send(call)
         }
@@ -148,7 +159,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 output::line(&format!("- {}", segments(path).join(".")));
                 return Ok(ExitCode::SUCCESS);
             }
-            show_written(answer)
+            show_written(answer).map(|_| ExitCode::SUCCESS)
         }
         Command::Diff { file, path, api } => {
             Ok(diff(file, path.as_deref(), api).unwrap_or_else(|error| {
@@ -166,20 +177,26 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                     .as_array()
                     .into_iter()
                     .flatten()
-                    .for_each(|change| output::line(&told(change)));
+                    .for_each(|change| output::line(&history_line(change)));
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Rollback { revision, write } => {
-            write.send(Call::new("POST", format!("/api/config/rollback?revision={revision}")))
+        Command::Rollback { revision, set, all, write } => {
+            let scope = match set {
+                Some(set) => format!("&set={set}"),
+                None if *all => "&source=cluster".to_owned(),
+                None => String::new(),
+            };
+            write
+                .send(Call::new("POST", format!("/api/config/rollback?revision={revision}{scope}")))
         }
         Command::Watch { from, api } => watch(*from, api),
     }
 }
 
 impl Write {
-    fn send(&self, call: Call<'_>) -> anyhow::Result<ExitCode> {
-        show_written(self.call(call)?)
+    pub(super) fn send(&self, call: Call<'_>) -> anyhow::Result<ExitCode> {
+        show_written(self.call(call)?).map(|_| ExitCode::SUCCESS)
     }
 
     fn call(&self, mut call: Call<'_>) -> anyhow::Result<Answer> {
@@ -202,9 +219,11 @@ impl Write {
     }
 }
 
-fn show_written(answer: Answer) -> anyhow::Result<ExitCode> {
+/// Prints the response to a write, and returns its body.
+fn show_written(answer: Answer) -> anyhow::Result<Value> {
     let tagged = answer.revision;
-    let answer = &parsed(answer)?;
+    let body = parsed(answer)?;
+    let answer = &body;
     show_changes(answer);
     // Where nothing was changed the log has moved on, and the revision that `--if-match` takes has not.
     if let Some(revision) = tagged.or(answer["revision"].as_u64()) {
@@ -214,7 +233,23 @@ fn show_written(answer: Answer) -> anyhow::Result<ExitCode> {
         let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
         output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(body)
+}
+
+/// On standard error, because scripts discard the output, and replacing the document deletes what others have added.
+fn note_deletions(response: &Value) {
+    let changes = response["changes"].as_array().into_iter().flatten();
+    let deleted: Vec<_> = changes.filter(|change| change["change"] == "deleted").collect();
+    let verb = if response["dryRun"] == true { "would delete" } else { "deleted" };
+    for change in &deleted {
+        output::note(&format!("{verb} {}", output::member(change, "path")));
+    }
+    if let Some(revision) = response["revision"].as_u64().filter(|_| !deleted.is_empty()) {
+        output::note(&format!(
+            "`config put` replaces the whole document; `pontoon apply` adds a site. To undo: pontoon config rollback {} --all",
+            revision.saturating_sub(1)
+        ));
+    }
 }
 
 fn diff(file: &Path, path: Option<&str>, api: &Api) -> anyhow::Result<ExitCode> {
@@ -223,8 +258,7 @@ fn diff(file: &Path, path: Option<&str>, api: &Api) -> anyhow::Result<ExitCode> 
     call.headers.push(("Content-Type", media_type(file).to_owned()));
     let answer = &api.json(&call)?;
     show_changes(answer);
-    let none = answer["changes"].as_array().is_none_or(Vec::is_empty);
-    Ok(if none { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if diff::is_empty(answer) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
@@ -247,32 +281,32 @@ fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
     anyhow::bail!("the peer ended the watch")
 }
 
-/// One line for each object.
 fn show_changes(answer: &Value) {
-    for change in answer["changes"].as_array().into_iter().flatten() {
-        let sign = match change["change"].as_str() {
-            Some("created") => '+',
-            Some("deleted") => '-',
-            _ => '~',
-        };
-        output::line(&format!("{sign} {}", change["path"].as_str().unwrap_or_default()));
-    }
+    diff::print(answer);
     for warning in answer["warnings"].as_array().into_iter().flatten() {
-        output::line(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+        output::line(&format!(
+            "warning: {}",
+            output::one_line(warning.as_str().unwrap_or_default())
+        ));
     }
 }
 
-/// A change of the history as one line.
-fn told(change: &Value) -> String {
-    let text = |value: &Value, name: &str| value[name].as_str().unwrap_or("-").to_owned();
+fn history_line(change: &Value) -> String {
     let objects = change["objects"].as_array().into_iter().flatten();
     let objects: Vec<String> = objects
-        .map(|object| format!("{} {}", text(object, "change"), text(object, "path")))
+        .map(|object| {
+            format!("{} {}", output::member(object, "change"), output::member(object, "path"))
+        })
         .collect();
-    let is_written = change["source"].as_str().is_none_or(|source| source == "cluster");
-    let (time, author) =
-        (text(change, "time"), text(change, if is_written { "author" } else { "source" }));
-    format!("{:>8}  {time}  {author:<16}  {}", change["revision"].to_string(), objects.join(", "))
+    let has_author = change["source"] != "members" && change["author"] != "";
+    let author = output::member(change, if has_author { "author" } else { "source" });
+    let set = match (change["set"].as_str(), change["rolledBack"].as_u64()) {
+        (Some(set), Some(revision)) => format!("set {set}, rollback of {revision}: "),
+        (Some(set), None) => format!("set {set}: "),
+        (None, _) => String::new(),
+    };
+    let (revision, time) = (change["revision"].to_string(), output::member(change, "time"));
+    format!("{revision:>8}  {time:<24}  {author:<16}  {set}{}", objects.join(", "))
 }
 
 /// The call's path: `http/routers/NAME`, or with dots between; what follows the kind is the name.
@@ -312,6 +346,18 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
         return Ok(text.into_bytes());
     }
     read_text(file).map(String::into_bytes).with_context(|| format!("reading {}", file.display()))
+}
+
+/// The API takes a merge patch only in JSON.
+fn read_as_json(file: &Path) -> anyhow::Result<Vec<u8>> {
+    let (bytes, format) = (read(file)?, Format::of(file).unwrap_or(Format::Yaml));
+    if matches!(format, Format::Json) || serde_json::from_slice::<Value>(&bytes).is_ok() {
+        return Ok(bytes);
+    }
+    let patch = Document::parse(&file.display().to_string(), str::from_utf8(&bytes)?, format)
+        .and_then(|document| decode::document::<Value>(&document, Root::Strict))
+        .map_err(|error| anyhow::anyhow!(error.line()))?;
+    Ok(patch.to_string().into_bytes())
 }
 
 #[cfg(test)]

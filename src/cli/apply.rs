@@ -1,0 +1,193 @@
+//! `pontoon apply`: writes files as a named set, and follows the cluster's watch of the change.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::value;
+use pontoon_sets::watch::{WatchReport, WatchState};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::call::Call;
+use super::check::Installation;
+use super::client::{Api, IDEMPOTENCY_KEY, escape};
+use super::config::diff;
+use super::{output, sets};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the command waits beyond the end of the watch, for an election or a restart of its peer.
+const GRACE: Duration = Duration::from_secs(30);
+
+const EXAMPLES: &str = "Examples:
+  pontoon apply --name shop shop.yml             add or update one site
+  pontoon apply --name sites sites/ --dry-run    show what would change
+  pontoon apply --name sites sites/ --watch 60s --probe https://shop.example.com/
+
+Objects of the set that the files no longer have are deleted. Nothing else is.
+
+Exit status:
+  0  applied, even if there was too little traffic to judge; with --dry-run: nothing would change
+  1  the watch has found failures, or was superseded; with --dry-run: something would change
+  2  an error";
+
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    /// Files and directories, read as by `pontoon check`: with templates, and the files that they name; `-` is standard input
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Name of the set that owns these objects
+    #[arg(long, value_parser = sets::name)]
+    name: String,
+    /// Validate, and print the changes with their values; secrets stay hidden
+    #[arg(long)]
+    dry_run: bool,
+    /// Move existing objects with the same names into this set, from other sets or from none
+    #[arg(long)]
+    take_over: bool,
+    /// Let the cluster roll the change back if the sites that it touches begin to fail within this time, such as `60s`
+    #[arg(long, value_name = "DURATION")]
+    watch: Option<value::Duration>,
+    /// URL that each peer requests from itself every second of the watch; can be repeated
+    #[arg(long, value_name = "URL", requires = "watch")]
+    probe: Vec<String>,
+    /// Apply nothing if reading the files gives warnings, such as for an unknown section
+    #[arg(long)]
+    strict: bool,
+    /// Wait until every reachable peer has applied the change
+    #[arg(long)]
+    wait_all: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    match arguments.apply() {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            output::error(&output::plain(&output::with_causes(&error)));
+            ExitCode::from(2)
+        }
+    }
+}
+
+impl Arguments {
+    fn apply(&self) -> anyhow::Result<bool> {
+        let (name, document) = (&self.name, self.read()?);
+        let mut call = Call::json("PUT", format!("/api/sets/{name}?{}", self.query()), &document);
+        call.headers.push((IDEMPOTENCY_KEY, format!("{:032x}", rand::random::<u128>())));
+        let response = &self.api.json(&call)?;
+        diff::print(response);
+        output::caveats(response);
+        if diff::is_empty(response) {
+            output::line(&format!("set {name}: no changes"));
+        } else if self.dry_run {
+            return Ok(false);
+        } else {
+            output::line(&format!("set {name}: applied as revision {}", response["revision"]));
+        }
+        let Some((revision, duration)) = response["watch"].as_u64().zip(self.watch) else {
+            return Ok(true);
+        };
+        output::note(&format!(
+            "watching revision {revision}; the cluster goes on if this command ends"
+        ));
+        let report = self.follow(revision, duration.into())?;
+        for line in sets::describe(&report) {
+            output::line(&output::one_line(&line));
+        }
+        Ok(matches!(report.state, WatchState::Passed | WatchState::Inconclusive))
+    }
+
+    /// Findings are printed without their lines, which may hold the secrets that templates have put there.
+    fn read(&self) -> anyhow::Result<Value> {
+        let Installation { files, findings, .. } = Installation::read(&self.paths);
+        for (severity, all) in [("error", &findings.errors), ("warning", &findings.warnings)] {
+            for finding in all {
+                output::note(&format!("{severity}: {}", output::one_line(&finding.line())));
+            }
+        }
+        ensure!(findings.errors.is_empty(), "the files have errors; nothing was applied");
+        ensure!(
+            !self.strict || findings.warnings.is_empty(),
+            "the files have warnings; nothing was applied"
+        );
+        let (mut document, objects) =
+            (serde_json::to_value(&files.configuration)?, files.configuration.entries());
+        for (section, content) in document.as_object_mut().into_iter().flatten() {
+            localize(section, "", content, &objects);
+        }
+        Ok(document)
+    }
+
+    fn query(&self) -> String {
+        let mut parameters = vec![format!("dryRun={}&takeOver={}", self.dry_run, self.take_over)];
+        parameters.extend(self.wait_all.then(|| "wait=all".to_owned()));
+        parameters.extend(self.watch.map(|it| format!("watch={}", escape(&it.to_string()))));
+        parameters.extend(self.probe.iter().map(|url| format!("probe={}", escape(url))));
+        parameters.join("&")
+    }
+
+    /// Polls until the watch has ended. Errors are retried, since the change may have broken the route to the API.
+    fn follow(&self, revision: u64, mut duration: Duration) -> anyhow::Result<WatchReport> {
+        let call = Call::new("GET", format!("/api/sets/{}/watches/{revision}", self.name));
+        let started = Instant::now();
+        loop {
+            let report =
+                self.api.json(&call).and_then(|it| Ok(serde_json::from_value::<WatchReport>(it)?));
+            let error = match report {
+                Ok(report) if report.state != WatchState::Running => return Ok(report),
+                Ok(report) => {
+                    duration = Duration::from_millis(report.duration_ms);
+                    anyhow::anyhow!("no leader has ended the watch")
+                }
+                Err(error) => error,
+            };
+            if started.elapsed() > duration + GRACE {
+                return Err(error).context(format!(
+                    "the verdict is unknown (`pontoon sets show {}` has it on any peer)",
+                    self.name
+                ));
+            }
+            #[expect(clippy::disallowed_methods, reason = "a command has no runtime to block")]
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+/// In these files, `NAME@file` means their own object if they have one, and that becomes `NAME@cluster`.
+fn localize(section: &str, option: &str, value: &mut Value, objects: &BTreeMap<String, Vec<u8>>) {
+    match value {
+        Value::Object(members) => {
+            for (name, member) in members {
+                localize(section, name, member, objects);
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                localize(section, option, item, objects);
+            }
+        }
+        Value::String(text) => {
+            let Some(name) = text.strip_suffix("@file") else { return };
+            let kind = match option {
+                "service" | "fallback" | "name" => format!("{section}/services"),
+                "middlewares" => format!("{section}/middlewares"),
+                "parentRefs" => format!("{section}/routers"),
+                "serversTransport" => format!("{section}/serversTransports"),
+                "options" => "tls/options".to_owned(),
+                _ => return,
+            };
+            if objects.contains_key(&entry_key(&kind, name)) {
+                *text = format!("{name}@cluster");
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}

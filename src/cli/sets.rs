@@ -1,0 +1,132 @@
+//! `pontoon sets`: lists and deletes what `pontoon apply` has written.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use pontoon_sets::watch::{Assessment, WatchReport, WatchState};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::call::Call;
+use super::client::Read;
+use super::{config, output};
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the sets, with the state of their last watch
+    List(Read),
+    /// Show the objects of a set, and the evidence of its watches
+    Show {
+        /// Name of the set
+        #[arg(value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        read: Read,
+    },
+    /// Delete a set with all of its objects
+    Delete {
+        /// Name of the set
+        #[arg(value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        write: config::Write,
+    },
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    match &arguments.command {
+        Command::List(read) => read.show("/api/sets", list)?,
+        Command::Show { name, read } => read.show(&format!("/api/sets/{name}"), show)?,
+        Command::Delete { name, write } => {
+            return write.send(Call::new("DELETE", format!("/api/sets/{name}")));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A valid name needs no escaping in a path.
+pub(super) fn name(text: &str) -> Result<String, pontoon_sets::InvalidName> {
+    pontoon_sets::check_name(text).map(|()| text.to_owned())
+}
+
+fn list(sets: &Value) -> anyhow::Result<Vec<String>> {
+    let mut rows =
+        vec![["NAME", "OBJECTS", "REVISION", "TIME", "AUTHOR", "WATCH"].map(String::from)];
+    for set in sets.as_array().into_iter().flatten() {
+        rows.push([
+            output::member(set, "name"),
+            set["objects"].as_array().map_or(0, Vec::len).to_string(),
+            set["revision"].to_string(),
+            output::member(set, "time"),
+            output::member(set, "author"),
+            watches(set)?.first().map_or("-", |watch| state_name(watch.state)).to_owned(),
+        ]);
+    }
+    if rows.len() == 1 {
+        return Ok(vec!["no sets: `pontoon apply --name NAME PATH` creates one".to_owned()]);
+    }
+    Ok(output::table(&rows))
+}
+
+fn show(set: &Value) -> anyhow::Result<Vec<String>> {
+    let [name, author, time] = ["name", "author", "time"].map(|it| output::member(set, it));
+    let mut lines =
+        vec![format!("set {name}: revision {}, by {author} at {time}", set["revision"])];
+    for object in set["objects"].as_array().into_iter().flatten() {
+        let is_edited = set["edited"].as_array().is_some_and(|edited| edited.contains(object));
+        let note = if is_edited { " (edited since)" } else { "" };
+        lines.push(format!("  {}{note}", object.as_str().unwrap_or_default()));
+    }
+    lines.extend(watches(set)?.iter().flat_map(describe));
+    Ok(lines)
+}
+
+fn watches(set: &Value) -> serde_json::Result<Vec<WatchReport>> {
+    Vec::deserialize(&set["watches"])
+}
+
+/// The verdict of a watch, its evidence, and what to do next.
+pub(super) fn describe(report: &WatchReport) -> Vec<String> {
+    let WatchReport { revision, state, reason, omitted, missing_peers, .. } = report;
+    let mut lines = vec![format!("revision {revision}: {}: {reason}", state_name(*state))];
+    for evidence in &report.evidence {
+        lines.push(format!("  {evidence}"));
+        let example =
+            evidence.example.as_ref().filter(|_| evidence.assessment != Assessment::Working);
+        lines.extend(example.map(|example| format!("    for example: {example}")));
+    }
+    if *omitted > 0 {
+        lines.push(format!("  and {omitted} more"));
+    }
+    if !missing_peers.is_empty() {
+        lines.push(format!("  no final counts from {}", missing_peers.join(", ")));
+    }
+    if *state == WatchState::RollbackProposed {
+        lines.push(format!(
+            "To keep the change, apply it without --watch. To undo it: {}",
+            report.rollback_command()
+        ));
+    } else if *state == WatchState::Inconclusive {
+        lines.push(
+            "The change stays. `--probe URL` tests a site that has little traffic.".to_owned(),
+        );
+    }
+    lines
+}
+
+fn state_name(state: WatchState) -> &'static str {
+    match state {
+        WatchState::Running => "running",
+        WatchState::Passed => "passed",
+        WatchState::Inconclusive => "not judged",
+        WatchState::Superseded => "superseded",
+        WatchState::RolledBack => "rolled back",
+        WatchState::RollbackProposed => "rollback proposed",
+    }
+}
