@@ -32,6 +32,7 @@ import * as router from './pages/router.js';
 import * as routers from './pages/routers.js';
 import * as service from './pages/service.js';
 import * as services from './pages/services.js';
+import * as sets from './pages/sets.js';
 import * as tls from './pages/tls.js';
 import * as write from './pages/write.js';
 
@@ -49,7 +50,7 @@ const lost = {title: () => 'No such page', load: async () => null, view: () => [
   h('p', {}, h('a', {href: '#/'}, 'Go to the overview'))]};
 /** @type {Record<string, Page[]>} By the first part of the address; with a name behind it, the second one. */
 const KNOWN = {'': [overview], problems: [problems], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], bans: [bans], logins: [logins], cache: [cache], ai: [ai],
-  certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
+  certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], sets: [sets], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
 /** How long a peer may be silent before the page says so, in ms. */
 const SILENCE = 1500;
 /** Between two summaries, in ms. A peer that hangs is noticed a second after it was asked, and is to be shown within two. */
