@@ -88,8 +88,12 @@ impl Heartbeats {
         let now = Instant::now();
         let report = state.request(now);
         let sent = Sent { sequence: report.sequence, at: now };
+        let mut requests: Vec<_> = others.into_iter().map(|name| (name, report.clone())).collect();
+        for (name, report) in &mut requests {
+            state.peers.address_to(name, report);
+        }
         drop(state);
-        for name in others {
+        for (name, report) in requests {
             let call = TOPIC.call(&self.cluster, name.clone(), &report);
             let shared = self.shared.clone();
             tasks.spawn(async move {
@@ -103,7 +107,9 @@ impl Heartbeats {
 }
 
 fn respond(shared: &Shared, peer: &str, report: Report) -> Option<Response> {
-    let (response, is_news) = shared.state.lock().respond(peer, report, Instant::now())?;
+    let mut state = shared.state.lock();
+    let (mut response, is_news) = state.respond(peer, report, Instant::now())?;
+    state.peers.address_to(peer, &mut response.report);
     if is_news {
         shared.step.notify_one();
     }

@@ -28,7 +28,12 @@ pub(crate) struct Report {
     /// The voters of the cluster, as far as it knows.
     pub(crate) voters: BTreeSet<String>,
     pub(crate) floating: Floating,
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) fitness: fitness::Report,
+    /// `fitness` is left out, because the receiver has acknowledged it. It is most of a report, and rarely changes.
+    pub(crate) abridged: bool,
+    /// The run and sequence of the receiver's last report that the sender has.
+    pub(crate) acknowledged: Option<(u64, u64)>,
 }
 
 pub(crate) struct Peers {
@@ -40,6 +45,8 @@ pub(crate) struct Peers {
     pub(crate) ready_older_peers: BTreeSet<String>,
     /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
     pub(crate) silence_max: Duration,
+    /// The fitness that was sent last, and the first sequence that had it.
+    sent_fitness: Option<(fitness::Report, u64)>,
     /// An entry for each other member; `None` until it is heard.
     others: BTreeMap<String, Option<Heard>>,
 }
@@ -57,6 +64,7 @@ impl Peers {
             reaches_majority: true,
             ready_older_peers: BTreeSet::new(),
             silence_max: SILENCE_MAX,
+            sent_fitness: None,
             others: BTreeMap::new(),
         }
     }
@@ -72,12 +80,32 @@ impl Peers {
         self.others.contains_key(name)
     }
 
+    /// Prepares this peer's newest report for one member.
+    pub(crate) fn address_to(&mut self, name: &str, report: &mut Report) {
+        self.sent_fitness.take_if(|(sent, _)| *sent != report.fitness);
+        let (_, since) =
+            self.sent_fitness.get_or_insert_with(|| (report.fitness.clone(), report.sequence));
+        let Some(Some(Heard { report: theirs, .. })) = self.others.get(name) else { return };
+        report.acknowledged = Some((theirs.run, theirs.sequence));
+        if theirs
+            .acknowledged
+            .is_some_and(|(run, sequence)| run == report.run && sequence >= *since)
+        {
+            (report.fitness, report.abridged) = (fitness::Report::default(), true);
+        }
+    }
+
     /// Records a member's report. Returns whether it affects the election.
-    pub(crate) fn hear(&mut self, name: &str, report: Report, now: Instant) -> bool {
+    pub(crate) fn hear(&mut self, name: &str, mut report: Report, now: Instant) -> bool {
         let Some(heard) = self.others.get_mut(name) else { return false };
         let known = heard.as_ref().map(|heard| &heard.report);
         if known.is_some_and(|known| known.run == report.run && known.sequence > report.sequence) {
             return false;
+        }
+        if std::mem::take(&mut report.abridged) {
+            // It was meant for this peer's previous run. The next one is complete.
+            let Some(known) = known.filter(|known| known.run == report.run) else { return false };
+            report.fitness = known.fitness.clone();
         }
         let is_news = known.is_none_or(|known| {
             known.ready != report.ready
@@ -136,9 +164,44 @@ impl Peers {
     }
 }
 
+fn is_default(report: &fitness::Report) -> bool {
+    *report == fitness::Report::default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fitness_is_repeated_until_the_receiver_has_acknowledged_it() {
+        let now = Instant::now();
+        let start = |name: &str, other: &str, run| {
+            let mut peers = Peers::new(name.to_owned(), Report { run, ..Report::default() });
+            peers.set_members(&[other.to_owned()]);
+            peers
+        };
+        let send = |from: &mut Peers, to: &mut Peers| {
+            from.own.sequence += 1;
+            let mut report = from.own.clone();
+            from.address_to(&to.name, &mut report);
+            to.hear(&from.name, report.clone(), now);
+            report.abridged
+        };
+        let (mut a, mut b) = (start("a", "b", 1), start("b", "a", 2));
+        for drained in [false, true] {
+            a.own.fitness.drained = drained;
+            assert!(!send(&mut a, &mut b));
+            assert!(!send(&mut a, &mut b));
+            send(&mut b, &mut a);
+            assert!(send(&mut a, &mut b));
+            assert_eq!(b.alive(now).any(|(_, report)| report.fitness.drained), drained);
+        }
+        b = start("b", "a", 3);
+        assert!(send(&mut a, &mut b));
+        assert_eq!(b.alive(now).count(), 1);
+        send(&mut b, &mut a);
+        assert!(!send(&mut a, &mut b));
+    }
 
     fn report(last: u8, ready: bool, sequence: u64) -> Report {
         let addresses = vec![IpAddr::from([192, 0, 2, last])];
