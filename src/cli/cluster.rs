@@ -19,6 +19,7 @@ const EXAMPLES: &str = "Examples:
   pontoon cluster status --api http://10.0.0.2:8080
   pontoon cluster backup edge.backup --token-file admin.token
   pontoon cluster restore edge.backup --token-file admin.token
+  pontoon cluster drain edge-2               send its clients to the other peers
   pontoon cluster remove edge-3              a peer that is permanently lost
   pontoon cluster leave --api http://10.0.0.2:8080";
 
@@ -80,6 +81,23 @@ enum Command {
     },
     /// Make the called peer drain its connections, leave the cluster and exit
     Leave {
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Take a peer out of traffic until `undrain`; it keeps running and voting
+    ///
+    /// The peer leaves the DNS answers, gives up its floating addresses and responds 503 at `/ready/fit`, also after a restart. It
+    /// still serves clients that reach it. The last peer that can take clients cannot be drained.
+    Drain {
+        /// The peer, as `pontoon cluster status` names it
+        name: String,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Put a drained peer back into traffic
+    Undrain {
+        /// The peer, as `pontoon cluster status` names it
+        name: String,
         #[command(flatten)]
         api: Api,
     },
@@ -150,6 +168,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Join { addresses, api } => members::join(api, addresses),
         Command::Leave { api } => members::leave(api),
+        Command::Drain { name, api } => members::drain(api, name),
+        Command::Undrain { name, api } => members::undrain(api, name),
         Command::Remove { name, api } => members::change(api, "remove", Some(name)),
         Command::Promote { name, api } => members::change(api, "promote", Some(name)),
         Command::Demote { name, api } => members::change(api, "demote", Some(name)),
@@ -176,6 +196,7 @@ fn table(status: &Value) -> Vec<String> {
     lines.extend(margins(status));
     lines.extend(timings(status));
     lines.extend(presence(status));
+    lines.extend(fitness(status));
     lines.extend(status["problems"].as_array().into_iter().flatten().map(|problem| {
         format!("{}. {} {}", text(problem, "title"), text(problem, "detail"), text(problem, "hint"))
     }));
@@ -199,6 +220,31 @@ fn presence(status: &Value) -> Vec<String> {
         format!("floating address {}: {state}", text(floating, "address"))
     });
     answers.into_iter().chain(floating).collect()
+}
+
+/// The grade of each address, and of each peer without addresses that is not fit.
+fn fitness(status: &Value) -> Vec<String> {
+    let line = |row: &Value| {
+        let place = match row["address"].as_str() {
+            Some(address) => format!(" at {address}"),
+            // The table shows readiness.
+            None if row["reason"].is_null() || row["reason"] == "readiness" => return None,
+            None => String::new(),
+        };
+        // A fit standby of a floating address.
+        if row["grade"] == "fit" && row["inTraffic"] == false {
+            return None;
+        }
+        let traffic = if row["inTraffic"] == true { "in traffic" } else { "out of traffic" };
+        let reason = match text(row, "detail") {
+            detail if detail.is_empty() => detail,
+            detail if row["grade"] == "recovering" => format!(" (earlier: {detail})"),
+            detail => format!(" ({detail})"),
+        };
+        let (peer, grade) = (text(row, "peer"), text(row, "grade"));
+        Some(format!("fitness of {peer}{place}: {grade}{reason}, {traffic}"))
+    };
+    status["fitness"].as_array().into_iter().flatten().filter_map(line).collect()
 }
 
 /// The slowest link and disk, and the election timeout that follows from them.

@@ -1,4 +1,4 @@
-//! `pontoon cluster join, leave, remove, promote, demote, transfer`: who is in the cluster.
+//! `pontoon cluster join, leave, remove, promote, demote, transfer, drain, undrain`: the members and their roles.
 
 use std::process::ExitCode;
 
@@ -44,6 +44,22 @@ pub(super) fn leave(api: &Api) -> anyhow::Result<ExitCode> {
         "{name} is draining its connections, and will leave the cluster and exit; query another \
          peer for the status"
     ));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
+    api.json(&Call::new("POST", format!("/api/cluster/drain?name={}", escape(name))))?;
+    output::line(&output::one_line(&format!("{name} is drained")));
+    output::note(
+        "New clients go to other peers where the DNS responder, a floating address or `/ready/fit` steers them. Wait for the TTL \
+         before you stop it.",
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn undrain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
+    api.json(&Call::new("POST", format!("/api/cluster/undrain?name={}", escape(name))))?;
+    output::line(&output::one_line(&format!("{name} is no longer drained")));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -33,9 +33,27 @@ const act = (wish, peer) => withToken(async () => {
 });
 const button = (wish, text, peer) => h('button', {onclick: () => act(wish, peer), 'aria-label': `${text}: ${peer.name}`}, text);
 
+const drain = ({name}) => withToken(async () => {
+  const text = 'It leaves the DNS answers, gives up its floating addresses and fails /ready/fit. It keeps running and voting.';
+  if (await dialog(`Drain ${name}?`, h('p', {}, text), [['', 'Cancel'], ['do', 'Drain it', 'main']]) !== 'do') return;
+  await send('POST', 'cluster/drain', undefined, {name});
+  toast(`${name} is drained.`);
+  refresh();
+});
+const undrain = ({name}) => withToken(async () => {
+  await send('POST', 'cluster/undrain', undefined, {name});
+  toast(`${name} is no longer drained.`);
+  refresh();
+});
+const drainButton = (peer, fitness) => {
+  const own = fitness.find(one => one.peer === peer.name);
+  const [text, change] = own?.drained ? ['Undrain', undrain] : ['Drain', drain];
+  return own && h('button', {onclick: () => change(peer), 'aria-label': `${text}: ${peer.name}`}, text);
+};
+
 const state = peer => !peer.reachable ? badge('bad', 'unreachable')
   : peer.trouble ? badge('bad', isolate(peer.trouble)) : peer.ready === false ? badge('warn', 'not ready yet') : badge('ok', 'ready');
-const row = (peer, {revision}) => h('tr', {},
+const row = (peer, {revision, fitness = []}) => h('tr', {},
   h('th', {scope: 'row'}, h('b', {}, isolate(peer.name)), peer.leader && h('span', {class: 'tag'}, 'leads')),
   h('td', {class: 'says'}, state(peer)),
   h('td', {'data-title': 'address', class: 'cell'}, h('code', {}, isolate(peer.address))), h('td', {class: 'number', 'data-title': 'vote'}, peer.role === 'voter' ? 'yes' : 'no'),
@@ -43,7 +61,7 @@ const row = (peer, {revision}) => h('tr', {},
   h('td', {class: 'number', 'data-title': 'release'}, isolate(peer.release)),
   h('td', {class: 'acts'}, peer.role !== 'voter' ? button('promote', 'Promote to voter', peer)
     : [!peer.leader && peer.reachable && button('transfer', 'Transfer leadership', peer), !peer.leader && button('demote', 'Demote to learner', peer)],
-  !peer.leader && button('remove', 'Remove', peer)));
+  drainButton(peer, fitness), !peer.leader && button('remove', 'Remove', peer)));
 
 /** The peers whose files are not the active version. */
 const differing = ({problems = []}) => problems.filter(one => one.kind === 'files');
@@ -54,6 +72,13 @@ const holder = ({holder, quorum}) => !holder ? badge('bad', 'no holder')
 const presence = ({dns, floatingAddresses = []}) => [
   ...dns ? [h('p', {class: 'part'}, 'DNS zone ', h('code', {}, dns.zone), ' answers with ', h('code', {}, dns.answers.join(', ')))] : [],
   ...floatingAddresses.map(one => h('p', {class: 'part'}, 'Floating address ', h('code', {}, one.address), ' ', holder(one)))];
+
+const GRADE_LEVELS = {fit: 'ok', down: 'bad', failing: 'bad'};
+/** The grade of each address, and of each peer without addresses that is not fit. The table of peers shows readiness. */
+const grades = ({fitness = []}) => fitness.filter(one => one.address ? one.inTraffic || one.reason : one.reason && one.reason !== 'readiness')
+  .map(one => h('p', {class: 'part'}, 'Fitness of ', h('b', {}, isolate(one.peer)), one.address && [' at ', h('code', {}, one.address)], ' ',
+    badge(GRADE_LEVELS[one.grade] ?? 'warn', `${one.grade}, ${one.inTraffic ? 'in' : 'out of'} traffic`),
+    one.detail && [one.grade === 'recovering' ? ' Earlier: ' : ' Reason: ', isolate(one.detail)]));
 
 const alone = () => [h('p', {class: 'part'}, 'This peer is standalone. Others can join it once it is restarted with this in its configuration:'),
   h('pre', {class: 'whole'}, 'cluster:\n  dataDir: /var/lib/pontoon\n  advertise: HOST:7300')];
@@ -70,6 +95,7 @@ export const view = (cluster, {summary}) => {
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),
     ...presence(cluster),
+    ...grades(cluster),
     ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.peer), ' differ from the active configuration. Deploy the same files to all peers, or run ', h('code', {}, 'pontoon cluster publish-files'), ' there.'))),
     level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are permanently lost, recover the cluster from a survivor: ', h('code', {}, 'pontoon cluster recover'))] : []),
   h('div', {}, more(cluster, summary))];
