@@ -186,8 +186,11 @@ fn files(
         cluster.insert("publicAddresses".to_owned(), json!(public));
     }
     cluster.extend(arguments.learner.then(|| ("learner".to_owned(), json!(true))));
-    if let Some(address) = cluster.get_mut("dns").and_then(|dns| dns.get_mut("address")) {
-        move_dns_address(address, &public);
+    if let Some(address) = cluster.get_mut("dns").and_then(|dns| dns.get_mut("address"))
+        && let Some(dns) = theirs.cluster.as_ref().and_then(|it| it.dns.as_ref())
+    {
+        let own = |text: String| own_dns_address(&text, &theirs, &public).unwrap_or(text);
+        *address = dns.listen_addresses().into_iter().map(own).collect();
     }
     cluster.extend(place.cluster(&setup.name, &setup.advertise));
     cluster.insert("join".to_owned(), json!(setup.members));
@@ -247,18 +250,19 @@ fn source_for(other: IpAddr) -> Option<IpAddr> {
         .filter(|own| *own != other && is_private(*own) == is_private(other))
 }
 
-/// Replaces an address of the other machine, on which its DNS responder listens, by the matching one of this machine.
-fn move_dns_address(address: &mut Value, public: &[IpAddr]) {
-    let theirs = address.as_str().and_then(|text| text.parse::<SocketAddr>().ok());
-    if let Some(theirs) = theirs.filter(|theirs| !theirs.ip().is_unspecified()) {
-        let given = public
-            .iter()
-            .copied()
-            .find(|own| own.is_ipv4() == theirs.is_ipv4() && UdpSocket::bind((*own, 0)).is_ok());
-        if let Some(own) = given.or_else(|| source_for(theirs.ip())) {
-            *address = SocketAddr::new(own, theirs.port()).to_string().into();
-        }
+/// This machine's match for a listen address of the other machine's DNS responder; `None` if it stays the same.
+fn own_dns_address(address: &str, startup: &Startup, public: &[IpAddr]) -> Option<String> {
+    let theirs: SocketAddr = address.parse().ok()?;
+    let mut floating = startup.cluster.iter().flat_map(|cluster| &cluster.floating_addresses);
+    if theirs.ip().is_unspecified() || floating.any(|it| it.ip() == Some(theirs.ip())) {
+        return None;
     }
+    let given = public.iter().copied().find(|own| {
+        own.is_ipv4() == theirs.is_ipv4()
+            && own.is_loopback() == theirs.ip().is_loopback()
+            && UdpSocket::bind((*own, 0)).is_ok()
+    });
+    Some(SocketAddr::new(given.or_else(|| source_for(theirs.ip()))?, theirs.port()).to_string())
 }
 
 /// The options of `cluster` that all peers share, where they are not the default.
@@ -275,6 +279,7 @@ fn shared_options(theirs: &Startup) -> Map<String, Value> {
         "holdLevel",
         "backups",
         "dns",
+        "fitness",
         "floatingAddresses",
     ];
     let set = names.into_iter().filter(|name| theirs.get(name) != default.get(name));

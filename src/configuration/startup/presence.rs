@@ -1,20 +1,21 @@
 //! Options of `cluster.dns` and `cluster.floatingAddresses`: how clients find a ready peer. Pontoon extension.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use pontoon_config::value::Duration;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
+use super::{Cluster, DnsRecord};
 
 /// Limit for the public addresses, floating addresses and name servers of one peer.
 const ENTRIES_MAX: usize = 32;
+const DNS_PORT: u16 = 53;
 const TTL_SECONDS_MAX: u64 = 300;
 
-/// An authoritative DNS responder for one delegated zone. It answers with the `publicAddresses` of the ready peers.
+/// An authoritative DNS responder for one delegated zone. It answers with the fittest `publicAddresses` of the peers.
 /// Default: off.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -22,18 +23,22 @@ const TTL_SECONDS_MAX: u64 = 300;
 pub struct Dns {
     /// The delegated zone, such as `edge.example.com`. Required.
     pub zone: String,
-    /// Listen address for UDP and TCP, as `IP:port` or `:port`. Default: `:53`.
-    #[default(":53".to_owned())]
-    pub address: String,
+    /// Listen addresses for UDP and TCP, one or a list, each as `IP` (port 53), `IP:port` or `:port`. Default: `:53`.
+    #[default(vec![":53".to_owned()])]
+    #[schemars(extend("x-machine-specific" = true))]
+    pub address: Vec<String>,
     /// TTL of the answers, in whole seconds from 1 s to 5 min. A stopping peer serves for this much longer. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub ttl: Duration,
     /// Names in the zone's NS records; they should equal the delegation in the parent zone. Default: `ns.ZONE`.
     pub name_servers: Vec<String>,
-    /// UDP responses per second to one client network (/24 or /56). Above it, queries are dropped or sent to TCP in
-    /// turn. 0 turns the limit off. Default: 200.
+    /// UDP responses per second to one client network (/24 or /56). Above it, responses are truncated, which sends
+    /// a resolver to TCP. 0 turns the limit off. Default: 200.
     #[default(200)]
     pub rate_limit: u32,
+    /// Static records, at most 1,000, which should be equal on all peers. A name with an A, AAAA or CNAME record does not
+    /// resolve to the peers. Default: none.
+    pub records: Vec<DnsRecord>,
 }
 
 /// An IP address that one ready peer holds at a time.
@@ -45,13 +50,46 @@ pub struct FloatingAddress {
     /// no route. Required.
     pub address: String,
     /// This peer's Ethernet interface for the address. Required.
+    #[schemars(extend("x-machine-specific" = true))]
     pub interface: String,
     /// Hold the address only with a quorum. Otherwise a peer without a quorum takes it if no other host answers for it.
     /// Default: false.
     pub require_quorum: bool,
     /// Absolute path of a program that is run as `HOOK up|down ADDRESS INTERFACE` after this peer has taken or released
-    /// the address. It has 30 s, and is run again 5 s after a failure. Default: none.
+    /// the address. It has 30 s. If `up` fails, another peer takes the address; a holder repeats `up` at least every 30 s.
+    /// Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub hook: String,
+}
+
+impl Dns {
+    /// The valid entries of `address` with their ports, except those that a wildcard among them covers.
+    pub fn listen_addresses(&self) -> Vec<String> {
+        let all: Vec<_> = self.address.iter().filter_map(|text| listen_address(text)).collect();
+        let mut seen = BTreeSet::new();
+        let complete = |text: &String| {
+            let address = listen_address(text)?;
+            // An IPv6 wildcard also receives IPv4.
+            let is_covered = all.iter().any(|other| {
+                *other != address
+                    && other.port() == address.port()
+                    && other.ip().is_unspecified()
+                    && (other.is_ipv6() || address.is_ipv4())
+            });
+            // Unlike `[::]:53`, `:53` also works on a machine without IPv6.
+            let text = if port_only(text).is_some() { text.clone() } else { address.to_string() };
+            (!is_covered && seen.insert(address)).then_some(text)
+        };
+        self.address.iter().filter_map(complete).collect()
+    }
+
+    /// `nameServers`, or its default.
+    pub fn name_server_names(&self) -> Vec<String> {
+        if self.name_servers.is_empty() {
+            return vec![format!("ns.{}", self.zone)];
+        }
+        self.name_servers.clone()
+    }
 }
 
 impl FloatingAddress {
@@ -76,17 +114,33 @@ fn unicast(text: &str) -> Option<IpAddr> {
     (!ip.is_unspecified() && !ip.is_multicast() && !is_broadcast).then_some(ip)
 }
 
+fn port_only(text: &str) -> Option<u16> {
+    text.strip_prefix(':')?.parse().ok()
+}
+
+fn listen_address(text: &str) -> Option<SocketAddr> {
+    if let Some(port) = port_only(text) {
+        return Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port));
+    }
+    let forms = [text.to_owned(), format!("{text}:{DNS_PORT}"), format!("[{text}]:{DNS_PORT}")];
+    forms.iter().find_map(|form| form.parse().ok())
+}
+
+pub(super) fn is_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && !label.starts_with('-')
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
 /// Leaves room for the labels `ns` and `hostmaster` within the 253 characters of a name.
 fn is_domain_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && !label.starts_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
     name.len() <= 240 && name.strip_suffix('.').unwrap_or(name).split('.').all(is_label)
 }
 
 pub(super) fn check(cluster: &Cluster, problems: &mut Vec<String>) {
+    if let Some(fitness) = &cluster.fitness {
+        fitness.validate(problems);
+    }
     let name_servers = cluster.dns.as_ref().map_or(0, |dns| dns.name_servers.len());
     for (key, count) in [
         ("publicAddresses", cluster.public_addresses.len()),
@@ -140,11 +194,14 @@ fn check_dns(dns: &Dns, problems: &mut Vec<String>) {
             ));
         }
     }
-    let port_only = dns.address.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
-    if !port_only && dns.address.parse::<std::net::SocketAddr>().is_err() {
-        let address = &dns.address;
-        problems.push(format!("cluster.dns.address: `{address}` is not `IP:port` or `:port`"));
+    if !(1..=ENTRIES_MAX).contains(&dns.address.len()) {
+        problems.push(format!("cluster.dns.address: needs 1 to {ENTRIES_MAX} entries"));
     }
+    for address in dns.address.iter().filter(|text| listen_address(text).is_none()) {
+        problems
+            .push(format!("cluster.dns.address: `{address}` is not `IP`, `IP:port` or `:port`"));
+    }
+    super::dns_records::check(dns, problems);
     let ttl = std::time::Duration::from(dns.ttl);
     if !(1..=TTL_SECONDS_MAX).contains(&ttl.as_secs()) || ttl.subsec_nanos() != 0 {
         problems.push("cluster.dns.ttl: must be whole seconds, from 1 s to 5 min".to_owned());
@@ -164,6 +221,20 @@ mod tests {
     }
 
     #[test]
+    fn listen_addresses_get_a_port_and_never_overlap() {
+        for (written, expected) in [
+            ("192.0.2.1 ::1 [::2] [::1]:54", "192.0.2.1:53 [::1]:53 [::2]:53 [::1]:54"),
+            ("0.0.0.0 ::", "[::]:53"),
+            ("192.0.2.1 0.0.0.0 ::1 ::1", "0.0.0.0:53 [::1]:53"),
+            (":53 [::]:53 192.0.2.1:54", ":53 192.0.2.1:54"),
+        ] {
+            let dns =
+                Dns { address: written.split(' ').map(str::to_owned).collect(), ..Dns::default() };
+            assert_eq!(dns.listen_addresses().join(" "), expected);
+        }
+    }
+
+    #[test]
     fn each_mistake_names_its_option() {
         let dns = |dns: Value| json!({"publicAddresses": ["192.0.2.1"], "dns": dns});
         let floating = |list: Value| json!({"floatingAddresses": list});
@@ -177,7 +248,8 @@ mod tests {
             (dns(json!({})), "dns.zone"),
             (dns(json!({"zone": "*.a.test"})), "dns.zone"),
             (dns(json!({"zone": "a.test", "nameServers": ["a..b"]})), "dns.nameServers"),
-            (dns(json!({"zone": "a.test", "address": "53"})), "dns.address"),
+            (dns(json!({"zone": "a.test", "address": ["53"]})), "dns.address"),
+            (dns(json!({"zone": "a.test", "address": []})), "dns.address"),
             (dns(json!({"zone": "a.test", "ttl": "1500ms"})), "dns.ttl"),
             (floating(json!([{"address": "192.0.2.1/33", "interface": "a"}])), "[0].address"),
             (floating(json!([{"address": "192.0.2.1"}])), "[0].interface"),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_startup::Dns;
 
+use crate::dns::answers::Answers;
 use crate::dns::zone::{Transport, Zone};
 use crate::helper::neighbor::is_from_holder;
 
@@ -13,15 +14,16 @@ pub fn dns(bytes: &[u8]) {
     let options = Dns { zone: "a.test".to_owned(), ..Dns::default() };
     let txt = |name: &str| vec![name.repeat(40)];
     let zone = Zone::new(&options, Arc::new(txt)).expect("the name is valid");
-    let addresses = || vec![IpAddr::from([1_u8; 4]), IpAddr::from([1_u8; 16])];
+    let sites = [IpAddr::from([1_u8; 4]), IpAddr::from([1_u8; 16])].into();
+    let answers = Answers { sites, ..Answers::default() };
     for (transport, bytes_max) in
         [(Transport::Udp, 1232), (Transport::UdpLimited, 512), (Transport::Tcp, 65_535)]
     {
-        let (_, Some(response)) = zone.respond(bytes, transport, &addresses) else { continue };
+        let (_, Some(response)) = zone.respond(bytes, transport, &answers) else { continue };
         assert_eq!(response.get(..2), bytes.get(..2));
         assert!(response.len() <= bytes_max);
         assert!(transport != Transport::UdpLimited || response.get(6..10) == Some(&[0; 4]));
-        assert_eq!(zone.respond(&response, transport, &addresses).1, None);
+        assert_eq!(zone.respond(&response, transport, &answers).1, None);
     }
 }
 

@@ -1,10 +1,10 @@
-//! The DNS responder of three peers: whom it names, and when.
+//! The DNS responder of three peers: whom it names, and that no resolver is given a reason to shun it.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use hickory_proto::op::{Message, Query};
+use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -41,6 +41,19 @@ async fn receive(socket: &UdpSocket) -> Vec<u8> {
     let mut response = Vec::with_capacity(2048);
     timeout(PATIENCE, socket.recv_buf(&mut response)).await.unwrap().unwrap();
     response
+}
+
+async fn responder(peers: &Peers, peer: usize) -> SocketAddr {
+    peers.status(peer).await["dns"]["address"].as_str().unwrap().parse().unwrap()
+}
+
+async fn exchange(stream: &mut TcpStream, kind: RecordType) -> Vec<String> {
+    let query = query(kind);
+    let length = u16::try_from(query.len()).unwrap().to_be_bytes();
+    stream.write_all(&[&length[..], &query].concat()).await.unwrap();
+    let mut response = vec![0; stream.read_u16().await.unwrap().into()];
+    stream.read_exact(&mut response).await.unwrap();
+    addresses(&response)
 }
 
 async fn wait_answer(server: SocketAddr, expected: &[&str]) {
@@ -80,12 +93,18 @@ async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
         let startup = std::fs::read_to_string(&file).unwrap().replace("web: {", no_grace);
         std::fs::write(file, startup.replace("PUBLIC", &format!("192.0.2.{peer}"))).unwrap();
     }
-    peers.spawn(&ALL).await;
+    peers.spawn(&[0]).await;
+    let socket = client(responder(&peers, 0).await).await;
+    socket.send(&query(RecordType::A)).await.unwrap();
+    let code = Message::from_vec(&receive(&socket).await).unwrap().metadata.response_code;
+    assert_eq!(code, ResponseCode::ServFail, "a peer without its cluster has no routes");
+
+    peers.spawn(&[1, 2]).await;
     let mut servers: Vec<SocketAddr> = Vec::new();
     peers.wait_leader(&ALL).await;
     for peer in ALL {
         wait_ready(&peers, peer).await;
-        servers.push(peers.status(peer).await["dns"]["address"].as_str().unwrap().parse().unwrap());
+        servers.push(responder(&peers, peer).await);
     }
     let all = ["192.0.2.0", "192.0.2.1", "192.0.2.2"];
     wait_stable_answers(&peers, &all).await;
@@ -108,6 +127,13 @@ async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
     wait_answer(servers[2], &all[2..]).await;
     peers.spawn(&[1]).await;
     wait_answer(servers[2], &all[1..]).await;
+
+    peers.kill(&[1, 2]).await;
+    peers.spawn(&[2]).await;
+    let socket = client(responder(&peers, 2).await).await;
+    socket.send(&query(RecordType::A)).await.unwrap();
+    let first = addresses(&receive(&socket).await);
+    assert!(first.iter().any(|it| it == all[2]), "the only running peer answers {first:?}");
 }
 
 #[tokio::test]
@@ -124,11 +150,16 @@ cluster:
     let bound: SocketAddr = status["dns"]["address"].as_str().unwrap().parse().unwrap();
     let server = SocketAddr::from(([127, 0, 0, 9], bound.port()));
     let socket = client(server).await;
-    for _ in 0..10 {
+    for _ in 0..50 {
         socket.send(&query(RecordType::A)).await.unwrap();
     }
     assert_eq!(addresses(&receive(&socket).await), ["192.0.2.1"]);
-    assert!(Message::from_vec(&receive(&socket).await).unwrap().metadata.truncation);
+    let mut truncated = 0;
+    for _ in 1..50 {
+        truncated +=
+            u32::from(Message::from_vec(&receive(&socket).await).unwrap().metadata.truncation);
+    }
+    assert!(truncated >= 40, "{truncated} responses were truncated");
 
     // A stalled connection delays nobody, and pipelined queries are answered in order.
     let mut stalled = TcpStream::connect(server).await.unwrap();
@@ -144,4 +175,32 @@ cluster:
         assert_eq!(addresses(&response), [expected]);
     }
     assert!(timeout(PATIENCE, stalled.read_u8()).await.expect("it is closed").is_err());
+}
+
+#[tokio::test]
+async fn every_listen_address_answers_however_many_connections_are_open() {
+    let startup = "
+entryPoints: {traefik: {address: '127.0.0.1:0'}}
+api: {insecure: true}
+cluster:
+  dataDir: data
+  publicAddresses: [192.0.2.1]
+  dns:
+    zone: edge.test
+    address: ['127.0.0.1:0', '127.0.0.2:0']
+    records: [{name: www, type: MX, value: 10 mail.other.test, ttl: 1h}]";
+    let running = Running::start_in(Running::prepare(startup, &[])).await;
+    let bound = running.api("/api/cluster").await["dns"]["addresses"].clone();
+    let servers: [SocketAddr; 2] = serde_json::from_value(bound).unwrap();
+    let mut open = Vec::new();
+    for server in servers {
+        for _ in 0..270 {
+            let mut stream = TcpStream::connect(server).await.unwrap();
+            assert_eq!(exchange(&mut stream, RecordType::MX).await, ["10 mail.other.test."]);
+            open.push(stream);
+        }
+        wait_answer(server, &["192.0.2.1"]).await;
+    }
+    let mut oldest = open.remove(0).into_std().unwrap();
+    assert_eq!(std::io::Read::read(&mut oldest, &mut [0]).expect("it has made room"), 0);
 }

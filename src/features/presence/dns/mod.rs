@@ -1,25 +1,32 @@
 //! The DNS responder's sockets: UDP with response rate limiting, and TCP (RFC 7766) with bounded connections.
 
+pub(crate) mod answers;
 mod limits;
+mod members;
+mod records;
+mod tcp;
 pub(crate) mod zone;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
 use pontoon_entrypoint::datagrams::Datagrams;
 use pontoon_startup::Dns;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::{Error, Shared};
-use limits::{Connections, RateLimit, Verdict};
+use answers::Answers;
+use limits::RateLimit;
+use members::Members;
 pub(crate) use zone::Outcome;
 use zone::{Transport, Zone};
 
@@ -28,10 +35,9 @@ pub type TxtSource = Arc<dyn Fn(&str) -> Vec<String> + Send + Sync>;
 
 /// Longest query that is read.
 const QUERY_BYTES_MAX: usize = 4096;
-/// Time for one query and its response over TCP, including the wait for the query.
-const EXCHANGE_MAX: Duration = Duration::from_secs(5);
-/// A TCP connection is closed after the first response beyond this age.
-const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
+/// Answers are reused for this long, so that a flood of queries does not compete with heartbeats for their lock.
+const ANSWERS_AGE_MAX: Duration = Duration::from_millis(20);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Queries wait this long after the start, so that the first answers already name the other peers.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// Pause after a socket error, such as a lack of file descriptors.
@@ -41,7 +47,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct Summary {
     pub(crate) zone: String,
-    pub(crate) address: SocketAddr,
+    pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) ttl_seconds: u32,
     pub(crate) counts: Arc<Counts>,
 }
@@ -65,29 +71,41 @@ impl Counts {
 pub(crate) struct Responder {
     zone: Zone,
     summary: Summary,
+    members: Members,
     rate_limit: u32,
-    udp: Datagrams,
-    tcp: TcpListener,
+    udp: Vec<Datagrams>,
+    tcp: Vec<TcpListener>,
 }
 
 struct Answerer {
     zone: Zone,
     counts: Arc<Counts>,
     shared: Arc<Shared>,
+    limit: Mutex<RateLimit>,
+    /// With the time at which they expire.
+    answers: Mutex<(Arc<Answers>, Instant)>,
 }
 
 impl Responder {
-    pub(crate) fn bind(options: &Dns, txt: TxtSource) -> Result<Self, Error> {
+    pub(crate) fn bind(options: &Dns, data_dir: &Path, txt: TxtSource) -> Result<Self, Error> {
         let zone = Zone::new(options, txt)?;
-        let failed = |source| Error::Listen { address: options.address.clone(), source };
-        let (tcp, udp) = pontoon_entrypoint::bind_tcp_and_udp(&options.address).map_err(failed)?;
+        let (mut tcp, mut udp, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+        for address in options.listen_addresses() {
+            let failed = |source| Error::Listen { address: address.clone(), source };
+            let (listener, socket) =
+                pontoon_entrypoint::bind_tcp_and_udp(&address).map_err(failed)?;
+            addresses.push(listener.local_addr().map_err(failed)?);
+            tcp.push(listener);
+            udp.push(socket);
+        }
         let summary = Summary {
             zone: options.zone.trim_end_matches('.').to_ascii_lowercase(),
-            address: tcp.local_addr().map_err(failed)?,
+            addresses,
             ttl_seconds: zone.ttl_seconds,
             counts: Arc::default(),
         };
-        Ok(Self { zone, summary, rate_limit: options.rate_limit, udp, tcp })
+        let members = Members::load(data_dir);
+        Ok(Self { zone, summary, members, rate_limit: options.rate_limit, udp, tcp })
     }
 
     pub(crate) fn summary(&self) -> Summary {
@@ -95,28 +113,54 @@ impl Responder {
     }
 
     pub(crate) async fn run(self, shared: Arc<Shared>, tasks: Group) {
-        info!(zone = self.summary.zone, address = %self.summary.address, "serving DNS");
-        sleep(WARM_UP).await;
-        let answerer = Arc::new(Answerer { zone: self.zone, counts: self.summary.counts, shared });
-        tasks.spawn(accept(self.tcp, answerer.clone(), tasks.clone()));
-        receive(self.udp, &answerer, RateLimit::new(self.rate_limit, Instant::now())).await;
+        for address in &self.summary.addresses {
+            info!(zone = self.summary.zone, %address, "serving DNS");
+        }
+        let is_alone = shared.state.lock().peers.alive(Instant::now()).count() == 1;
+        if is_alone {
+            sleep(WARM_UP).await;
+        }
+        let now = Instant::now();
+        self.members.recall(&mut shared.state.lock().peers, now);
+        tasks.spawn_until_stopped(self.members.run(shared.clone()));
+        let answerer = Arc::new(Answerer {
+            zone: self.zone,
+            counts: self.summary.counts,
+            shared,
+            limit: Mutex::new(RateLimit::new(self.rate_limit, now)),
+            answers: Mutex::new((Arc::default(), now)),
+        });
+        for socket in self.udp {
+            tasks.spawn_until_stopped(receive(socket, answerer.clone()));
+        }
+        tasks.spawn_until_stopped(tcp::serve(self.tcp, answerer, tasks.clone()));
     }
 }
 
 impl Answerer {
     fn respond(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let addresses = || -> Vec<IpAddr> {
-            self.shared.state.lock().peers.answers(Instant::now()).into_iter().collect()
-        };
-        let (outcome, response) = self.zone.respond(query, transport, &addresses);
+        let (outcome, response) = self.zone.respond(query, transport, &self.answers());
         self.counts.add(outcome);
         response
     }
+
+    fn answers(&self) -> Arc<Answers> {
+        let (answers, expiry) = &mut *self.answers.lock();
+        let now = Instant::now();
+        if now >= *expiry {
+            *answers = Arc::new(Answers::new(&self.shared.state.lock().peers, now));
+            *expiry = now + ANSWERS_AGE_MAX;
+        }
+        answers.clone()
+    }
 }
 
-async fn receive(socket: Datagrams, answerer: &Answerer, mut limit: RateLimit) {
+async fn receive(socket: Datagrams, answerer: Arc<Answerer>) {
     let mut buffer = vec![0; QUERY_BYTES_MAX];
+    let mut next_warning = Instant::now();
     loop {
+        // Under a flood the socket is always ready, and heartbeats share these threads.
+        tokio::task::coop::consume_budget().await;
         let (length, client) = match socket.receive(&mut buffer).await {
             Ok(received) => received,
             Err(error) => {
@@ -124,59 +168,19 @@ async fn receive(socket: Datagrams, answerer: &Answerer, mut limit: RateLimit) {
                 continue;
             }
         };
-        let transport = match limit.check(client.address.ip(), Instant::now()) {
-            Verdict::Respond => Transport::Udp,
-            Verdict::Truncate => Transport::UdpLimited,
-            Verdict::Drop => {
-                answerer.counts.add(Outcome::Limited);
-                continue;
-            }
-        };
+        let (source, now) = (client.address.ip().to_canonical(), Instant::now());
+        let is_admitted = answerer.limit.lock().admit(source, now);
+        if !is_admitted && now >= next_warning {
+            next_warning = now + WARNING_INTERVAL;
+            warn!(%source, "DNS queries exceed `cluster.dns.rateLimit` and are sent to TCP");
+        }
+        let transport = if is_admitted { Transport::Udp } else { Transport::UdpLimited };
         let query = buffer.get(..length).unwrap_or_default();
         if let Some(response) = answerer.respond(query, transport) {
             // The resolver repeats a query whose response is lost.
             drop(socket.send(&response, client).await);
         }
     }
-}
-
-async fn accept(listener: TcpListener, answerer: Arc<Answerer>, tasks: Group) {
-    let connections = Connections::default();
-    loop {
-        match listener.accept().await {
-            Ok((stream, client)) => {
-                let Some(permit) = connections.admit(client.ip()) else {
-                    answerer.counts.add(Outcome::Limited);
-                    continue;
-                };
-                let answerer = answerer.clone();
-                tasks.spawn(async move {
-                    converse(stream, &answerer).await;
-                    drop(permit);
-                });
-            }
-            Err(error) => pause_after(&error).await,
-        }
-    }
-}
-
-async fn converse(mut stream: TcpStream, answerer: &Answerer) {
-    let end = Instant::now() + CONNECTION_AGE_MAX;
-    while Instant::now() < end {
-        if !matches!(timeout(EXCHANGE_MAX, exchange(&mut stream, answerer)).await, Ok(Some(()))) {
-            return;
-        }
-    }
-}
-
-/// `None` ends the connection.
-async fn exchange(stream: &mut TcpStream, answerer: &Answerer) -> Option<()> {
-    let length = usize::from(stream.read_u16().await.ok()?);
-    let mut query = (length <= QUERY_BYTES_MAX).then(|| vec![0; length])?;
-    stream.read_exact(&mut query).await.ok()?;
-    let response = answerer.respond(&query, Transport::Tcp)?;
-    let length = u16::try_from(response.len()).ok()?.to_be_bytes();
-    stream.write_all(&[&length[..], &response].concat()).await.ok()
 }
 
 async fn pause_after(error: &io::Error) {

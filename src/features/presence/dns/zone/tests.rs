@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pontoon_startup::DnsRecord;
 use proptest::prelude::*;
 
 use super::*;
@@ -13,7 +14,27 @@ fn zone() -> Zone {
         "huge.edge.test" => vec!["x".repeat(1300)],
         _ => Vec::new(),
     };
-    Zone::new(&Dns { zone: "Edge.test".to_owned(), ..Dns::default() }, Arc::new(txt)).unwrap()
+    let record = |fields: [&str; 3]| {
+        let [name, kind, value] = fields.map(str::to_owned);
+        DnsRecord { name, kind, value, ..DnsRecord::default() }
+    };
+    let records = [
+        ["ns1", "A", "192.0.2.1"],
+        ["@", "MX", "10 mail.other.test"],
+        ["@", "MX", "10 Mail.other.test."],
+        ["@", "TXT", "v=spf1 mx -all"],
+        ["@", "CAA", "0 issue \"ca.test\""],
+        ["none", "MX", "0 ."],
+        ["_imaps._tcp", "SRV", "0 1 993 mail.other.test"],
+        ["key._domainkey", "CNAME", "key._domainkey.other.test"],
+    ];
+    let options = Dns {
+        zone: "Edge.test".to_owned(),
+        name_servers: ["ns1.edge.test", "ns2.edge.test"].map(str::to_owned).into(),
+        records: records.map(record).into(),
+        ..Dns::default()
+    };
+    Zone::new(&options, Arc::new(txt)).unwrap()
 }
 
 fn query(name: &str, kind: RecordType) -> Message {
@@ -31,9 +52,10 @@ fn with_edns(mut message: Message, version: u8) -> Message {
 }
 
 fn respond(bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
-    let addresses =
-        || ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|it| it.parse().unwrap()).into();
-    zone().respond(bytes, transport, &addresses).1
+    let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+    let sites = ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(ip).into();
+    let answers = Answers { sites, name_servers: [ip("192.0.2.3")].into(), is_cut_off: false };
+    zone().respond(bytes, transport, &answers).1
 }
 
 fn ask(query: &Message, transport: Transport) -> Message {
@@ -60,9 +82,52 @@ fn every_name_in_the_zone_has_the_addresses() {
         assert_eq!(data(name, RecordType::ANY), ["192.0.2.1", "192.0.2.2"]);
         assert_eq!(data(name, RecordType::AAAA), ["2001:db8::1"]);
     }
-    assert_eq!(data("EDGE.test.", RecordType::NS), ["ns.edge.test."]);
+    assert_eq!(data("EDGE.test.", RecordType::NS), ["ns1.edge.test.", "ns2.edge.test."]);
     assert_eq!(data("edge.test.", RecordType::SOA).len(), 1);
     assert_eq!(data("_ACME-challenge.edge.test.", RecordType::TXT), ["one", "two"]);
+}
+
+#[test]
+fn static_records_serve_name_servers_and_mail() {
+    use RecordType::{A, AAAA, ANY, CAA, MX, NS, SRV, TXT};
+    for (name, kind, expected) in [
+        ("nS1.edge.test.", A, "192.0.2.1"),
+        ("ns1.edge.test.", ANY, "192.0.2.1"),
+        ("ns1.edge.test.", AAAA, ""),
+        ("ns2.edge.test.", A, "192.0.2.3"),
+        ("edge.test.", MX, "10 mail.other.test."),
+        ("edge.test.", TXT, "v=spf1 mx -all"),
+        ("edge.test.", CAA, "0 issue \"ca.test\""),
+        ("none.edge.test.", MX, "0 ."),
+        ("_imaps._tcp.edge.test.", SRV, "0 1 993 mail.other.test."),
+        ("_tcp.edge.test.", SRV, ""),
+        ("key._domainkey.edge.test.", TXT, "key._domainkey.other.test."),
+        ("key._domainkey.edge.test.", A, "key._domainkey.other.test."),
+    ] {
+        assert_eq!(data(name, kind).join(","), expected, "{name} {kind}");
+    }
+    let glue = ask(&query("edge.test.", NS), Transport::Udp).additionals;
+    let glue: Vec<_> =
+        glue.iter().map(|it| format!("{} {} {}", it.name, it.ttl, it.data)).collect();
+    assert_eq!(glue, ["ns1.edge.test. 300 192.0.2.1"]);
+    assert!(ask(&query("edge.test.", NS), Transport::UdpLimited).additionals.is_empty());
+}
+
+#[test]
+fn a_peer_outside_its_cluster_fails_only_what_it_cannot_know() {
+    use RecordType::{A, AAAA, CAA, MX, NS, SOA, TXT};
+    let code = |name: &str, kind| {
+        let answers = Answers { is_cut_off: true, ..Answers::default() };
+        let bytes = query(&format!("{name}edge.test."), kind).to_vec().unwrap();
+        let response = zone().respond(&bytes, Transport::Udp, &answers).1.unwrap();
+        Message::from_vec(&response).unwrap().metadata.response_code
+    };
+    for (name, kind) in [("", A), ("www.", AAAA), ("_acme-challenge.www.", TXT)] {
+        assert_eq!(code(name, kind), ResponseCode::ServFail, "{name} {kind}");
+    }
+    for (name, kind) in [("ns1.", A), ("", MX), ("", NS), ("", SOA), ("a.", CAA), ("a.", TXT)] {
+        assert_eq!(code(name, kind), ResponseCode::NoError, "{name} {kind}");
+    }
 }
 
 #[test]
