@@ -96,7 +96,7 @@ impl Presence {
                 kind: "floating_conflict",
                 subject: address.ip.to_string(),
                 title: format!("Another host uses the floating address {}", address.ip),
-                detail: format!("{name} holds it on {}, but {host} also claims it.", address.interface),
+                detail: format!("While {name} held it on {}, {host} claimed it too.", address.interface),
                 hint: "Remove the address from that host, and stop keepalived or whatever has added it.",
                 is_severe: true,
                 grace: Duration::ZERO,

@@ -65,11 +65,8 @@ def failover(program: str, directory: Path) -> None:
 
 
 def planned_stop(program: str, directory: Path) -> None:
-    hook = directory / "hook"
-    hook.write_text(f'#!/bin/sh\necho "$(ip netns identify) $*" >> {directory}/calls\n')
-    hook.chmod(0o755)
     bound = f"four: {{address: '{IPV4}:80'}}\n  six: {{address: '[{IPV6}]:80'}}"
-    lab = Lab(program, directory, floating(f", hook: {hook}"), bound)
+    lab = Lab(program, directory, floating(), bound)
     lab.start(*PEERS)
     holders = spread()
     old = holders[IPV4]
@@ -88,12 +85,72 @@ def planned_stop(program: str, directory: Path) -> None:
     while lab.processes[old].poll() is None:
         socket.create_connection((IPV4, 8080), timeout=10).close()
         time.sleep(0.005)
-    new = serving(IPV4)
     assert lab.processes[old].returncode == 0
     wait("the end of the helper", lambda: not lab.process_ids(old))
-    calls = {f"{old} up {IPV4} eth0", f"{old} down {IPV4} eth0", f"{new} up {IPV4} eth0"}
-    wait(f"the calls {calls}", lambda: calls <= set((directory / "calls").read_text().splitlines()))
     assert not lab.overlaps, lab.overlaps
+
+
+def hooks(program: str, directory: Path) -> None:
+    """`up` waits in a child process until the test writes its exit status."""
+    hook, calls = directory / "hook", directory / "calls"
+    calls.touch()
+    hook.write_text(f"""#!/bin/sh
+cd {directory}; peer=$(ip netns identify)
+echo "$peer $*" >> calls
+[ "$1" = down ] || (until [ -s $peer.status ]; do sleep 0.1; done; echo "$peer done" >> calls; exit $(cat $peer.status))
+exit
+""")
+    hook.chmod(0o755)
+    entry = f"{{address: {IPV4}, interface: eth0, hook: {hook}, requireQuorum: true}}"
+    lab = Lab(program, directory, f"floatingAddresses: [{entry}]")
+    lab.start(*PEERS)
+    lab.wait_ready()
+
+    def attaching(peers: set[str]) -> str:
+        def look() -> str | None:
+            last = dict(line.split(" ", 1) for line in calls.read_text().splitlines())
+            return next((peer for peer in peers if last.get(peer) == f"up {IPV4} eth0"), None)
+
+        return wait(f"`up` on one of {peers}", look)
+
+    stale = attaching(set(PEERS))
+    lab.processes[stale].send_signal(signal.SIGSTOP)
+    failing = attaching(set(PEERS) - {stale})
+    wait("the end of the stale call", lambda: len(lab.process_ids(stale)) == len(["proxy", "helper"]))
+    assert f"{stale} down {IPV4} eth0" in calls.read_text()
+    lab.processes[stale].send_signal(signal.SIGCONT)
+
+    (directory / f"{failing}.status").write_text("1")
+    old = attaching(set(PEERS) - {failing})
+    (directory / f"{old}.status").write_text("0")
+    wait("a repetition of `up`", lambda: calls.read_text().split(f"{old} down")[-1].count(f"{old} done") > 1)
+    assert not lab.overlaps, lab.overlaps
+
+    lab.processes[old].terminate()
+    new = attaching(set(PEERS) - {failing, old})
+    assert lab.has(old, IPV4)
+    assert get(ADDRESSES[old], "/api/cluster")
+    (directory / f"{new}.status").write_text("0")
+    assert lab.processes[old].wait(30) == 0
+    wait("the end of the helper", lambda: not lab.process_ids(old))
+    assert calls.read_text().rindex(f"{old} down") > calls.read_text().index(f"{new} done")
+
+
+def conflict(program: str, directory: Path) -> None:
+    lab = Lab(program, directory, floating())
+    lab.start(*PEERS)
+    lab.wait_ready()
+    wait("holders", lambda: serving(IPV4) and serving(IPV6))
+    assert not any("floating_conflict" in lab.log(peer) for peer in PEERS)
+    run(f"ip address add {IPV4}/32 dev hub")
+    run(f"ip address add {IPV6}/128 dev hub nodad")
+
+    def is_reported(address: str) -> bool:
+        title = f"Another host uses the floating address {address}"
+        lists = (get(ADDRESSES[peer], "/api/problems") or "" for peer in PEERS if title in lab.log(peer))
+        return any(title in problems and "02:00:00:00:00:01" in problems for problems in lists)
+
+    wait("both conflicts", lambda: is_reported(IPV4) and is_reported(IPV6))
 
 
 def survivor(program: str, directory: Path) -> None:
@@ -165,6 +222,49 @@ def dns(program: str, directory: Path) -> None:
     wait("an answer with only c", lambda: resolve() == {ADDRESSES["c"]})
 
 
+def probes(program: str, directory: Path) -> None:
+    routes = directory / "routes.yml"
+    routes.write_text("""
+tcp:
+  routers: {raw: {rule: "HostSNI(`*`)", service: raw}}
+  services: {raw: {loadBalancer: {servers: [{address: "192.0.2.100:3000"}]}}}
+""")
+    options = "publicAddresses: [{address}1]\n  fitness: {interval: 250ms}\n"
+    lab = Lab(program, directory, f"{options}providers: {{file: {{filename: {routes}}}}}", "raw: {address: ':5432'}")
+    for peer, address in ADDRESSES.items():
+        run(f"ip -n {peer} address add {address}1/32 dev eth0")
+    server = socket.create_server(("192.0.2.100", 3000), backlog=4096)
+    lab.start(*PEERS)
+    lab.wait_ready()
+
+    def wait_fitness(peer: str, expected: str) -> None:
+        wait(f"{peer} is {expected}", lambda: get(ADDRESSES[peer], "/ready/fit") == f"{expected}\n")
+
+    # The leader's public address leads to a kernel that completes handshakes for a process that accepts nothing.
+    leader = wait("a leader", lambda: status(ADDRESSES["a"])["leader"])
+    public, others = f"{ADDRESSES[leader]}1", sorted(set(PEERS) - {leader})
+    wait_fitness(leader, "fit")
+    run(f"ip address add {public}/32 dev hub")
+    with socket.create_server((public, 5432), backlog=4096):
+        for peer in others:
+            run(f"ip -n {peer} route add {public} via 192.0.2.100")
+        wait_fitness(leader, "down (probes)")
+        wait("another leader", lambda: status(ADDRESSES[leader])["leader"] in others)
+    run(f"ip address delete {public}/32 dev hub")
+    for peer in others:
+        run(f"ip -n {peer} route delete {public}")
+        run(f"ip -n {peer} neighbor flush all")
+    wait_fitness(leader, "fit")
+    run(f"ip -n {leader} address delete {public}/32 dev eth0")
+    wait_fitness(leader, "down (address)")
+
+    # Of about a hundred probes, only those of a prober that stalls during its handshake look like clients.
+    with socket.create_connection((f"{ADDRESSES[others[0]]}1", 5432)) as client:
+        client.sendall(b"client")
+        server.settimeout(30)
+        assert any(server.accept()[0].recv(6) == b"client" for _ in range(10))
+
+
 def http3(program: str, directory: Path) -> None:
     lab = Lab(program, directory, floating(), "secure: {address: ':443', http3: {}}")
     lab.start(*PEERS)
@@ -187,7 +287,8 @@ def http3(program: str, directory: Path) -> None:
 
 def main() -> None:
     isolate()
-    scenarios = {scenario.__name__: scenario for scenario in [failover, planned_stop, survivor, failures, dns, http3]}
+    known = [failover, planned_stop, hooks, conflict, survivor, failures, dns, probes, http3]
+    scenarios = {scenario.__name__: scenario for scenario in known}
     with tempfile.TemporaryDirectory(dir="/run", ignore_cleanup_errors=True) as directory:
         try:
             scenarios[sys.argv[2]](sys.argv[1], Path(directory))

@@ -39,7 +39,22 @@ async fn missing_capabilities_interfaces_hooks_and_helpers_are_reported() {
 }
 
 #[tokio::test]
+async fn probes_of_a_tcp_router_notice_a_leader_that_accepts_nothing() {
+    scenario("probes").await;
+}
+
+#[tokio::test]
 async fn http3_clients_are_reset_when_their_address_leaves_a_running_peer() {
     program("gtlsclient", "ngtcp2-client");
     scenario("http3").await;
+}
+
+#[tokio::test]
+async fn a_stale_hook_is_cancelled_a_failing_one_yields_and_a_planned_stop_waits_for_one() {
+    scenario("hooks").await;
+}
+
+#[tokio::test]
+async fn another_host_with_a_floating_address_is_reported() {
+    scenario("conflict").await;
 }

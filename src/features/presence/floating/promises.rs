@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::PROMISE;
@@ -15,6 +16,8 @@ pub(crate) struct Promises {
     /// Promises are not stored, so a new process waits until those of its predecessor have expired.
     pub(super) silent_until: Instant,
     given: BTreeMap<IpAddr, Promise>,
+    /// A new process votes instead of this one.
+    is_handed_over: bool,
 }
 
 struct Promise {
@@ -24,9 +27,35 @@ struct Promise {
     until: Instant,
 }
 
+/// What a new process needs to vote at once.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Saved {
+    is_silent: bool,
+    /// The run and the sequence number of each promise.
+    given: BTreeMap<IpAddr, (u64, u64)>,
+}
+
 impl Promises {
     pub(super) fn new(now: Instant) -> Self {
-        Self { silent_until: now + PROMISE, given: BTreeMap::new() }
+        Self { silent_until: now + PROMISE, given: BTreeMap::new(), is_handed_over: false }
+    }
+
+    pub(super) fn hand_over(&mut self, now: Instant) -> Saved {
+        self.is_handed_over = true;
+        let valid = self.given.iter().filter(|(_, promise)| now < promise.until);
+        let given = valid.map(|(address, it)| (*address, (it.run, it.sequence))).collect();
+        Saved { is_silent: now < self.silent_until, given }
+    }
+
+    /// Each period begins anew, which errs on the safe side.
+    pub(super) fn take_over(saved: Saved, now: Instant) -> Self {
+        let until = now + PROMISE;
+        let given = saved
+            .given
+            .into_iter()
+            .map(|(ip, (run, sequence))| (ip, Promise { run, sequence, until }));
+        let silent_until = if saved.is_silent { until } else { now };
+        Self { silent_until, given: given.collect(), is_handed_over: false }
     }
 
     /// Returns the claims of `report` that are promised to its sender from now on.
@@ -39,7 +68,7 @@ impl Promises {
             now < promise.until && !is_released
         });
         let mut granted = BTreeSet::new();
-        if now < self.silent_until {
+        if now < self.silent_until || self.is_handed_over {
             return granted;
         }
         for address in claims {

@@ -1,78 +1,169 @@
-//! Runs the hook of a floating address, one call at a time, until its last successful call matches the state.
+//! Runs the hook of a floating address, one call at a time. In a cloud the hook is what moves the address, so the election
+//! gets its result, and a call that no longer matches the state is cancelled.
 
-use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
+use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
-use super::Address;
+use super::{Address, program};
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// A former holder's request may reach the cloud after this peer's, most likely soon after the move. Repeating `up` undoes it.
+const REPEAT: Backoff = Backoff::new(RETRY_PAUSE, Duration::from_secs(30));
+/// How long other peers are preferred after a failed `up`. It grows with each attempt to take the address.
+const PENALTY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_mins(2));
+/// A peer that has yielded makes no call that could clear the error, so it is shown for this long.
+const ERROR_SHOWN: Duration = Duration::from_mins(10);
 
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("cannot be started: {0}")]
-    Start(std::io::Error),
-    #[error("failed with {0}")]
-    Status(ExitStatus),
-    #[error("did not finish within {} s", TIMEOUT.as_secs())]
-    Timeout,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Up,
+    /// A successor is attaching the address, and no call may interfere.
+    Idle,
+    Down,
 }
 
-/// Dropping it ends the calls, after a last one if the state has changed.
+/// What the calls have achieved.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Attachment {
+    #[default]
+    Detached,
+    /// `up` has succeeded since the address was added. A repetition that fails changes nothing: the cloud still routes here,
+    /// and its API may be down for all peers.
+    Attached,
+    Failed,
+}
+
+#[derive(Default)]
+struct Results {
+    is_attached: bool,
+    /// How often the address was taken since `up` last succeeded.
+    attempts: u32,
+    up_error: Option<FailedCall>,
+    down_error: Option<String>,
+}
+
+struct FailedCall {
+    error: String,
+    ended: Instant,
+    duration: Duration,
+}
+
+/// Dropping it ends the calls, once a pending `down` has been tried.
 pub(super) struct Hook {
-    is_held: watch::Sender<bool>,
-    error: watch::Receiver<Option<String>>,
+    goal: watch::Sender<Goal>,
+    results: watch::Sender<Results>,
 }
 
 impl Hook {
     pub(super) fn start(address: &Address, tasks: &Group) -> Self {
-        let (is_held, changes) = watch::channel(false);
-        let (errors, error) = watch::channel(None);
+        let (goal, goals) = watch::channel(Goal::Down);
+        let results = watch::Sender::new(Results::default());
         if !address.hook.is_empty() {
-            tasks.spawn(follow(address.clone(), changes, errors));
+            tasks.spawn(Caller { address: address.clone(), results: results.clone() }.run(goals));
         }
-        Self { is_held, error }
+        Self { goal, results }
     }
 
-    pub(super) fn set(&self, is_held: bool) {
-        self.is_held.send_if_modified(|state| std::mem::replace(state, is_held) != is_held);
+    pub(super) fn set(&self, goal: Goal) {
+        if self.goal.send_if_modified(|current| std::mem::replace(current, goal) != goal) {
+            self.results.send_modify(|results| {
+                results.is_attached &= goal != Goal::Down;
+                results.attempts = results.attempts.saturating_add(u32::from(goal == Goal::Up));
+            });
+        }
+    }
+
+    pub(super) fn attachment(&self) -> Attachment {
+        let results = self.results.borrow();
+        let penalty = PENALTY.base_delay(results.attempts.saturating_sub(1));
+        match &results.up_error {
+            _ if results.is_attached => Attachment::Attached,
+            // Other peers whose hooks hang as long must all get their turn first.
+            Some(call) if call.ended.elapsed() < penalty + 4 * call.duration => Attachment::Failed,
+            _ => Attachment::Detached,
+        }
     }
 
     pub(super) fn error(&self) -> Option<String> {
-        self.error.borrow().clone()
+        let results = self.results.borrow();
+        let up = results.up_error.as_ref().filter(|call| call.ended.elapsed() < ERROR_SHOWN);
+        up.map(|call| &call.error).or(results.down_error.as_ref()).cloned()
     }
 }
 
-async fn follow(
+struct Caller {
     address: Address,
-    mut changes: watch::Receiver<bool>,
-    errors: watch::Sender<Option<String>>,
-) {
-    while changes.changed().await.is_ok() {
+    results: watch::Sender<Results>,
+}
+
+impl Caller {
+    async fn run(self, mut goals: watch::Receiver<Goal>) {
+        let mut is_open = goals.changed().await.is_ok();
+        while is_open {
+            let goal = *goals.borrow_and_update();
+            is_open = match goal {
+                Goal::Up => self.attach(&mut goals).await,
+                Goal::Idle => goals.changed().await.is_ok(),
+                Goal::Down => self.detach(&mut goals).await,
+            };
+        }
+    }
+
+    /// Calls `up` until the goal changes. Returns false if there are no more goals.
+    async fn attach(&self, goals: &mut watch::Receiver<Goal>) -> bool {
+        let mut repeat = REPEAT;
         loop {
-            let action = if *changes.borrow_and_update() { "up" } else { "down" };
-            let Err(failure) = call(&address, action).await else { break };
-            errors.send_replace(Some(format!("the hook `{} {action}` {failure}", address.hook)));
-            if matches!(timeout(RETRY_PAUSE, changes.changed()).await, Ok(Err(_))) {
-                return;
+            let start = Instant::now();
+            let error = tokio::select! {
+                biased;
+                changed = goals.changed() => return changed.is_ok(),
+                error = self.call("up") => error,
+            };
+            let (ended, duration) = (Instant::now(), start.elapsed());
+            self.results.send_modify(|results| match error {
+                Some(error) => results.up_error = Some(FailedCall { error, ended, duration }),
+                None => *results = Results { is_attached: true, ..Results::default() },
+            });
+            let is_attached = self.results.borrow().is_attached;
+            let pause = if is_attached { repeat.next_base_delay() } else { RETRY_PAUSE };
+            tokio::select! {
+                changed = goals.changed() => return changed.is_ok(),
+                () = sleep(pause) => {}
             }
         }
-        errors.send_replace(None);
     }
-}
 
-async fn call(address: &Address, action: &str) -> Result<(), Failure> {
-    let mut command = Command::new(&address.hook);
-    command.args([action, &address.ip.to_string(), &address.interface]);
-    match timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).status()).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(Failure::Status(status)),
-        Ok(Err(error)) => Err(Failure::Start(error)),
-        Err(_) => Err(Failure::Timeout),
+    /// Calls `down` until it succeeds, and returns when the goal changes; false if there are no more goals.
+    async fn detach(&self, goals: &mut watch::Receiver<Goal>) -> bool {
+        let mut retry = REPEAT;
+        loop {
+            let error = tokio::select! {
+                biased;
+                Ok(()) = goals.changed() => return true,
+                error = self.call("down") => error,
+            };
+            let has_failed = error.is_some();
+            self.results.send_modify(|results| results.down_error = error);
+            tokio::select! {
+                changed = goals.changed() => return changed.is_ok(),
+                () = sleep(retry.next_base_delay()), if has_failed => {}
+            }
+        }
+    }
+
+    /// Returns the message for operators if the call fails.
+    async fn call(&self, action: &str) -> Option<String> {
+        let Address { ip, interface, hook, .. } = &self.address;
+        let mut command = Command::new(hook);
+        command.arg(action).arg(ip.to_string()).arg(interface);
+        let failure = program::run(command, TIMEOUT).await.err()?;
+        Some(format!("the hook `{hook} {action}` {failure}"))
     }
 }

@@ -14,6 +14,7 @@ const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
+const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 const SOURCE_LINK_ADDRESS: u8 = 1;
 const TARGET_LINK_ADDRESS: u8 = 2;
@@ -26,6 +27,23 @@ pub(super) struct Neighbors {
     pub(super) link: Link,
     ip: IpAddr,
     socket: Socket,
+}
+
+/// A packet in which another host uses the address as its own.
+#[derive(Clone, Copy)]
+pub(super) struct Sighting {
+    pub(super) mac: Option<[u8; 6]>,
+    pub(super) is_reply: bool,
+}
+
+impl Sighting {
+    fn new(packet: &[u8], ip: IpAddr) -> Self {
+        if ip.is_ipv4() {
+            return Self { mac: field(packet, 8), is_reply: packet.get(7) == Some(&ARP_REPLY) };
+        }
+        let is_reply = packet.get(4).is_some_and(|flags| flags & SOLICITED != 0);
+        Self { mac: field(packet, 26), is_reply }
+    }
 }
 
 impl Neighbors {
@@ -73,15 +91,18 @@ impl Neighbors {
         }
     }
 
-    /// Whether another host has used the address as its own since the last call.
-    pub(super) fn has_heard_a_holder(&self) -> bool {
-        let (mut buffer, mut has_heard) = ([0; 64], false);
+    /// A sighting since the last call; if possible, one that is not a reply.
+    pub(super) fn other_holder(&self) -> Option<Sighting> {
+        let (mut buffer, mut found) = ([0; 64], None::<Sighting>);
         for _ in 0..PACKETS_MAX {
             let Ok(length) = (&self.socket).read(&mut buffer) else { break };
             let packet = buffer.get(..length).unwrap_or_default();
-            has_heard |= is_from_holder(packet, self.ip, self.link.mac);
+            if is_from_holder(packet, self.ip, self.link.mac) && found.is_none_or(|it| it.is_reply)
+            {
+                found = Some(Sighting::new(packet, self.ip));
+            }
         }
-        has_heard
+        found
     }
 
     fn send_arp(&self, operation: u8, sender: Ipv4Addr, target: Ipv4Addr) -> io::Result<()> {

@@ -11,10 +11,11 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::hook::{self, Hook};
+use super::conflict::{self, Conflict};
+use super::hook::{self, Attachment, Goal, Hook};
 use super::neighbor::Neighbors;
 use super::netlink::{Link, Netlink};
-use super::{Address, CAPABILITIES, Local, Order, monotonic};
+use super::{Address, CAPABILITIES, Line, Local, Order, monotonic};
 use crate::Error;
 use crate::floating::{LIFETIME, LIFETIME_MAX};
 
@@ -80,16 +81,18 @@ async fn follow(socket: UnixStream, all: &mut [Managed], netlink: &mut Netlink) 
             Ok(Ok(_)) => true,
             Err(_) => false,
         };
+        let mut reply_id = None;
         if has_orders {
-            let orders: Vec<Order<Duration>> = serde_json::from_slice(&std::mem::take(&mut line))?;
-            all.iter_mut().zip(orders).for_each(|(managed, order)| managed.order = order);
+            let orders: Line<Order<Duration>> = serde_json::from_slice(&std::mem::take(&mut line))?;
+            all.iter_mut().zip(orders.items).for_each(|(managed, order)| managed.order = order);
+            reply_id = Some(orders.id);
         }
         for managed in &mut *all {
             managed.apply(netlink);
         }
-        if has_orders {
-            let locals: Vec<Local> = all.iter_mut().map(Managed::report).collect();
-            let reply = serde_json::to_string(&locals)? + "\n";
+        if let Some(id) = reply_id {
+            let items: Vec<Local> = all.iter_mut().map(Managed::report).collect();
+            let reply = serde_json::to_string(&Line { id, items })? + "\n";
             if !matches!(timeout(LIFETIME, socket.write_all(reply.as_bytes())).await, Ok(Ok(()))) {
                 return Ok(());
             }
@@ -105,6 +108,7 @@ struct Managed {
     held: Option<Held>,
     probed: Duration,
     answered: bool,
+    conflict: Conflict,
     failure: Option<Failure>,
     paused_until: Duration,
 }
@@ -126,6 +130,7 @@ impl Managed {
             held: None,
             probed: Duration::ZERO,
             answered: false,
+            conflict: Conflict::default(),
             failure: None,
             paused_until: Duration::ZERO,
         }
@@ -137,6 +142,9 @@ impl Managed {
             usable: self.failure.is_none(),
             answered: std::mem::take(&mut self.answered),
             error: self.failure.as_ref().map(ToString::to_string).or_else(|| self.hook.error()),
+            attachment: self.hook.attachment(),
+            lingering: self.held.is_some() && self.order.linger,
+            conflict: self.conflict.host(monotonic()),
         }
     }
 
@@ -151,6 +159,9 @@ impl Managed {
         if has_expired || self.order.renew_until.is_none() || self.failure.is_some() {
             self.remove(netlink);
         }
+        if self.held.is_some() {
+            self.hook.set(if self.order.linger { Goal::Idle } else { Goal::Up });
+        }
     }
 
     fn maintain(&mut self, netlink: &mut Netlink) -> Result<(), Failure> {
@@ -163,18 +174,13 @@ impl Managed {
             Some(neighbors) => neighbors,
             None => Neighbors::open(ip, link).map_err(Failure::Socket)?,
         };
+        self.watch_segment(&neighbors);
         let neighbors = self.neighbors.insert(neighbors);
-        let is_answered = neighbors.has_heard_a_holder();
-        if self.order.probe {
-            self.answered |= is_answered;
-            if monotonic() >= self.probed + PROBE_INTERVAL {
-                self.probed = monotonic();
-                // A probe that was not sent does not show that the address is free.
-                self.answered |= neighbors.probe().is_err();
-            }
-        }
         let now = monotonic();
-        let is_due = self.held.as_ref().is_none_or(|held| now >= held.renewed + RENEWAL_INTERVAL);
+        let is_due = match &self.held {
+            Some(held) => now >= held.renewed + RENEWAL_INTERVAL,
+            None => !self.order.linger,
+        };
         if !is_due || self.order.renew_until.is_none_or(|until| now >= until) {
             return Ok(());
         }
@@ -183,12 +189,37 @@ impl Managed {
         let held = self.held.get_or_insert(new);
         (held.interface_index, held.renewed) = (link.index, now);
         let is_new = now < held.since + ANNOUNCEMENT_INTERVAL;
-        if (is_new || now >= held.announced + ANNOUNCEMENT_INTERVAL) && neighbors.announce().is_ok()
+        if (is_new || now >= held.announced + ANNOUNCEMENT_INTERVAL)
+            && !self.order.linger
+            && neighbors.announce().is_ok()
         {
             held.announced = now;
         }
-        self.hook.set(true);
         Ok(())
+    }
+
+    /// Looks for other hosts with the address: for the election if it has ordered probes, and for conflicts.
+    fn watch_segment(&mut self, neighbors: &Neighbors) {
+        let (sighting, now) = (neighbors.other_holder(), monotonic());
+        // A cloud's router replies on behalf of every address.
+        let trusts_replies = self.address.hook.is_empty();
+        let is_exclusive = self.held.is_some()
+            && !self.order.linger
+            && (trusts_replies || self.hook.attachment() == Attachment::Attached);
+        if !is_exclusive {
+            self.conflict.suspend(now);
+        } else if let Some(sighting) = sighting.filter(|it| trusts_replies || !it.is_reply) {
+            self.conflict.record(sighting, now);
+        }
+        let mut may_be_taken = sighting.is_some();
+        let interval = if self.order.probe { PROBE_INTERVAL } else { conflict::PROBE_INTERVAL };
+        let needs_probes = self.order.probe || (trusts_replies && self.conflict.is_watching(now));
+        if needs_probes && now >= self.probed + interval {
+            self.probed = now;
+            // A probe that was not sent does not show that the address is free.
+            may_be_taken |= neighbors.probe().is_err();
+        }
+        self.answered |= self.order.probe && may_be_taken;
     }
 
     fn remove(&mut self, netlink: &mut Netlink) {
@@ -196,7 +227,7 @@ impl Managed {
         let is_removed = netlink.remove(held.interface_index, self.address.ip).is_ok();
         if is_removed || monotonic() >= held.renewed + LIFETIME_MAX {
             self.held = None;
-            self.hook.set(false);
+            self.hook.set(Goal::Down);
         }
     }
 }
