@@ -6,7 +6,7 @@ use std::io;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::address::Address;
-use super::{Options, Protocol, listen};
+use super::{Options, Protocol, listen, registry};
 
 /// By their names, which are their addresses: `:9300`, `:5300/udp`.
 static OPEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -31,7 +31,7 @@ pub fn options_for(name: &str) -> Option<Options> {
 /// The entry point name of a port that this process has open or could open.
 pub fn check_available(port: u16, udp: bool) -> io::Result<String> {
     let name = entry_point_name(port, udp);
-    if open().contains(&name) {
+    if open().contains(&name) || registry::is_unclaimed(&name) {
         return Ok(name);
     }
     let address: Address = name.parse().map_err(io::Error::other)?;

@@ -7,15 +7,18 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+
+use crate::registry::{self, Kind, Request, SocketSet};
 
 /// Processes on one port that get a lasting secret.
 const SLOTS: usize = 4;
 
 pub(super) struct SecretFile {
     pub(super) secret: [u8; 32],
-    _locked: File,
+    _locked: Arc<SocketSet>,
 }
 
 impl SecretFile {
@@ -32,10 +35,17 @@ impl SecretFile {
         let mut paths: Vec<PathBuf> = (0..SLOTS).map(path).collect();
         // The newest file that is not locked is that of the predecessor.
         paths.sort_by_cached_key(|it| Reverse(fs::metadata(it).and_then(|it| it.modified()).ok()));
-        paths.iter().find_map(|path| Self::lock(path, user).ok())
+        let lock = || {
+            let file = paths.iter().find_map(|path| Self::lock(path, user).ok());
+            file.map(|file| vec![file]).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
+        };
+        // After an upgrade the predecessor still runs, and shares its lock.
+        let request =
+            Request { owner: "", address: name, kind: Kind::Lock, may_be_activated: false };
+        registry::open(request, lock).and_then(Self::read).ok()
     }
 
-    fn lock(path: &Path, user: u32) -> io::Result<Self> {
+    fn lock(path: &Path, user: u32) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
@@ -45,6 +55,11 @@ impl SecretFile {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         file.try_lock().map_err(io::Error::other)?;
+        Ok(file)
+    }
+
+    fn read(locked: Arc<SocketSet>) -> io::Result<Self> {
+        let file: File = locked.duplicate()?;
         let mut stored = [0_u8; 32];
         if file.read_exact_at(&mut stored, 0).is_err() || stored == [0; 32] {
             stored = rand::random();
@@ -55,7 +70,7 @@ impl SecretFile {
         let machine = fs::read("/etc/machine-id").unwrap_or_default();
         let host = fs::read("/etc/hostname").unwrap_or_default();
         let mixed = digest(&SHA256, &[stored.to_vec(), machine, host].concat());
-        Ok(Self { secret: mixed.as_ref().try_into().map_err(io::Error::other)?, _locked: file })
+        Ok(Self { secret: mixed.as_ref().try_into().map_err(io::Error::other)?, _locked: locked })
     }
 }
 
