@@ -215,6 +215,11 @@ impl LeaderState {
         }
     }
 
+    /// Ends the leader's duties in a process that outlives its Raft.
+    pub(crate) fn retire(&self) {
+        self.leadership.send_modify(|leadership| leadership.me = false);
+    }
+
     fn publish(&self, now: Leadership) {
         self.leadership.send_if_modified(|last| {
             if last.leader != now.leader || last.me != now.me {

@@ -41,11 +41,21 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const EXCHANGE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// How often whoever waits for all peers looks whether one has become unreachable.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Limits on what this peer reports while its previous process still runs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Predecessor {
+    /// The level that it supports, until it can no longer be needed as a fallback.
+    pub(crate) level: Option<u32>,
+    /// The revision that its connections are subject to.
+    pub(crate) revision: Option<u64>,
+}
+
 pub(crate) struct Reports {
     identity: Identity,
     release: String,
     advertise: String,
     hold_level: Option<u32>,
+    predecessor: Mutex<Predecessor>,
     timing: Arc<Timing>,
     host: Arc<dyn Host>,
     clocks: Arc<PeerClocks>,
@@ -81,6 +91,7 @@ impl Reports {
             release: base.options.release.clone(),
             advertise: base.options.advertise.clone(),
             hold_level: base.options.hold_level,
+            predecessor: Mutex::default(),
             timing: Arc::clone(&base.timing),
             host: Arc::clone(&base.host),
             clocks: Arc::clone(&base.clocks),
@@ -104,6 +115,15 @@ impl Reports {
     /// Changes with each report of another peer.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.heard.subscribe()
+    }
+
+    pub(crate) fn change_predecessor(&self, change: impl FnOnce(&mut Predecessor)) {
+        change(&mut self.predecessor.lock());
+        self.health.notify_change();
+    }
+
+    fn hold_level(&self) -> Option<u32> {
+        self.hold_level.into_iter().chain(self.predecessor.lock().level).min()
     }
 
     /// Brings the next exchange forward.
@@ -137,7 +157,10 @@ impl Reports {
         let progress = self.shared.progress();
         let report = report_to(&self.health.report().borrow(), &self.release, progress.revision);
         let (confirmed, clock) = (self.lead.leads(), self.health.findings().borrow().clock);
+        let revision_max = self.predecessor.lock().revision.unwrap_or(u64::MAX);
         proto::Report {
+            revision: report.revision.min(revision_max),
+            plan_revision: report.plan_revision.min(revision_max),
             boot: self.identity.boot,
             number,
             ready: report.ready && self.health.unready().is_none(),
@@ -156,7 +179,7 @@ impl Reports {
             timing_warning: self.timing.warning().unwrap_or_default(),
             silent: self.silent(),
             address: self.advertise.clone(),
-            held_level: self.hold_level.unwrap_or(0),
+            held_level: self.hold_level().unwrap_or(0),
             ..report
         }
     }
@@ -421,7 +444,9 @@ impl Reports {
             (1..report.level).contains(&report.held_level).then_some((id, report.held_level))
         });
         holds.extend(
-            self.hold_level.filter(|held| *held < level::OWN).map(|held| (self.identity.id, held)),
+            self.hold_level()
+                .filter(|held| *held < level::OWN)
+                .map(|held| (self.identity.id, held)),
         );
         holds.into_iter().map(|(id, held)| (self.contacts.name(id), held)).collect()
     }
@@ -431,7 +456,7 @@ impl Reports {
         let seen = self.seen.lock();
         let level = |id: &u64| match seen.get(id) {
             _ if *id == self.identity.id => {
-                Some(self.hold_level.unwrap_or(level::OWN).min(level::OWN))
+                Some(self.hold_level().unwrap_or(level::OWN).min(level::OWN))
             }
             Some(seen) if seen.at.elapsed() <= REACHABLE_TTL => {
                 Some(match seen.report.held_level {

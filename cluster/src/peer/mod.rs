@@ -14,3 +14,4 @@ pub(crate) mod restore;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 pub(crate) mod start;
+pub(crate) mod succession;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::handle::Cluster;
+use super::succession::Succession;
 use crate::common::host::{Host as _, System};
 use crate::common::timestamps::Stamps;
 use crate::consensus::proposals::{Applied, ProposeError};
@@ -43,7 +44,12 @@ impl From<Cluster> for Replica {
 impl Replica {
     /// That of a peer without others. It ends with the process.
     pub fn alone() -> Self {
-        Self(Engine::Alone(Arc::new(Alone::new())))
+        Self::standalone(Replicated { state: State::alone(), ..Replicated::default() })
+    }
+
+    pub(super) fn standalone(replicated: Replicated) -> Self {
+        let (shared, succession) = (AppliedState::new(replicated), Succession::default());
+        Self(Engine::Alone(Arc::new(Alone { shared, succession, stamps: Mutex::default() })))
     }
 
     /// The peers that share it, if there can be others.
@@ -54,7 +60,14 @@ impl Replica {
         }
     }
 
-    fn shared(&self) -> &AppliedState {
+    pub(super) fn succession(&self) -> &Succession {
+        match &self.0 {
+            Engine::Cluster(cluster) => &cluster.0.succession,
+            Engine::Alone(alone) => &alone.succession,
+        }
+    }
+
+    pub(super) fn shared(&self) -> &AppliedState {
         match &self.0 {
             Engine::Cluster(cluster) => &cluster.0.core.base.shared,
             Engine::Alone(alone) => &alone.shared,
@@ -65,7 +78,10 @@ impl Replica {
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         match &self.0 {
             Engine::Cluster(cluster) => cluster.propose(command).await,
-            Engine::Alone(alone) => Ok(alone.apply(command)),
+            Engine::Alone(alone) => match alone.succession.begin_local_call() {
+                Some(_local) => Ok(alone.apply(command)),
+                None => alone.succession.propose(command).await,
+            },
         }
     }
 
@@ -73,6 +89,9 @@ impl Replica {
     pub async fn linearizable(&self) -> Result<Revision, ReadError> {
         match &self.0 {
             Engine::Cluster(cluster) => cluster.linearizable().await,
+            Engine::Alone(alone) if alone.succession.is_forwarding() => {
+                alone.succession.linearizable().await
+            }
             Engine::Alone(_) => Ok(self.documents().revision),
         }
     }
@@ -157,16 +176,12 @@ impl From<Outcome> for Applied {
 /// The state machine of a peer without others.
 struct Alone {
     shared: AppliedState,
+    succession: Succession,
     /// Held by whoever writes.
     stamps: Mutex<Stamps>,
 }
 
 impl Alone {
-    fn new() -> Self {
-        let replicated = Replicated { state: State::alone(), ..Replicated::default() };
-        Self { shared: AppliedState::new(replicated), stamps: Mutex::default() }
-    }
-
     fn apply(&self, command: Command) -> Applied {
         let mut stamps = self.stamps.lock();
         let mut replicated = self.shared.write();

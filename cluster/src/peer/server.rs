@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -29,8 +30,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// After a short partition, all calls that have timed out meanwhile arrive at once. h2 closes the connection above 20.
 const ABANDONED_CALLS_MAX: usize = 1024;
 
-/// A connection as tonic takes it.
-struct Accepted(Box<dyn Connection>);
+/// A connection as tonic takes it. It fails once this peer stops, so that the caller connects to the next process.
+struct Accepted(Box<dyn Connection>, Pin<Box<WaitForCancellationFutureOwned>>);
 
 impl Connected for Accepted {
     type ConnectInfo = ();
@@ -44,6 +45,9 @@ impl AsyncRead for Accepted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.1.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         Pin::new(&mut self.0).poll_read(context, buffer)
     }
 }
@@ -71,7 +75,10 @@ pub(crate) async fn serve(
     core: Arc<Components>,
     incoming: BoxStream<'static, Box<dyn Connection>>,
     refusals: Arc<Refusals>,
+    stop: CancellationToken,
 ) {
+    let accept =
+        move |stream| io::Result::Ok(Accepted(stream, Box::pin(stop.clone().cancelled_owned())));
     let service = PeersServer::new(Service(core, refusals))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -81,7 +88,7 @@ pub(crate) async fn serve(
         .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .serve_with_incoming(service, incoming.map(|stream| io::Result::Ok(Accepted(stream))));
+        .serve_with_incoming(service, incoming.map(accept));
     if let Err(error) = served.await {
         tracing::error!(%error, "the peer port has failed");
     }

@@ -333,12 +333,8 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine));
     let raft =
         Arc::clone(&clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
-    let contacts = Contacts::new(
-        raft.clone(),
-        Arc::clone(&links),
-        Arc::clone(&timing),
-        identity.initial.clone(),
-    );
+    let initial = identity.initial.clone();
+    let contacts = Contacts::new(raft.clone(), Arc::clone(&links), Arc::clone(&timing), initial);
     let contacts = Arc::new(contacts);
     let lead =
         LeaderState::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));

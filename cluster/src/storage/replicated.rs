@@ -195,6 +195,14 @@ impl AppliedState {
         self.progress().level
     }
 
+    /// Shows readers the state of the process that has taken over from this one.
+    pub(crate) fn publish_mirrored(&self, documents: Documents, records: Records) {
+        let revision = documents.revision;
+        self.records.store(Arc::new(records));
+        self.documents.store(Arc::new(documents));
+        self.applied.send_replace(revision);
+    }
+
     pub(crate) fn publish(&self) {
         let (records, documents, progress) = {
             let replicated = self.read();

@@ -54,7 +54,7 @@ fn meta_of(replicated: &Replicated) -> SnapshotMeta {
     SnapshotMeta { last_log_id: replicated.applied, last_membership: replicated.membership.clone() }
 }
 
-fn encode(replicated: &Replicated) -> SnapshotData {
+pub(crate) fn encode(replicated: &Replicated) -> SnapshotData {
     let message = proto::StateSnapshot {
         applied: replicated.applied.as_ref().map(codec::log_id_to),
         membership: Some(codec::stored_membership_to(&replicated.membership)),
@@ -67,7 +67,7 @@ fn encode(replicated: &Replicated) -> SnapshotData {
     SnapshotData { head: message.encode_to_vec().into(), records }
 }
 
-fn decode(data: SnapshotData) -> Result<Replicated, codec::Error> {
+pub(crate) fn decode(data: SnapshotData) -> Result<Replicated, codec::Error> {
     let message = proto::StateSnapshot::decode(data.head)?;
     let hashes = RunningHash::load(&message);
     let applied = message.applied.as_ref().map(codec::log_id_of);

@@ -4,6 +4,7 @@
 
 mod members;
 mod records;
+mod succession;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -89,7 +89,7 @@ impl Artifacts {
         let mut tried = self.installed(slot);
         let mut needs_retry = self.attempt(tried.clone(), compile, &activate).await;
         let artifacts = self.clone();
-        tasks.spawn_until_stopped(async move {
+        tasks.spawn_until_stopped(self.replica.until_released(async move {
             let (mut applied, mut backoff) = (artifacts.replica.watch(), BACKOFF);
             loop {
                 let delay = if needs_retry { backoff.next_delay() } else { Duration::MAX };
@@ -108,7 +108,7 @@ impl Artifacts {
                 needs_retry = artifacts.attempt(tried.clone(), compile, &activate).await;
                 artifacts.remove_unused().await;
             }
-        });
+        }));
     }
 
     /// Removes the files that neither the log nor the startup configuration names.

@@ -44,7 +44,7 @@ impl Store {
         Self::new(Replica::alone())
     }
 
-    fn new(replica: Replica) -> Self {
+    pub fn new(replica: Replica) -> Self {
         Self { replica, index: Arc::default(), fallback: Arc::default() }
     }
 

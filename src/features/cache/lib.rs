@@ -80,7 +80,9 @@ impl Caches {
                 node.tasks.spawn_until_stopped(self.clone().send_invalidations(cluster.clone()));
             }
             if let Some(disk) = &self.disk {
-                node.tasks.spawn_until_stopped(disk.clone().run(node.clone()));
+                node.tasks.spawn_until_stopped(
+                    node.replica.until_released(disk.clone().run(node.clone())),
+                );
             }
         });
     }

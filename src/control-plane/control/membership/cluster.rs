@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join3;
 use pontoon_base::clock;
 use pontoon_base::task::Group;
-use pontoon_cluster::{ChangeError, ClockVerdict, Cluster, MemberChange, Options};
+use pontoon_cluster::{ChangeError, ClockVerdict, Cluster, Inheritance, MemberChange, Options};
 use pontoon_config::value::read_text;
 use pontoon_startup as startup;
 use tokio::time::Instant;
@@ -40,7 +40,10 @@ fn option(option: &'static str, problem: impl Into<String>) -> Error {
 }
 
 /// Starts this peer. It does not wait for the others.
-pub async fn start(options: &startup::Cluster) -> Result<Cluster, Error> {
+pub async fn start(
+    options: &startup::Cluster,
+    inheritance: Option<Inheritance>,
+) -> Result<Cluster, Error> {
     let translated = translated(options)?;
     if let Some(mode) = open_to_all(options) {
         let file = &options.secret_file;
@@ -49,7 +52,10 @@ pub async fn start(options: &startup::Cluster) -> Result<Cluster, Error> {
             mode, "the cluster secret is world-readable or world-writable: `chmod o= FILE`"
         );
     }
-    Ok(Cluster::start(translated).await?)
+    Ok(match inheritance {
+        Some(inheritance) => Cluster::take_over(translated, inheritance).await?,
+        None => Cluster::start(translated).await?,
+    })
 }
 
 /// The mode of `secretFile`, if others than its owner and its group may read or change it.

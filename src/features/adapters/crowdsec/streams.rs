@@ -207,7 +207,8 @@ impl Streams {
 
     pub(crate) async fn start(self: &Arc<Self>, replica: &Replica, tasks: &Group) {
         self.index.start(self.replica.get_or_init(|| replica.clone()), tasks).await;
-        tasks.spawn_until_stopped(self.clone().supervise(replica.clone(), tasks.clone()));
+        let pollers = self.clone().supervise(replica.clone(), tasks.clone());
+        tasks.spawn_until_stopped(replica.until_released(pollers));
     }
 
     fn live(&self) -> Vec<Arc<Subscription>> {

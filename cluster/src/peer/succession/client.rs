@@ -1,0 +1,187 @@
+//! The old process's end of the link: updates the mirror, and forwards calls to the successor.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use pontoon_state::command::{Command, Proposal, Proposer, Revision};
+use prost::Message as _;
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::Succession;
+use super::messages::{self, Request, Response, Wait};
+use super::mirror::Content;
+use crate::consensus::proposals::{Applied, ProposeError};
+use crate::consensus::reads::ReadError;
+use crate::peer::replica::Replica;
+use crate::protocol::codec;
+
+/// Further calls wait for room.
+const QUEUED_MAX: usize = 256;
+/// Includes the wait for a successor that is still starting.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+type Call = (Request, oneshot::Sender<Response>);
+type InFlight = Mutex<BTreeMap<u64, oneshot::Sender<Response>>>;
+
+/// Calls that were not sent yet. They outlast a successor that fails to start.
+pub(super) struct Queue {
+    sender: mpsc::Sender<Call>,
+    receiver: tokio::sync::Mutex<mpsc::Receiver<Call>>,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        Self { sender, receiver: receiver.into() }
+    }
+}
+
+impl Succession {
+    pub(crate) fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+        let proposer = Proposer { peer: 0, boot: 0, sequence: 0 };
+        let proposal = Proposal {
+            command,
+            stamp_ms: 0,
+            wall_ms: None,
+            passed_ms: None,
+            nonce: 0,
+            skip_id: 0,
+            proposer,
+        };
+        let proposal = Some(codec::proposal_to(&proposal).encode_to_vec().into());
+        Box::pin(async move {
+            let response =
+                self.call(Request { proposal, ..Request::default() }, CALL_TIMEOUT).await;
+            let response = response.ok_or(ProposeError::Unknown)?;
+            if response.is_rejected {
+                return Err(ProposeError::NoQuorum { retry_after: RETRY_AFTER });
+            }
+            let outcome = response.outcome.and_then(|outcome| codec::outcome_of(outcome).ok());
+            outcome.map(Applied::from).ok_or(ProposeError::Unknown)
+        })
+    }
+
+    pub(crate) fn linearizable(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
+        Box::pin(async move {
+            let response = self.call(Request::default(), CALL_TIMEOUT).await;
+            let update = response.filter(|it| !it.is_rejected).and_then(|it| it.update);
+            update
+                .map(|it| Revision(it.revision))
+                .ok_or(ReadError::NoQuorum { retry_after: RETRY_AFTER })
+        })
+    }
+
+    pub(crate) async fn wait(
+        &self,
+        Revision(revision): Revision,
+        limit: Duration,
+        skip_troubled: bool,
+    ) -> Option<Vec<(String, bool)>> {
+        let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+        let request = Request {
+            wait: Some(Wait { revision, timeout_ms, skip_troubled }),
+            ..Request::default()
+        };
+        let response = self.call(request, limit.saturating_add(CALL_TIMEOUT)).await?;
+        Some(response.peers.into_iter().collect())
+    }
+
+    async fn call(&self, request: Request, limit: Duration) -> Option<Response> {
+        let (sender, response) = oneshot::channel();
+        let call = async {
+            self.queue.sender.send((request, sender)).await.ok()?;
+            response.await.ok()
+        };
+        timeout(limit, call).await.ok()?
+    }
+}
+
+impl Replica {
+    /// Mirrors the process that runs [`Self::serve_predecessor`] at the other end of `link`, until that closes.
+    pub fn follow_successor(&self, link: UnixStream) -> BoxFuture<'static, ()> {
+        let replica = self.clone();
+        Box::pin(async move {
+            let Err(error) = follow(&replica, link).await;
+            tracing::debug!(%error, "the link to the next process has closed");
+        })
+    }
+}
+
+async fn follow(replica: &Replica, link: UnixStream) -> io::Result<Infallible> {
+    // The lock also keeps the link to a failed successor from updating the mirror any more.
+    let mut queue = replica.succession().queue.receiver.lock().await;
+    let ((mut reader, mut writer), in_flight) = (link.into_split(), InFlight::default());
+    let revision = replica.documents().revision.0;
+    messages::write(&mut writer, Request { revision, ..Request::default() }).await?;
+    // Calls stay queued until the successor has shown that it runs.
+    update_mirror(replica, &mut messages::read(&mut reader).await?);
+    tokio::select! {
+        ended = receive(replica, reader, &in_flight) => ended,
+        ended = send(replica, writer, &mut queue, &in_flight) => ended,
+    }
+}
+
+async fn receive(
+    replica: &Replica,
+    mut reader: OwnedReadHalf,
+    in_flight: &InFlight,
+) -> io::Result<Infallible> {
+    loop {
+        let mut response: Response = messages::read(&mut reader).await?;
+        update_mirror(replica, &mut response);
+        if let Some(caller) = in_flight.lock().remove(&response.id) {
+            drop(caller.send(response));
+        }
+    }
+}
+
+/// Leaves only the revision of the update in `response`.
+fn update_mirror(replica: &Replica, response: &mut Response) {
+    let Some(slot) = &mut response.update else { return };
+    let mut update = std::mem::take(slot);
+    slot.revision = update.revision;
+    *replica.succession().trouble.lock() = update.trouble.take();
+    if let Some(status) = &mut *replica.succession().last_status.lock() {
+        status.peers.retain(|it| update.members.is_empty() || update.members.contains(&it.name));
+    }
+    let mut content = Content::of(replica);
+    if update.revision != content.documents.revision.0 || !update.records.is_empty() {
+        content.apply(update);
+        replica.shared().publish_mirrored(content.documents, content.records);
+    }
+    *replica.succession().last_update.lock() = Some(Instant::now());
+}
+
+async fn send(
+    replica: &Replica,
+    mut writer: OwnedWriteHalf,
+    queue: &mut mpsc::Receiver<Call>,
+    in_flight: &InFlight,
+) -> io::Result<Infallible> {
+    let core = replica.cluster().map(|cluster| &cluster.0.core);
+    let mut report = core.map(|core| core.health.report());
+    let (mut id, mut request) = (0, Request::default());
+    loop {
+        request.revision = core.map_or(0, |core| core.reports.own_report().plan_revision);
+        messages::write(&mut writer, std::mem::take(&mut request)).await?;
+        let plan_changed = async { report.as_mut()?.changed().await.ok() };
+        tokio::select! {
+            Some(()) = plan_changed => {}
+            call = queue.recv() => {
+                if let Some((call, caller)) = call.filter(|(_, caller)| !caller.is_closed()) {
+                    id += 1;
+                    request = Request { id, ..call };
+                    in_flight.lock().insert(id, caller);
+                }
+            }
+        }
+    }
+}

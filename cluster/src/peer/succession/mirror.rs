@@ -1,0 +1,150 @@
+//! Computes the difference between two copies of the documents and records, and applies it to a third.
+
+use std::sync::Arc;
+
+use pontoon_state::command::Revision;
+use pontoon_state::map::{Difference, Map};
+use pontoon_state::records::{Kind, Record, Records};
+use pontoon_state::{Document, Documents, Entry};
+
+use super::messages::{Changes, Update};
+use crate::peer::replica::Replica;
+use crate::protocol::codec::proto::StoredRecord;
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Content {
+    pub(super) documents: Documents,
+    pub(super) records: Records,
+}
+
+impl Content {
+    pub(super) fn of(replica: &Replica) -> Self {
+        // In this order the records are no older than the revision.
+        let documents = Documents::clone(&replica.documents());
+        Self { documents, records: Records::clone(&replica.records()) }
+    }
+
+    /// The first update, for a mirror that has the state as of `revision`.
+    pub(super) fn complete_update(&self, revision: Revision) -> Update {
+        Update { is_complete: true, ..self.difference(&Self::default(), Some(revision)) }
+    }
+
+    pub(super) fn update_from(&self, sent: &Self) -> Update {
+        self.difference(sent, None)
+    }
+
+    fn difference(&self, old: &Self, known: Option<Revision>) -> Update {
+        let (before, after) = (&old.documents.documents, &self.documents.documents);
+        let mut update = Update {
+            revision: self.documents.revision.0,
+            deleted_documents: before
+                .keys()
+                .filter(|name| !after.contains_key(*name))
+                .cloned()
+                .collect(),
+            ..Update::default()
+        };
+        let as_record = |entry: &Entry| Record {
+            revision: entry.revision,
+            expires_ms: 0,
+            value: entry.bytes.clone(),
+        };
+        for (name, document) in after {
+            if before.get(name).is_some_and(|old| Arc::ptr_eq(old, document)) {
+                continue;
+            }
+            let old = before.get(name).cloned().unwrap_or_default();
+            let differences = old.entries.differences(&document.entries, Entry::eq);
+            let changes =
+                Changes { revision: document.revision.0, ..changes(differences, as_record, known) };
+            update.documents.insert(name.clone(), changes);
+        }
+        for kind in Kind::ALL {
+            let differences = old.records.of(kind).changes(self.records.of(kind));
+            if !differences.is_empty() {
+                update.records.insert(kind as u32, changes(differences, Record::clone, known));
+            }
+        }
+        update
+    }
+
+    /// Ignores the kinds of records that this release does not know.
+    pub(super) fn apply(&mut self, mut update: Update) {
+        self.documents.revision = Revision(update.revision);
+        self.documents.documents.retain(|name, _| {
+            if update.is_complete {
+                update.documents.contains_key(name)
+            } else {
+                !update.deleted_documents.contains(name)
+            }
+        });
+        for (name, changes) in update.documents {
+            let document = self.documents.documents.entry(name).or_default();
+            let deleted = deleted(&document.entries, &changes, update.is_complete);
+            // An unchanged document stays the same `Arc`, so that no plan is compiled for it.
+            if deleted.is_empty()
+                && changes.written.is_empty()
+                && document.revision.0 == changes.revision
+            {
+                continue;
+            }
+            let Document { revision, entries } = Arc::make_mut(document);
+            *revision = Revision(changes.revision);
+            for key in deleted {
+                entries.remove(key.as_str());
+            }
+            for StoredRecord { key, value, revision, .. } in changes.written {
+                entries.insert(
+                    key.into(),
+                    Entry { revision: Revision(revision), bytes: value.into() },
+                );
+            }
+        }
+        for kind in Kind::ALL {
+            let changes = update.records.remove(&(kind as u32)).unwrap_or_default();
+            for key in deleted(self.records.of(kind).records(), &changes, update.is_complete) {
+                self.records.unload(kind, &key);
+            }
+            for StoredRecord { key, value, revision, expires_ms } in changes.written {
+                self.records.load(
+                    kind,
+                    &key,
+                    Record { revision: Revision(revision), expires_ms, value: value.into() },
+                );
+            }
+        }
+    }
+}
+
+/// Omits the values that were written up to the revision `known`.
+fn changes<V>(
+    differences: Vec<Difference<'_, Arc<str>, V>>,
+    as_record: fn(&V) -> Record,
+    known: Option<Revision>,
+) -> Changes {
+    let mut changes = Changes::default();
+    for Difference { key, new, .. } in differences {
+        let key = key.to_string();
+        match new.map(as_record) {
+            None => changes.deleted.push(key),
+            Some(record) if Some(record.revision) <= known => changes.unchanged.push(key),
+            Some(Record { revision: Revision(revision), expires_ms, value }) => {
+                changes.written.push(StoredRecord {
+                    key,
+                    value: value.to_bytes(),
+                    revision,
+                    expires_ms,
+                });
+            }
+        }
+    }
+    changes
+}
+
+fn deleted<V>(current: &Map<Arc<str>, V>, changes: &Changes, is_complete: bool) -> Vec<String> {
+    if !is_complete {
+        return changes.deleted.clone();
+    }
+    let keys = current.keys().map(ToString::to_string);
+    keys.filter(|key| changes.unchanged.binary_search(key).is_err()).collect()
+}

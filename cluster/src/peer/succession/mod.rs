@@ -1,0 +1,189 @@
+//! Passes a peer's Raft and storage to its next process, while the old one finishes its connections.
+//!
+//! After [`Replica::release`], the old process reads a mirror of the successor's documents and records, and writes through the
+//! successor (`client.rs`, `server.rs`). So a logout still closes its connections. The mirror receives values instead of log
+//! entries, because the feature level may rise above that of the old release. A successor that is replaced in turn keeps serving
+//! its own predecessor from its mirror.
+
+mod client;
+mod messages;
+mod mirror;
+mod server;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use pontoon_state::Store;
+use pontoon_state::records::Records;
+use prost::Message as _;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::handle::Cluster;
+use super::replica::Replica;
+use super::start::{self, Error};
+use crate::common::options::Options;
+use crate::protocol::codec;
+use crate::protocol::snapshot_data::SnapshotData;
+use crate::protocol::status::Status;
+use crate::protocol::types::log_id;
+use crate::storage::state_machine;
+
+/// How long a release waits for tasks and calls that are in progress.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a process gets from the previous process of the same peer.
+pub struct Inheritance {
+    /// The socket of the peer port.
+    pub listener: OwnedFd,
+    /// The feature level that the previous release supports. The cluster stays within it until [`Cluster::confirm_takeover`],
+    /// so that this release can still be abandoned.
+    pub level: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Succession {
+    releasing: CancellationToken,
+    exclusive_tasks: TaskTracker,
+    /// Closed once calls go to the successor.
+    local_calls: TaskTracker,
+    queue: client::Queue,
+    /// As of the release, without the members that were removed since.
+    pub(super) last_status: Mutex<Option<Status>>,
+    /// Why the mirror may be out of date.
+    trouble: Mutex<Option<String>>,
+    last_update: Mutex<Option<Instant>>,
+}
+
+impl Succession {
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.local_calls.is_closed()
+    }
+
+    /// Delays a release while the token lives. `None` if the call has to go to the successor.
+    pub(super) fn begin_local_call(&self) -> Option<TaskTrackerToken> {
+        let token = self.local_calls.token();
+        (!self.is_forwarding()).then_some(token)
+    }
+
+    /// A Raft that was stopped on purpose is no trouble.
+    pub(super) fn trouble_or(&self, local: impl FnOnce() -> Option<String>) -> Option<String> {
+        if self.is_forwarding() { self.trouble.lock().clone() } else { local() }
+    }
+}
+
+impl Cluster {
+    /// Starts a peer whose previous process has called [`Replica::release`].
+    pub fn take_over(
+        options: Options,
+        inheritance: Inheritance,
+    ) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async {
+            start::start(options, Some(inheritance)).await.map(|inner| Self(Arc::new(inner)))
+        })
+    }
+
+    /// Lets the feature level rise above [`Inheritance::level`].
+    pub fn confirm_takeover(&self) {
+        self.0.core.reports.change_predecessor(|predecessor| predecessor.level = None);
+    }
+
+    /// Duplicates the socket of the peer port.
+    pub fn peer_listener(&self) -> io::Result<OwnedFd> {
+        self.0.listener.lock().as_ref().ok_or(io::ErrorKind::NotConnected)?.try_clone()
+    }
+
+    /// A store whose disk is full or stalled may keep its lock until the process exits.
+    pub fn can_release(&self) -> bool {
+        !self.0.core.base.log.has_trouble()
+    }
+}
+
+impl Replica {
+    /// Runs a task that must not run in two processes of one peer. [`Self::release`] drops it.
+    pub fn until_released<F: Future<Output = ()>>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let Succession { releasing, exclusive_tasks, .. } = self.succession();
+        let task = releasing.clone().run_until_cancelled_owned(Box::pin(task));
+        exclusive_tasks.track_future(async { task.await.unwrap_or(()) })
+    }
+
+    /// Whether the data directory belongs to another process, or is about to.
+    pub fn is_released(&self) -> bool {
+        self.succession().releasing.is_cancelled()
+    }
+
+    /// Transfers leadership, stops Raft and closes the store, for good. Writes then wait for [`Self::follow_successor`].
+    pub fn release(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let succession = self.succession();
+            if self.is_released() {
+                return;
+            }
+            succession.releasing.cancel();
+            quiesce(&succession.exclusive_tasks).await;
+            let Some(cluster) = self.cluster() else {
+                return quiesce(&succession.local_calls).await;
+            };
+            cluster.transfer_leadership().await;
+            let (status, trouble) = (cluster.status(), cluster.unready());
+            *succession.last_status.lock() = Some(status);
+            *succession.trouble.lock() = trouble;
+            quiesce(&succession.local_calls).await;
+            cluster.close().await;
+            cluster.0.core.base.lead.retire();
+        })
+    }
+
+    /// Marks a released peer as not ready, until a successor updates its mirror.
+    pub fn set_orphaned(&self) {
+        let trouble = "it receives no updates because an upgrade has failed: see its log";
+        *self.succession().trouble.lock() = Some(trouble.to_owned());
+    }
+
+    /// When a successor last confirmed that the mirror is current.
+    pub fn last_mirrored(&self) -> Option<Instant> {
+        *self.succession().last_update.lock()
+    }
+
+    /// Encodes the state of a standalone proxy, which has no store that a successor could open.
+    pub fn export(&self) -> Vec<u8> {
+        let (documents, mut replicated) = (self.documents(), self.shared().read().clone());
+        // The mirror includes what was written through a successor that has failed since.
+        let index = documents.revision.0.saturating_sub(replicated.state.lineage.offset);
+        replicated.applied = Some(log_id(0, 0, index));
+        replicated.state.store = Store::new(documents.documents.clone());
+        let head = state_machine::encode(&replicated).head;
+        let batches = codec::records::batches(&self.records()).map(Into::into).collect();
+        messages::Export { head, batches }.encode_to_vec()
+    }
+
+    /// A standalone replica with the state that [`Self::export`] has encoded.
+    pub fn import(bytes: &[u8]) -> io::Result<Self> {
+        let messages::Export { head, batches } =
+            messages::Export::decode(bytes).map_err(io::Error::other)?;
+        let mut records = Records::default();
+        for batch in batches {
+            codec::records::load(&mut records, batch).map_err(io::Error::other)?;
+        }
+        let mut replicated =
+            state_machine::decode(SnapshotData { head, records }).map_err(io::Error::other)?;
+        replicated.state = replicated.state.into_standalone();
+        Ok(Self::standalone(replicated))
+    }
+}
+
+async fn quiesce(tracker: &TaskTracker) {
+    tracker.close();
+    drop(timeout(QUIESCE_TIMEOUT, tracker.wait()).await);
+}
