@@ -73,8 +73,11 @@ fn each_option_has_a_test() {
     );
 }
 
-/// Whether `text` has a test of this name.
+/// Whether `text` has a test of this name, in Rust or for Python's `unittest`.
 fn has_test(text: &str, name: &str) -> bool {
+    if name.starts_with("test_") {
+        return text.contains(&format!("    def {name}(self"));
+    }
     let head = format!("fn {name}(");
     text.match_indices(&head).any(|(at, _)| {
         let before = text.get(..at).unwrap_or_default();

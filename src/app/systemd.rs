@@ -44,6 +44,11 @@ impl Manager {
         self.notify("READY=1");
     }
 
+    /// Another process has taken over. The manager ignores this one from now on.
+    pub(crate) fn set_main_process(&self, pid: u32) {
+        self.notify(&format!("MAINPID={pid}"));
+    }
+
     /// We end.
     pub(crate) fn stopping(&self) {
         self.notify("STOPPING=1");

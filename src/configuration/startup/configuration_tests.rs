@@ -68,6 +68,9 @@ fn all_fixtures_decode() {
         let inputs = Inputs { arguments: &arguments, environment: &environment, read: &read_named };
         let loaded = startup::load(&inputs).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
         assert!(loaded.startup.providers.file.is_some(), "{}", folder.display());
+        // After a failed upgrade, the options reach the next process in this form.
+        let passed = serde_json::to_string(&loaded.startup).unwrap();
+        assert_eq!(serde_json::from_str::<Startup>(&passed).unwrap(), loaded.startup);
 
         for file in files(&folder) {
             let format = Format::of(&file).filter(|format| *format != Format::Json);
