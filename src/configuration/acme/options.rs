@@ -58,6 +58,7 @@ pub struct Acme {
     /// File that stores the account and certificates if no cluster is configured. In a cluster, the
     /// leader imports it once, if the resolver is new. Default: acme.json.
     #[default("acme.json".to_owned())]
+    #[schemars(extend("x-machine-specific" = true))]
     pub storage: String,
     /// `EC256`, `EC384`, `RSA2048`, `RSA4096` or `RSA8192`. Default: RSA4096.
     #[default("RSA4096".to_owned())]

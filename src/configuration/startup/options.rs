@@ -70,6 +70,7 @@ pub struct Plan {
 pub struct Bodies {
     /// Memory for all of them on this peer, at least 1Mi. Beyond it, guards respond with 503, and copies for retries, failover,
     /// mirrors and caches are given up. Default: a quarter of the container's or machine's memory, up to 1Gi. Pontoon extension.
+    #[schemars(extend("x-machine-specific" = true))]
     pub max_memory: Option<ByteSize>,
 }
 
@@ -80,6 +81,7 @@ pub struct Bodies {
 pub struct Spiffe {
     /// Address of the Workload API, `unix:///PATH` or `tcp://IP:PORT`. Required.
     #[serde(rename = "workloadAPIAddr")]
+    #[schemars(extend("x-machine-specific" = true))]
     pub workload_api_addr: String,
 }
 
@@ -185,11 +187,13 @@ pub struct Api {
     /// Only reported by `/api/version`: the dashboard has no advertisements. Default: false.
     pub disable_dashboard_ad: bool,
     /// Name shown in the dashboard. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub dashboard_name: String,
     /// Enables endpoints that change the configuration; requires `tokenFile`, `login` or a cluster. Default: false. Pontoon extension.
     pub writable: bool,
     /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
     #[schemars(transform = Mark::Public)]
+    #[schemars(extend("x-machine-specific" = "value"))]
     pub token_file: String,
     /// Gives roles to users who have logged in through `plugin.oidc`. Default: none. Pontoon extension.
     pub login: Option<ApiLogin>,
@@ -261,6 +265,7 @@ pub struct Plugin {
     pub version: String,
     /// Pontoon extension. Path or URL of a `.wasm` file or an archive; one peer fetches it for all. Default: located by `moduleName`.
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub source: String,
     /// SHA-256 of the archive or `.wasm` file. Differs: it is required, except for built-in plugins and those in `./plugins-local`.
     pub hash: String,
@@ -278,6 +283,7 @@ pub struct PluginSettings {
     pub envs: Vec<String>,
     /// Directories that the plugin can access, each as `DIRECTORY[:AS][:ro]`. A built-in plugin may read files
     /// there that labels or the API name. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub mounts: Vec<String>,
     /// Allows unsafe code. Default: false. Differs: it applies to Go source plugins, which are not supported.
     pub use_unsafe: bool,
@@ -309,6 +315,7 @@ pub struct PluginSettings {
 #[serde(rename_all = "camelCase", default)]
 pub struct Waf {
     /// Pontoon extension. Local directory of the Core Rule Set, read at startup. Default: the rule set from `pontoon waf install`.
+    #[schemars(extend("x-machine-specific" = "value"))]
     pub rules: String,
 }
 
@@ -320,6 +327,7 @@ pub struct Waf {
 pub struct GeoIp {
     /// Pontoon extension. Local `MaxMind` DB files (`.mmdb`) of up to 256 MiB, read again when they change. Default: the databases
     /// from `pontoon geoip install`.
+    #[schemars(extend("x-machine-specific" = "value"))]
     pub databases: Vec<String>,
 }
 
@@ -329,9 +337,11 @@ pub struct GeoIp {
 #[serde(rename_all = "camelCase", default)]
 pub struct HttpCache {
     /// Pontoon extension. Directory for a second tier of the cache, which survives restarts; not within `cluster.dataDir`. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub directory: String,
     /// Pontoon extension. Size of that tier, such as `20Gi`. Default: 1Gi.
     #[default(ByteSize(1 << 30))]
+    #[schemars(extend("x-machine-specific" = true))]
     pub disk_limit: ByteSize,
 }
 

@@ -58,6 +58,7 @@ pub struct Options {
     pub(crate) cname_flattening: bool,
     /// File that lists the name servers; `nameserver [ADDRESS]:PORT` is also accepted. Default: `/etc/resolv.conf`.
     #[default("/etc/resolv.conf".to_owned())]
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) resolv_config: String,
     /// Maximum length of a CNAME chain. Default: 5.
     #[default(5)]

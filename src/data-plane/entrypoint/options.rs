@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {
     /// Address to listen on: `[host]:port[/tcp|/udp]`; TCP unless specified. Required.
+    #[schemars(extend("x-machine-specific" = "host"))]
     pub address: String,
     /// Lets your own routers handle ACME HTTP and TLS challenges. Default: false.
     #[serde(rename = "allowACMEByPass")]

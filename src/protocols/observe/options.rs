@@ -25,6 +25,7 @@ pub struct Log {
     /// Disables colors; they are always off with `filePath`. Default: false.
     pub(crate) no_color: bool,
     /// File to write to; reopened on SIGUSR1. Default: standard output.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) file_path: String,
     /// Size in megabytes at which the file is rotated; rotated files are timestamped. Default: 0, which means 100.
     pub(crate) max_size: i64,
@@ -44,6 +45,7 @@ pub struct Log {
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessLog {
     /// File to write to; reopened on SIGUSR1. Default: standard output.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) file_path: String,
     /// `common`, `genericCLF` or `json`. The first two escape quotes, backslashes and control
     /// characters as nginx does (`\x22`). Default: common.
@@ -183,6 +185,7 @@ pub struct Datadog {
     /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub address: String,
     /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
@@ -208,6 +211,7 @@ pub struct StatsD {
     /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub address: String,
     /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
@@ -244,6 +248,7 @@ pub struct InfluxDb2 {
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
     /// Labels on all metrics. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) additional_labels: BTreeMap<String, String>,
     /// Metrics by entry point. Default: true.
     #[default(true)]
@@ -264,6 +269,7 @@ pub struct OtlpMetrics {
     #[default("traefik".to_owned())]
     pub service_name: String,
     /// Additional resource attributes. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// Upper bounds of the duration histograms in seconds; ignored if `OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION` is
     /// `base2_exponential_bucket_histogram`. Default: 0.005 to 10.
@@ -295,8 +301,10 @@ pub struct Tracing {
     #[default("traefik".to_owned())]
     pub service_name: String,
     /// Additional resource attributes. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// Deprecated: use `resourceAttributes`.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) global_attributes: BTreeMap<String, String>,
     /// Request headers to record, as `http.request.header.NAME`. Default: none.
     pub(crate) captured_request_headers: Vec<String>,
@@ -337,6 +345,7 @@ pub struct Otlp {
     #[default("traefik".to_owned())]
     pub service_name: String,
     /// Additional resource attributes. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// OTLP over HTTP, which is used unless `grpc` is set.
     pub http: Option<OtlpHttp>,
@@ -352,6 +361,7 @@ pub struct OtlpHttp {
     /// URL of the collector; without a path, `/v1/traces`, `/v1/metrics` or `/v1/logs` is used. Default: `https://localhost:4318`.
     #[default("https://localhost:4318".to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub endpoint: String,
     /// Headers to send. Default: none.
     #[schemars(transform = Mark::Headers)]
@@ -368,6 +378,7 @@ pub struct OtlpGrpc {
     /// `host:port` of the collector. Default: localhost:4317.
     #[default("localhost:4317".to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub endpoint: String,
     /// Disables TLS. Cannot be combined with `tls`. Default: false.
     pub insecure: bool,

@@ -6,7 +6,7 @@
  *   lastContactMs: number, release: string, rate: number}} Peer
  * @typedef {{name: string, leader: string|null, quorum: boolean, member: boolean, revision: number, peers: Peer[],
  *   traffic: {rate: number, errors: number, p50: number, p90: number, p99: number},
- *   problems: {bad: number, warn: number}, counts: Record<string, number>}} Summary
+ *   problems: {bad: number, warn: number}, counts: Record<string, number>, difference?: string}} Summary
  */
 
 const API = new URL('../api/', document.baseURI);

@@ -10,7 +10,7 @@ export const lags = peer => peer.behindMs > 1000;
 const names = (peers, word) => peers.map(one => one.name).join(peers.length === 2 ? ` ${word} ` : ', ');
 
 /** @param {import('./api.js').Summary} summary @returns {{level: 'ok'|'warn'|'bad', text: string, more: string, remedy?: string}} */
-export const verdict = ({peers, leader, member, name, leaderlessMs, refused, cause, problems}) => {
+export const verdict = ({peers, leader, member, name, leaderlessMs, refused, cause, difference, problems}) => {
   if (refused) return {level: 'warn', text: 'State unknown', more: refused};
   if (member === false) {
     return {level: 'bad', text: `${name} is not in the cluster`, more: 'It serves its last configuration, and receives no updates.', remedy: cause ?? 'Start the peers that it is waiting for, or join the cluster on the Peers page.'};
@@ -40,6 +40,7 @@ export const verdict = ({peers, leader, member, name, leaderlessMs, refused, cau
       remedy: 'It serves an older configuration. Check its disk and network before it becomes the leader.'};
   }
   if (problems?.bad) return {level: 'warn', text: `${plural(problems.bad, 'problem stops', 'problems stop')} requests`, more: peers.length < 2 ? 'one peer: no failover' : `${plural(peers.length, 'peer')} in sync`};
+  if (difference) return {level: 'warn', text: 'Peers differ', more: difference, remedy: 'Problems lists the options. Give all peers the same ones, and reload.'};
   if (peers.length < 2) return {level: 'ok', text: 'Healthy', more: 'one peer: no failover'};
   return {level: 'ok', text: `${plural(peers.length, 'peer')} in sync`, more: leads};
 };

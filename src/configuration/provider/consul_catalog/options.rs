@@ -61,6 +61,7 @@ pub struct ConsulCatalog {
 pub struct Endpoint {
     /// `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub address: String,
     /// `http` or `https`. Default: https with `tls` or `CONSUL_HTTP_SSL`, otherwise http.
     pub scheme: String,

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 pub struct File {
     /// Directory whose `.toml`, `.yaml` and `.yml` files are read, recursively.
+    #[schemars(extend("x-machine-specific" = true))]
     pub directory: String,
     /// A single file to read.
+    #[schemars(extend("x-machine-specific" = true))]
     pub filename: String,
     /// Watches for changes. Default: true.
     #[default(true)]

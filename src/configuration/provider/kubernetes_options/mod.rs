@@ -17,11 +17,13 @@ macro_rules! with_api_options {
         $visibility struct $name {
             /// Address of the Kubernetes API server. Default: in-cluster configuration.
             #[schemars(transform = pontoon_config::secret::Mark::Url)]
+            #[schemars(extend("x-machine-specific" = true))]
             pub endpoint: String,
             /// Bearer token, or a path to it. Default: the service account's.
             #[schemars(transform = pontoon_config::secret::Mark::PrivateFile)]
             pub token: FileOrContent,
             /// CA certificate that verifies the API server. Default: the service account's.
+            #[schemars(extend("x-machine-specific" = true))]
             pub cert_auth_file_path: String,
             $($fields)*
         }

@@ -19,6 +19,7 @@ pub struct Consul {
     pub(crate) root_key: String,
     /// Addresses of the store, as `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub endpoints: Vec<String>,
     /// ACL token. Default: `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`.
     pub token: Secret,

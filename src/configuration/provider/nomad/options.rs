@@ -50,6 +50,7 @@ pub struct Nomad {
 pub struct Endpoint {
     /// URL, or `unix:///PATH`. Default: `NOMAD_ADDR`, or `http://127.0.0.1:4646`.
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub address: String,
     /// Region. Default: `NOMAD_REGION`, or the agent's.
     pub(crate) region: String,

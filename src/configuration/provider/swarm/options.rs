@@ -40,6 +40,7 @@ pub struct Swarm {
     /// `unix:///var/run/docker.sock`. Differs: `ssh://` is not supported.
     #[default(crate::docker::ENDPOINT.to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub endpoint: String,
     /// TLS settings for the Docker API. Default: for `tcp://`, from `DOCKER_CERT_PATH` and `DOCKER_TLS_VERIFY`; `https://` trusts
     /// the system CAs.

@@ -168,6 +168,7 @@ impl Rewriter<'_> {
             let shown = if self.is_object(field) { rules } else { with(rules, field, "default") };
             // A field without a description, such as a middleware, takes that of its type.
             let shown = with(shown, self.resolved(field), "description");
+            let shown = with(shown, field, crate::shared::KEYWORD);
             object["properties"][key] = with(with(shown, field, "description"), field, KEYWORD);
         }
         object

@@ -1,6 +1,7 @@
 //! Tests of which problems of the cluster are reported.
 
 use pontoon_cluster::Revision;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -32,7 +33,7 @@ fn peer(name: &str) -> PeerStatus {
 
 fn setup(entry_points: &[&str], tokens: Option<&str>) -> Setup {
     let entry_points = entry_points.iter().map(|name| (*name).to_owned()).collect();
-    Setup { entry_points, tokens: tokens.map(str::to_owned) }
+    Setup { entry_points, tokens: tokens.map(str::to_owned), options: None }
 }
 
 /// What `a` finds in a healthy cluster of three after `change`, where `b` has the setup `of_b`.
@@ -97,4 +98,41 @@ fn different_entry_points_are_reported_instead_of_the_plan_that_they_cause() {
 fn tokens_are_compared_only_where_both_peers_have_a_file() {
     assert_eq!(found(|_| (), setup(&["web"], Some("other"))), [(Kind::Tokens, "b".into())]);
     assert_eq!(found(|_| (), setup(&["web"], None)), []);
+}
+
+fn digests(startup: Value, key: &str) -> options::Digests {
+    options::Digests::new(
+        SharedOptions::of(&serde_json::from_value(startup).unwrap()),
+        key.as_bytes(),
+    )
+}
+
+/// The subject and detail of each problem, where the first of three peers has `odd` and the others have `usual`.
+fn compared(names: [&str; 3], odd: &options::Digests, usual: &options::Digests) -> Vec<String> {
+    let statuses = names.map(peer);
+    let peers = statuses.iter().zip([odd, usual, usual]);
+    let peers: Vec<_> = peers.map(|(status, digests)| options::Peer { status, digests }).collect();
+    options::find(&peers).iter().map(|it| format!("{}: {}", it.peer, it.detail)).collect()
+}
+
+#[test]
+fn the_minority_is_named_with_its_options_but_without_their_values() {
+    let odd = json!({"providers": {"consul": {"token": "s3cret"}}});
+    let usual =
+        digests(json!({"providers": {"consul": {"token": "other"}}, "accessLog": {}}), "key");
+    let sent = digests(odd.clone(), "key");
+    assert_eq!(
+        compared(["a", "b", "c"], &sent, &usual),
+        ["a: `accessLog` is not set on a. `providers.consul.token` differs."]
+    );
+    assert!(!serde_json::to_string(&sent).unwrap().contains("s3cret"));
+    assert!(compared(["a", "b", "c"], &digests(odd, "rotated"), &usual).is_empty());
+}
+
+#[test]
+fn ports_are_compared_only_between_machines() {
+    let [odd, usual] =
+        [":81", ":80"].map(|it| digests(json!({"entryPoints": {"web": {"address": it}}}), "key"));
+    assert_eq!(compared(["a", "b", "c"], &odd, &usual), ["a: `entryPoints.web.address` differs."]);
+    assert!(compared(["127.0.0.1", "127.0.0.2", "localhost"], &odd, &usual).is_empty());
 }
