@@ -32,8 +32,9 @@ SERVICE = f"""
     mkdir -p -m 700 {DATA}
     [ "$(stat -c %U {DATA})" = pontoon ] || chown -R pontoon: {DATA}
     cd {DATA}; umask 077; unset PONTOON_TOKEN HOME
-    exec setpriv --reuid=pontoon --regid=pontoon --clear-groups --no-new-privs \
-        --inh-caps=+net_bind_service --ambient-caps=+net_bind_service env "$@" pontoon --configFile={STARTUP}"""
+    exec setpriv --reuid=pontoon --regid=pontoon --init-groups --no-new-privs \
+        --inh-caps=+net_bind_service$CAPABILITIES --ambient-caps=+net_bind_service$CAPABILITIES \
+        env "$@" pontoon --configFile={STARTUP}"""
 
 
 class Host(Machine):
@@ -85,6 +86,16 @@ class Host(Machine):
     def restart(self) -> None:
         self.stop()
         self.start()
+
+    def upgrade(self, status: int = 0) -> None:
+        """Runs `pontoon upgrade`. The service is then no child of the drill, so a shell stands in for it."""
+        assert self.process
+        # Visitors must count failures although the old process exits.
+        watch = 'read pid; trap "kill $pid" TERM; while [ -e /proc/$pid/exe ]; do sleep 0.5; done'
+        self.process = self.serving = stand_in = subprocess.Popen(["sh", "-c", watch], 0, stdin=subprocess.PIPE)
+        output = self.run(f"status=0; {self.binary} upgrade || status=$?; [ $status = {status} ]")
+        assert stand_in.stdin
+        stand_in.stdin.write(re.findall(rb"as process (\d+)", output.encode())[0] + b"\n")
 
     def systemctl(self, verb: str) -> None:
         """As with `Type=notify`, a start returns when the service says so."""
@@ -138,6 +149,21 @@ class Host(Machine):
         command = f"strace -f -qq -o /dev/null -e trace={calls} -e inject={calls}:delay_enter=900s -p{self.process.pid}"
         tracer = subprocess.Popen(command.split())
         wait("strace attaches", lambda: "TracerPid:\t0" not in status.read_text())
+        yield
+        tracer.kill()
+        tracer.wait()
+
+    @contextmanager
+    def not_accepting(self) -> Iterator[None]:
+        """The threads of the data plane hang in `accept`. The kernel completes handshakes, and heartbeats go on."""
+        assert self.process
+        say(f"{self.name} accepts no connections")
+        threads = Path(f"/proc/{self.process.pid}/task").iterdir()
+        cores = [thread for thread in threads if (thread / "comm").read_text().startswith("core")]
+        require(cores, "the data plane has no threads")
+        command = "strace -qq -o /dev/null -e trace=accept4 -e inject=accept4:delay_enter=900s"
+        tracer = subprocess.Popen([*command.split(), *(f"-p{core.name}" for core in cores)])
+        wait("strace attaches", lambda: all("TracerPid:\t0" not in (core / "status").read_text() for core in cores))
         yield
         tracer.kill()
         tracer.wait()

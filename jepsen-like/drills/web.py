@@ -34,6 +34,7 @@ class Request:
     body: str | None = None
     trust: ssl.SSLContext | None = None
     source: str = ""
+    timeout: float = TIMEOUT_SECONDS
 
     def send(self, address: str, stream: socket.socket | None = None) -> Response:
         """Uses a new connection to `address`, whatever the host of the URL is."""
@@ -41,7 +42,7 @@ class Request:
         with closing(http.client.HTTPConnection(url.netloc)) as connection:
             try:
                 connection.sock = stream = stream or socket.socket()
-                stream.settimeout(TIMEOUT_SECONDS)
+                stream.settimeout(self.timeout)
                 if self.source:
                     stream.bind((self.source, 0))
                 stream.connect((address, url.port or (443 if self.trust else 80)))
@@ -68,7 +69,7 @@ def serve(address: str, respond: Callable[[Request], Response]) -> None:
                 super().handle()
 
         def do_GET(self) -> None:
-            body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode(errors="replace")
             response = respond(Request(self.path, body=body, source=self.client_address[0]))
             self.send_response_only(response.status)
             self.send_header("Content-Length", str(len(response.body.encode())))
