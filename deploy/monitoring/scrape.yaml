@@ -1,5 +1,5 @@
 # For Prometheus: where the peers are. `metrics: {prometheus: {}}` in the startup configuration shows their metrics at the entry
-# point `traefik`. On Kubernetes see scrape-kubernetes.yaml.
+# point `traefik`. After `pontoon cluster init --monitoring-port 8082`, use that port. On Kubernetes see scrape-kubernetes.yaml.
 scrape_configs:
   - job_name: pontoon
     static_configs:

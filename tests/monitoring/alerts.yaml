@@ -24,6 +24,29 @@ tests:
       - {eval_time: 10m, alertname: PontoonPeerMissing, exp_alerts: []}
       - {eval_time: 10m, alertname: PontoonHasNoLeader, exp_alerts: []}
 
+  - name: one site fails, another is in maintenance, and a webhook fails
+    interval: 1m
+    input_series:
+      - {series: 'pontoon_problem_info{job="pontoon",instance="a",kind="site_failing",name="shop@file",site="shop.example"}', values: '1x30'}
+      - {series: 'pontoon_problem_info{job="pontoon",instance="b",kind="site_failing",name="shop@file",site="shop.example"}', values: '1x30'}
+      - {series: 'pontoon_problem_info{job="pontoon",instance="a",kind="maintenance",name="blog@file",site="blog.example"}', values: '1x30'}
+      - {series: 'pontoon_problem_info{job="pontoon",instance="a",kind="webhook_failing",name="chat"}', values: '1x30'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PontoonSiteFails
+        exp_alerts:
+          - exp_labels: {severity: critical, name: shop@file, site: shop.example}
+            exp_annotations:
+              summary: shop.example fails its requests
+              action: "`pontoon problems` shows the cause and the remedy for shop@file."
+      - eval_time: 20m
+        alertname: PontoonProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: webhook_failing, name: chat}
+            exp_annotations:
+              summary: "webhook_failing: chat"
+              action: "`pontoon problems` shows the cause and the remedy."
+
   - name: a rollout ends with different token files
     interval: 1m
     input_series:

@@ -39,7 +39,7 @@ pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut
             (key.and_then(|key| failing.remove(key)), status(start, pair.not_after, time));
         if (failed.is_some() || status != "enabled") && !is_replaced(pair) {
             let severity = if status == "expired" { Severity::Bad } else { Severity::Warn };
-            findings.add(severity, || {
+            findings.add(severity, "certificate_expiring", || {
                 let order = key.map(|key| (place_of(key).0, failed.unwrap_or_default()));
                 served(
                     severity,
@@ -52,12 +52,12 @@ pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut
         }
     }
     for (key, record) in &failing {
-        findings.add(Severity::Bad, || {
+        findings.add(Severity::Bad, "certificate_missing", || {
             let name = record.names.iter().min().map(String::as_str).unwrap_or_default();
             let title = format!("There is no certificate for {name}");
             let detail =
                 format!("The resolver {} cannot obtain it: {}", place_of(key).0, record.last_error);
-            let finding = Finding::new(Severity::Bad, "certificates", name, "order");
+            let finding = Finding::new(Severity::Bad, "certificates", name, "certificate_missing");
             Finding {
                 since: failed_at(record),
                 ..finding.with_text(title, detail, retry_hint(record))
@@ -113,6 +113,6 @@ fn served(
         }
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();
-    let finding = Finding::new(severity, "certificates", &fingerprint, "certificate");
+    let finding = Finding::new(severity, "certificates", &fingerprint, "certificate_expiring");
     Finding { since, ..finding.with_text(title, detail, hint) }
 }

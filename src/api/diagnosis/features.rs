@@ -4,20 +4,28 @@ use pontoon_control::plan::maintenance::{DOCUMENT, notices};
 use pontoon_feature::{Diagnostic, Subject};
 
 use super::finding::{Finding, Severity};
-use crate::parts::Parts;
+use crate::ControlPlane;
+use crate::items::Kind;
 
-pub(super) fn inspect(parts: &Parts) -> Vec<Finding> {
-    let convert = |Diagnostic { severity, kind, subject, title, detail, hint, grace }| {
-        let (object, name) = match &subject {
-            Subject::ThisPeer => ("peers", &parts.name),
-            Subject::Cluster(name) => ("peers", name),
-            Subject::Middleware(name) => ("middlewares", name),
-        };
-        let finding =
-            Finding::new(severity, object, name, kind).with_text(title, detail, hint.to_owned());
-        Finding { grace_seconds: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
+pub(super) fn finding(plane: &ControlPlane, diagnostic: Diagnostic) -> Finding {
+    let Diagnostic { severity, kind, subject, title, detail, hint, grace } = diagnostic;
+    let (object, name, of) = match subject {
+        Subject::ThisPeer => ("peers", plane.name().to_owned(), None),
+        Subject::Cluster(name) => ("peers", name, None),
+        Subject::Middleware(name) => ("middlewares", name, None),
+        Subject::Router(name) => ("routers", name, Some(Kind::HttpRouter)),
+        Subject::Service(name) => ("services", name, Some(Kind::HttpService)),
+        Subject::Provider(name) => ("providers", name, None),
+        Subject::Set(name) => ("sets", name, None),
+        Subject::Webhook(name) => ("webhooks", name, None),
     };
-    let document = parts.store.document(DOCUMENT).unwrap_or_default();
+    let finding =
+        Finding::new(severity, object, &name, kind).with_text(title, detail, hint.to_owned());
+    Finding { of, grace_seconds: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
+}
+
+pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
+    let document = plane.store.document(DOCUMENT).unwrap_or_default();
     let closed = notices(&document).map(|(router, notice)| {
         Finding::new(Severity::Warn, "routers", router, "maintenance").with_text(
             format!("{router} is in maintenance"),
@@ -25,12 +33,12 @@ pub(super) fn inspect(parts: &Parts) -> Vec<Finding> {
             "`pontoon maintenance off ROUTER` ends it.".to_owned(),
         )
     });
-    parts
+    plane
         .features
         .all
         .iter()
         .flat_map(|feature| feature.problems())
-        .map(convert)
+        .map(|it| finding(plane, it))
         .chain(closed)
         .collect()
 }

@@ -1,23 +1,36 @@
 //! One problem, and a bounded list of problems.
 
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use pontoon_base::hex;
 use pontoon_compile::Compiled;
 use pontoon_config::decode;
+use pontoon_feature::problems::{ProblemObject, ReportedProblem};
 use pontoon_http::url::redact_in_text;
-use pontoon_peers::MissingPeers;
-use pontoon_provider::{Place, Providers};
-use serde_json::{Value, json};
+use pontoon_provider::Place;
+use sha2::{Digest as _, Sha256};
 
-use super::SHOWN_MAX;
-use crate::certificates::instant;
+use crate::ControlPlane;
+use crate::certificates::{instant, now};
+use crate::elements::location;
 use crate::items::Kind;
 
 pub(crate) use pontoon_feature::Severity;
+
+/// For each kind and severity, so that a flood of one kind hides no other.
+const LISTED_MAX: usize = 200;
+const SITES_MAX: usize = 5;
+/// Keeps the report of a peer small.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// When each problem was first seen, by id, in seconds since 1970.
+pub(super) type Onsets = HashMap<String, i64>;
 
 /// Something that is wrong.
 #[derive(Debug, Clone)]
 pub(crate) struct Finding {
     pub(super) severity: Severity,
-    /// What is wrong, in a word: with the object it tells whether it is the same thing as before.
+    /// The kind of problem. Together with the object, it is its identity.
     pub(super) what: &'static str,
     /// `routers`, `services`, `middlewares`, `certificates`, `peers`, `providers`; others as in a configuration.
     pub(super) kind: &'static str,
@@ -26,13 +39,17 @@ pub(crate) struct Finding {
     pub(super) name: String,
     /// The server of a service that it is about.
     pub(super) server: Option<String>,
+    /// Replaces `name` in the identity.
+    pub(super) identity: Option<String>,
+    /// The peers that see it; empty for this one.
+    pub(super) peers: Vec<String>,
     pub(super) title: String,
     pub(super) detail: String,
     pub(super) hint: String,
     /// In seconds since 1970; `None`: since it was first seen.
     pub(super) since: Option<i64>,
     pub(super) source: Option<Place>,
-    /// It is told of once it has been so for as many seconds: what passes by itself is no problem.
+    /// It is reported only after this long, because until then it is part of normal operation.
     pub(super) grace_seconds: i64,
 }
 
@@ -50,6 +67,8 @@ impl Finding {
             of: None,
             name: name.to_owned(),
             server: None,
+            identity: None,
+            peers: Vec::new(),
             title: String::new(),
             detail: String::new(),
             hint: String::new(),
@@ -60,116 +79,131 @@ impl Finding {
     }
 
     pub(super) fn with_text(self, title: String, detail: String, hint: String) -> Self {
-        let [title, detail, hint] =
-            [title, detail, hint].map(|text| redact_in_text(&text).into_owned());
+        let [title, detail, hint] = [title, detail, hint].map(|text| {
+            let mut text = redact_in_text(&text).into_owned();
+            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+            text
+        });
         Self { title, detail, hint, ..self }
     }
 
-    /// What tells it from others.
-    pub(super) fn key(&self) -> String {
-        let protocol = self.of.map_or("", Kind::protocol);
-        let server = self.server.as_deref().unwrap_or_default();
-        format!("{}/{protocol}/{}/{}/{server}", self.what, self.kind, self.name)
+    pub(super) fn id(&self) -> String {
+        let name = self.identity.as_deref().unwrap_or(&self.name);
+        let parts = [
+            self.what,
+            self.of.map_or("", Kind::protocol),
+            self.kind,
+            name,
+            self.server.as_deref().unwrap_or_default(),
+        ];
+        let mut id = hex::lower(&Sha256::digest(parts.join("\0")));
+        id.truncate(16);
+        id
     }
 
-    pub(super) fn to_json(&self) -> Value {
-        let mut object = json!({ "kind": self.kind, "name": self.name });
-        if let (Some(fields), Some(kind)) = (object.as_object_mut(), self.of) {
-            fields.insert("protocol".to_owned(), kind.protocol().into());
+    /// The host names of its router, or of the first routers that use its object.
+    fn sites(&self, compiled: &Compiled) -> Vec<String> {
+        let (report, name) = (&compiled.report, self.name.as_str());
+        let (protocol, tcp) = (self.of.map_or("http", Kind::protocol), &report.streams.tcp);
+        let users = match (protocol, self.kind) {
+            ("http", "services") => report.services.get(name).map(|it| &it.object.used_by),
+            ("http", "middlewares") => report.middlewares.get(name).map(|it| &it.used_by),
+            ("tcp", "services") => tcp.services.get(name).map(|it| &it.object.used_by),
+            ("tcp", "middlewares") => tcp.middlewares.get(name).map(|it| &it.used_by),
+            _ => None,
+        };
+        let mut routers = Vec::from_iter((self.kind == "routers").then_some(name));
+        if let Some(users) = users {
+            routers.extend(users.keys().take(SITES_MAX).map(|router| &**router));
         }
-        json!({
-            "severity": self.severity,
-            "object": object,
-            "title": self.title,
-            "detail": self.detail,
-            "hint": self.hint,
-            "since": self.since.map(instant),
-            "source": self.source.as_ref().map_or_else(|| json!({}), |place| json!(place)),
-        })
+        let hosts = routers.into_iter().filter_map(|router| match protocol {
+            "http" => compiled.way(router).map(|way| way.hosts),
+            "tcp" => tcp.routers.get(router).map(|it| it.server_names()),
+            _ => None,
+        });
+        let hosts: BTreeSet<_> = hosts.flatten().filter(|host| host != "*").collect();
+        hosts.into_iter().take(SITES_MAX).collect()
+    }
+
+    /// Blocks.
+    fn report(self, id: String, onset: i64, plane: &ControlPlane) -> ReportedProblem {
+        let active = plane.readiness.view.load();
+        let sites = self.sites(&active.compiled);
+        let source =
+            self.source.or_else(|| self.of?.place(&plane.providers, &active.compiled, &self.name));
+        let own = self.peers.is_empty().then(|| plane.name().to_owned());
+        ReportedProblem {
+            id,
+            kind: self.what.to_owned(),
+            severity: self.severity,
+            object: ProblemObject {
+                kind: self.kind.to_owned(),
+                name: self.name,
+                protocol: self.of.map(|kind| kind.protocol().to_owned()),
+            },
+            server: self.server,
+            sites,
+            peers: self.peers.into_iter().chain(own).collect(),
+            title: self.title,
+            detail: self.detail,
+            hint: self.hint,
+            since: instant(self.since.unwrap_or(onset)),
+            source: location(source),
+        }
     }
 }
 
-/// The worst, and how many there are.
+/// The first findings of each kind, and how many there are.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings {
-    bad: Vec<Finding>,
-    warn: Vec<Finding>,
-    /// Of both, those that are left out.
-    omitted: [usize; 2],
-    pub(crate) missing_peers: MissingPeers,
+pub(super) struct Findings {
+    pub(super) listed: Vec<Finding>,
+    counts: BTreeMap<(Severity, &'static str), usize>,
 }
 
 impl Findings {
-    /// Adds one that is made only if it will be told of.
-    pub(super) fn add(&mut self, severity: Severity, make: impl FnOnce() -> Finding) {
-        let [bad, warn] = &mut self.omitted;
-        let (list, omitted) = match severity {
-            Severity::Bad => (&mut self.bad, bad),
-            Severity::Warn => (&mut self.warn, warn),
+    /// Calls `make` only if the finding will be listed.
+    pub(super) fn add(
+        &mut self,
+        severity: Severity,
+        what: &'static str,
+        make: impl FnOnce() -> Finding,
+    ) {
+        let count = self.counts.entry((severity, what)).or_default();
+        *count += 1;
+        if *count <= LISTED_MAX {
+            self.listed.push(make());
+        }
+    }
+
+    pub(super) fn push(&mut self, finding: Finding) {
+        self.add(finding.severity, finding.what, || finding);
+    }
+
+    pub(super) fn omitted(&self) -> impl Iterator<Item = (Severity, String, usize)> {
+        let excess = self.counts.iter().filter(|(_, count)| **count > LISTED_MAX);
+        excess.map(|(&(severity, what), count)| (severity, what.to_owned(), count - LISTED_MAX))
+    }
+
+    /// Those that have outlasted their grace period. Updates `onsets`, and blocks.
+    pub(super) fn report(self, plane: &ControlPlane, onsets: &mut Onsets) -> Vec<ReportedProblem> {
+        let (earlier, now) = (std::mem::take(onsets), now());
+        let report = |finding: Finding| {
+            let id = finding.id();
+            let onset = earlier.get(&id).map_or(now, |onset| now.min(*onset));
+            onsets.insert(id.clone(), onset);
+            (now - onset >= finding.grace_seconds).then(|| finding.report(id, onset, plane))
         };
-        if list.len() < SHOWN_MAX {
-            list.push(make());
-        } else {
-            *omitted += 1;
+        self.listed.into_iter().filter_map(report).collect()
+    }
+}
+
+impl FromIterator<Finding> for Findings {
+    fn from_iter<I: IntoIterator<Item = Finding>>(all: I) -> Self {
+        let mut findings = Self::default();
+        for finding in all {
+            findings.push(finding);
         }
-    }
-
-    pub(super) fn add_all(&mut self, others: &Self) {
-        for finding in others.iter() {
-            self.add(finding.severity, || finding.clone());
-        }
-        for (sum, omitted) in self.omitted.iter_mut().zip(others.omitted) {
-            *sum += omitted;
-        }
-    }
-
-    /// Puts some in front of those that are as bad.
-    pub(super) fn put_first(&mut self, findings: Vec<Finding>) {
-        let bad = |finding: &Finding| finding.severity == Severity::Bad;
-        let (first_bad, first_warn): (Vec<_>, Vec<_>) = findings.into_iter().partition(bad);
-        drop(self.bad.splice(0..0, first_bad));
-        drop(self.warn.splice(0..0, first_warn));
-    }
-
-    /// Whether an object has a finding about one of `whats`.
-    pub(super) fn has(&self, kind: &str, name: &str, whats: &[&str]) -> bool {
-        self.iter().any(|one| one.kind == kind && one.name == name && whats.contains(&one.what))
-    }
-
-    /// The objects and servers that fail most of their requests.
-    pub(crate) fn failing(&self) -> Value {
-        let all = self.iter().filter(|one| one.what == "requests");
-        all.map(|one| json!({ "kind": one.kind, "name": one.name, "server": one.server })).collect()
-    }
-
-    /// Worst first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Finding> {
-        self.bad.iter().chain(&self.warn)
-    }
-
-    /// Keeps those of which `date` says yes.
-    pub(super) fn date(&mut self, date: &mut impl FnMut(&mut Finding) -> bool) {
-        self.bad.retain_mut(&mut *date);
-        self.warn.retain_mut(date);
-    }
-
-    /// Notes where objects are written.
-    pub(super) fn place(&mut self, providers: &Providers, compiled: &Compiled) {
-        for finding in self.bad.iter_mut().chain(&mut self.warn) {
-            if let (None, Some(kind)) = (&finding.source, finding.of) {
-                finding.source = kind.place(providers, compiled, &finding.name);
-            }
-        }
-    }
-
-    /// How many are bad, and how many are warnings.
-    pub(crate) fn counts(&self) -> [usize; 2] {
-        let [bad, warn] = self.omitted;
-        [self.bad.len() + bad, self.warn.len() + warn]
-    }
-
-    pub(super) fn total(&self) -> usize {
-        self.counts().iter().sum()
+        findings
     }
 }
 
@@ -184,18 +218,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_are_told_of_and_all_are_counted() {
-        let mut findings = Findings::default();
-        for number in 0..SHOWN_MAX + 5 {
-            let severity = if number % 2 == 0 { Severity::Warn } else { Severity::Bad };
-            findings.add(severity, || Finding::new(severity, "routers", "a", "disabled"));
-        }
-        let mut all = Findings::default();
-        all.add_all(&findings);
-        all.add_all(&findings);
-        assert_eq!(all.total(), 2 * SHOWN_MAX + 10);
-        assert_eq!(all.iter().next().unwrap().severity, Severity::Bad);
-        assert_eq!(all.iter().count(), 2 * SHOWN_MAX);
+    fn a_flood_of_one_kind_is_counted_and_hides_no_other() {
+        let kinds = std::iter::repeat_n("object_error", LISTED_MAX + 5).chain(["site_failing"]);
+        let findings: Findings =
+            kinds.map(|what| Finding::new(Severity::Bad, "routers", "a", what)).collect();
+        assert_eq!(findings.listed[LISTED_MAX].what, "site_failing");
+        assert_eq!(
+            Vec::from_iter(findings.omitted()),
+            [(Severity::Bad, "object_error".to_owned(), 5)]
+        );
+    }
+
+    #[test]
+    fn the_id_depends_on_kind_and_object_but_not_on_the_text() {
+        let new = |name, what| Finding::new(Severity::Bad, "routers", name, what);
+        let id = new("a", "site_failing").id();
+        assert_eq!(
+            Finding {
+                severity: Severity::Warn,
+                detail: "4 of 5".to_owned(),
+                ..new("a", "site_failing")
+            }
+            .id(),
+            id
+        );
+        assert_ne!(new("b", "site_failing").id(), id);
+        assert_ne!(new("a", "maintenance").id(), id);
     }
 
     #[test]

@@ -26,30 +26,34 @@ pub(super) fn inspect(compiled: &Compiled, sources: &Sources) -> Findings {
     let mut findings = Findings::default();
     let mut hints = 0..HINTS_MAX;
     for (provider, key, reason) in compiled.rejected() {
-        findings.add(Severity::Bad, || {
-            entry(provider, key, reason, "budget", "exceeds the limits of the plan")
+        findings.add(Severity::Bad, "object_over_budget", || {
+            entry(provider, key, reason, "object_over_budget", "exceeds the limits of the plan")
         });
     }
     for kind in KINDS {
         for one in faulty(kind, &compiled.report) {
             let severity = severity(one.status());
-            findings.add(severity, || object(compiled, kind, one, severity, hints.next()));
+            findings.add(severity, "object_error", || {
+                object(compiled, kind, one, severity, hints.next())
+            });
         }
     }
     for (provider, source) in sources {
         for (key, error) in &source.errors {
-            findings.add(Severity::Bad, || entry(provider, key, error, "unread", "cannot be read"));
+            findings.add(Severity::Bad, "object_unreadable", || {
+                entry(provider, key, error, "object_unreadable", "cannot be read")
+            });
         }
     }
     for problem in compiled.tls_problems() {
         let kind = if problem.kind == "tls/certificates" { "certificates" } else { problem.kind };
-        findings.add(Severity::Bad, || {
+        findings.add(Severity::Bad, "tls_error", || {
             let title = match problem.name.as_str() {
                 "" => "The TLS configuration has an error".to_owned(),
                 name => format!("{name} cannot be used for TLS"),
             };
             let hint = advice(split(&problem.name).1);
-            let finding = Finding::new(Severity::Bad, kind, &problem.name, "tls");
+            let finding = Finding::new(Severity::Bad, kind, &problem.name, "tls_error");
             finding.with_text(title, problem.text.clone(), hint)
         });
     }
@@ -64,25 +68,25 @@ pub(super) fn add_advice(compiled: &Compiled, settings: &Settings, findings: &mu
         let kind = of.map_or(one.kind, Kind::plural);
         let (severity, what, title) = match one.severity {
             Advised::Error => {
-                (Severity::Bad, "unusable", format!("{name} cannot work as it is written"))
+                (Severity::Bad, "object_unusable", format!("{name} cannot work as it is written"))
             }
-            Advised::Weak => (Severity::Warn, "weak", title(name)),
+            Advised::Weak => (Severity::Warn, "weak_protection", title(name)),
             // A service shows its warnings in its status, and an empty one that is used has no server left.
             Advised::Warning if of.is_some_and(|of| is_reported(of, name, &compiled.report)) => {
                 continue;
             }
             Advised::Warning => {
-                (Severity::Warn, "advice", format!("{name} may not do what is intended"))
+                (Severity::Warn, "object_advice", format!("{name} may not do what is intended"))
             }
         };
-        findings.add(severity, || {
+        findings.add(severity, what, || {
             let finding = Finding { of, ..Finding::new(severity, kind, name, what) };
             finding.with_text(title, one.reason.to_string(), advice(split(name).1))
         });
     }
     for (name, text) in settings.weak_entry_points() {
-        findings.add(Severity::Warn, || {
-            let finding = Finding::new(Severity::Warn, "entryPoints", name, "weak");
+        findings.add(Severity::Warn, "weak_protection", || {
+            let finding = Finding::new(Severity::Warn, "entryPoints", name, "weak_protection");
             finding.with_text(title(&format!("The entry point {name}")), text, advice(INTERNAL))
         });
     }
@@ -134,7 +138,7 @@ fn object(
         Severity::Bad => format!("The {protocol}{word} {} is disabled", one.name),
         Severity::Warn => format!("The {protocol}{word} {} has an error", one.name),
     };
-    let finding = Finding::new(severity, kind.plural(), one.name, "status");
+    let finding = Finding::new(severity, kind.plural(), one.name, "object_error");
     let source = one.errors().iter().find_map(|reason| place_in(reason));
     let finding = finding.with_text(title, errors.to_string(), near + &advice(one.provider()));
     Finding { of: Some(kind), source, ..finding }
@@ -179,8 +183,10 @@ mod tests {
         configuration["tcp"] =
             json!({"routers": {"t": {"rule": "HostSNI(`*`)", "service": "none"}}});
         let bad = source(&configuration).with([("http/services/x", Some(&b"{\"a\": 1}"[..]))]);
-        let found =
-            inspect(&compiled(&configuration), &Sources::from([("file".into(), Arc::new(bad))]));
+        let mut found =
+            inspect(&compiled(&configuration), &Sources::from([("file".into(), Arc::new(bad))]))
+                .listed;
+        found.sort_by_key(|one| one.severity);
         let told: Vec<_> =
             found.iter().map(|one| (one.severity, one.kind, one.name.as_str())).collect();
         assert_eq!(
@@ -192,9 +198,9 @@ mod tests {
                 (Severity::Warn, "routers", "b@file"),
             ]
         );
-        let first = found.iter().next().unwrap().to_json();
-        assert_eq!(first["title"], "The router a@file is disabled");
-        assert_eq!(first["detail"], "the service \"wbe@file\" does not exist");
-        assert!(first["hint"].as_str().unwrap().starts_with("Did you mean `web@file`? Change it"));
+        let first = &found[0];
+        assert_eq!(first.title, "The router a@file is disabled");
+        assert_eq!(first.detail, "the service \"wbe@file\" does not exist");
+        assert!(first.hint.starts_with("Did you mean `web@file`? Change it"));
     }
 }

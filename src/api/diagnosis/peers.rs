@@ -4,8 +4,8 @@ use pontoon_cluster::{PeerStatus, Revision, Status};
 use pontoon_control::membership::peer_problems::{Kind, PeerProblem};
 
 use super::finding::{Finding, Severity};
+use crate::ControlPlane;
 use crate::certificates::now;
-use crate::parts::Parts;
 
 /// Seconds for which a peer may start or drain before that is a problem.
 const START_GRACE_SECONDS: i64 = 6;
@@ -28,7 +28,7 @@ pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
         if let Some(trouble) = &peer.trouble {
             let title = format!("{} has failed", peer.name);
             let hint = format!("Check the log of {}.", peer.name);
-            found.push(peer_finding(peer, Severity::Bad, "trouble").with_text(
+            found.push(peer_finding(peer, Severity::Bad, "peer_failed").with_text(
                 title,
                 trouble.clone(),
                 hint,
@@ -38,7 +38,7 @@ pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
             let detail = "It is starting, draining, or has nothing to serve.".to_owned();
             let hint = format!("`/ready` of {} gives the reason.", peer.name);
             let finding =
-                peer_finding(peer, Severity::Warn, "ready").with_text(title, detail, hint);
+                peer_finding(peer, Severity::Warn, "peer_not_ready").with_text(title, detail, hint);
             found.push(Finding { grace_seconds: START_GRACE_SECONDS, ..finding });
         }
         found.extend(clock(peer).into_iter().chain(timing(peer)));
@@ -47,7 +47,9 @@ pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
             let detail =
                 format!("It serves revision {}; the latest is {}.", peer.revision, newest(status));
             let hint = "Check its disk and network before it becomes the leader.".to_owned();
-            found.push(peer_finding(peer, Severity::Warn, "behind").with_text(title, detail, hint));
+            found.push(
+                peer_finding(peer, Severity::Warn, "peer_behind").with_text(title, detail, hint),
+            );
         }
     }
     found
@@ -64,14 +66,20 @@ pub(super) fn of_problem(problem: PeerProblem) -> Finding {
     let severity = if is_bad { Severity::Bad } else { Severity::Warn };
     let finding =
         Finding::new(severity, "peers", &peer, kind.as_str()).with_text(title, detail, hint);
-    Finding { grace_seconds: i64::try_from(kind.grace().as_secs()).unwrap_or(0), ..finding }
+    // Each peer names itself in these, but they are one problem.
+    let identity = matches!(kind, Kind::NoQuorum | Kind::NoLeader).then(String::new);
+    Finding {
+        identity,
+        grace_seconds: i64::try_from(kind.grace().as_secs()).unwrap_or(0),
+        ..finding
+    }
 }
 
-pub(super) fn of_backups(parts: &Parts) -> Option<Finding> {
-    let failure = parts.backups.as_ref()?.schedule_failure()?;
-    let title = format!("The scheduled backup of {} has failed", parts.name);
+pub(super) fn of_backups(plane: &ControlPlane) -> Option<Finding> {
+    let failure = plane.backups.as_ref()?.schedule_failure()?;
+    let title = format!("The scheduled backup of {} has failed", plane.name());
     let hint = "Check `cluster.backups.directory`. Earlier backups are kept, and it is retried within a minute.";
-    Some(Finding::new(Severity::Warn, "peers", &parts.name, "backup").with_text(
+    Some(Finding::new(Severity::Warn, "peers", plane.name(), "backup_failing").with_text(
         title,
         failure,
         hint.to_owned(),
@@ -80,22 +88,20 @@ pub(super) fn of_backups(parts: &Parts) -> Option<Finding> {
 
 fn clock(peer: &PeerStatus) -> Option<Finding> {
     let seconds = peer.clock_skew_ms? / 1000;
-    let direction = if seconds > 0 { "ahead of" } else { "behind" };
+    let direction = if seconds > 0 { "ahead of" } else { "peer_behind" };
     let title = format!("The clock of {} is wrong", peer.name);
-    let detail = format!(
-        "It is {} s {direction} the other voters', so this peer does not lead.",
-        seconds.abs()
-    );
+    let detail =
+        format!("It is {} s {direction} the other voters', so it does not lead.", seconds.abs());
     let hint =
         format!("Check the time synchronization (NTP) on {} and on the other peers.", peer.name);
-    Some(peer_finding(peer, Severity::Bad, "clock").with_text(title, detail, hint))
+    Some(peer_finding(peer, Severity::Bad, "clock_wrong").with_text(title, detail, hint))
 }
 
 fn timing(peer: &PeerStatus) -> Option<Finding> {
     let title = format!("The election timeout of {} is too short", peer.name);
     let hint =
         "Remove `cluster.electionTimeout` on all peers, and restart them one at a time.".to_owned();
-    Some(peer_finding(peer, Severity::Warn, "timing").with_text(
+    Some(peer_finding(peer, Severity::Warn, "election_timeout_short").with_text(
         title,
         peer.timing_warning.clone()?,
         hint,
@@ -114,7 +120,10 @@ fn unreachable_peer(peer: &PeerStatus) -> Finding {
         peer.name
     );
     let since = seconds.map(|seconds| now() - seconds);
-    Finding { since, ..peer_finding(peer, Severity::Warn, "away").with_text(title, detail, hint) }
+    Finding {
+        since,
+        ..peer_finding(peer, Severity::Warn, "peer_unreachable").with_text(title, detail, hint)
+    }
 }
 
 #[cfg(test)]
@@ -182,15 +191,18 @@ mod tests {
             status.peers.iter_mut().for_each(|peer| peer.leader = false);
             status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
         });
-        assert_eq!(lost, [peer_finding("away", "b"), peer_finding("away", "c")]);
+        assert_eq!(
+            lost,
+            [peer_finding("peer_unreachable", "b"), peer_finding("peer_unreachable", "c")]
+        );
         let behind = told(|status| {
             status.peers[1].revision = Revision(6);
         });
-        assert_eq!(behind, [peer_finding("behind", "b")]);
+        assert_eq!(behind, [peer_finding("peer_behind", "b")]);
         let sick = told(|status| {
             status.peers[1].trouble = Some("no room on its disk".to_owned());
             status.peers[2].ready = false;
         });
-        assert_eq!(sick, [peer_finding("trouble", "b"), peer_finding("ready", "c")]);
+        assert_eq!(sick, [peer_finding("peer_failed", "b"), peer_finding("peer_not_ready", "c")]);
     }
 }

@@ -3,7 +3,7 @@
 //! Each has its own [`Outcomes`], so a change of its configuration starts the count again. Until its first failure, that
 //! is empty and a request costs one load.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -14,11 +14,14 @@ use tokio::time::Instant;
 use super::Failure;
 
 /// Fewer failures say nothing.
-const FAILURES_MIN: u32 = 3;
+pub const FAILURES_MIN: u32 = 3;
 /// After so many successes in a row, it works again.
 const RECOVERED_AFTER: u32 = 5;
 /// Recorded failures expire after this long without another.
 const FAILURE_TTL: Duration = Duration::from_mins(5);
+
+/// As [`FAILURE_TTL`], for failures without a success between them: a rarely visited site has no other evidence.
+const STREAK_TTL: Duration = Duration::from_hours(6);
 
 /// All that have failed at least once.
 static TRACKED: Mutex<Vec<Weak<Tracked>>> = Mutex::new(Vec::new());
@@ -53,6 +56,17 @@ pub struct Failing {
     pub last: Failure,
 }
 
+/// The latest outcome of something that has failed before. With sparse traffic, only the sum over all peers is significant.
+#[derive(Debug, Clone)]
+pub struct Streak {
+    pub subject: Subject,
+    /// Failures since the last success.
+    pub failures: u32,
+    /// Since the last failure, or since the success that followed it.
+    pub age: Duration,
+    pub last: Failure,
+}
+
 /// The last outcomes of one subject.
 #[derive(Default)]
 pub struct Outcomes(OnceLock<Arc<Tracked>>);
@@ -62,6 +76,19 @@ struct Tracked {
     /// A [`Window`]. Cores may overwrite each other's outcomes, which only thins out the sample.
     window: AtomicU64,
     last: Mutex<(Instant, Failure)>,
+    streak: AtomicU32,
+    /// The first success after the last streak.
+    recovered: Mutex<Instant>,
+}
+
+impl Tracked {
+    #[cold]
+    fn end_streak(&self) {
+        self.streak.store(0, Relaxed);
+        if let Some(mut recovered) = self.recovered.try_lock() {
+            *recovered = Instant::now();
+        }
+    }
 }
 
 /// Up to 32 outcomes, the newest in the lowest bit, below a marker bit. 0 while none of them is a failure.
@@ -91,6 +118,9 @@ impl Outcomes {
         let window = Window(tracked.window.load(Relaxed));
         if window.0 != 0 {
             tracked.window.store(window.with(false).0, Relaxed);
+            if tracked.streak.load(Relaxed) != 0 {
+                tracked.end_streak();
+            }
         }
     }
 
@@ -102,7 +132,13 @@ impl Outcomes {
     fn failed_at(&self, now: Instant, subject: impl FnOnce() -> Subject, failure: &Failure) {
         let tracked = self.0.get_or_init(|| {
             let last = Mutex::new((now, failure.clone()));
-            let tracked = Arc::new(Tracked { subject: subject(), window: AtomicU64::new(0), last });
+            let tracked = Arc::new(Tracked {
+                subject: subject(),
+                window: AtomicU64::new(0),
+                last,
+                streak: AtomicU32::new(0),
+                recovered: Mutex::new(now),
+            });
             let mut all = TRACKED.lock();
             if is_sweep_due(all.len()) {
                 all.retain(|tracked| tracked.strong_count() > 0);
@@ -115,9 +151,13 @@ impl Outcomes {
             if now.saturating_duration_since(last.0) >= FAILURE_TTL {
                 window = Window::default();
             }
+            if now.saturating_duration_since(last.0) >= STREAK_TTL {
+                tracked.streak.store(0, Relaxed);
+            }
             *last = (now, failure.clone());
         }
         tracked.window.store(window.with(true).0, Relaxed);
+        tracked.streak.store(tracked.streak.load(Relaxed).saturating_add(1), Relaxed);
     }
 }
 
@@ -135,6 +175,24 @@ pub fn failing() -> Vec<Failing> {
     // Requests in flight keep a replaced object alive.
     failing.dedup_by(|one, other| one.subject == other.subject);
     failing
+}
+
+/// Those of routers and TCP servers, newest first.
+pub fn streaks() -> Vec<Streak> {
+    let all = TRACKED.lock().clone();
+    let streak = |tracked: Arc<Tracked>| {
+        let failures = tracked.streak.load(Relaxed);
+        let (failed, last) = tracked.last.lock().clone();
+        let age = if failures == 0 { tracked.recovered.lock().elapsed() } else { failed.elapsed() };
+        (age < STREAK_TTL).then(|| Streak { subject: tracked.subject.clone(), failures, age, last })
+    };
+    let sites = all
+        .iter()
+        .filter_map(Weak::upgrade)
+        .filter(|it| matches!(it.subject, Subject::Router(_) | Subject::TcpServer { .. }));
+    let mut streaks: Vec<_> = sites.filter_map(streak).collect();
+    streaks.sort_by_key(|streak| streak.age);
+    streaks
 }
 
 #[cfg(test)]
@@ -161,6 +219,26 @@ mod tests {
         assert_eq!(after(&format!("{dead}....")).failing(), Some((28, 32)));
         assert_eq!(after(&format!("{dead}.....")).failing(), None);
         assert_eq!(after(&(dead + &".".repeat(32))), Window::default());
+    }
+
+    #[test]
+    fn a_streak_spans_long_pauses_and_ends_with_one_success() {
+        let subject = Subject::Router("sparse@test".into());
+        let count = || streaks().iter().find(|it| it.subject == subject).map(|it| it.failures);
+        let (outcomes, failure) = (Outcomes::default(), Failure::new(FailureKind::Dns, ""));
+        let fail = |hours| {
+            outcomes.failed_at(
+                Instant::now() + Duration::from_hours(hours),
+                || subject.clone(),
+                &failure,
+            )
+        };
+        (0..3).for_each(fail);
+        assert_eq!(count(), Some(3));
+        fail(9);
+        assert_eq!(count(), Some(1));
+        outcomes.succeeded();
+        assert_eq!(count(), Some(0));
     }
 
     #[test]

@@ -111,7 +111,8 @@ cluster:
         let shown = get(running.address("web"), "/metrics").await.unwrap().text();
         used.iter().find(|name| !shown.contains(name.as_str())).cloned()
     };
-    let limit = tokio::time::Instant::now() + Duration::from_secs(10);
+    // The metrics of problems appear with the first periodic diagnosis.
+    let limit = tokio::time::Instant::now() + Duration::from_secs(30);
     while let Some(name) = missing().await {
         assert!(tokio::time::Instant::now() < limit, "there is no metric {name}");
         tokio::time::sleep(Duration::from_millis(50)).await;

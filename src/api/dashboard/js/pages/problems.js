@@ -9,12 +9,14 @@ export const load = () => get('problems', {per_page: 200});
 
 /** Things that have a page; others have a place in a file. */
 const PAGES = ['routers', 'services', 'middlewares', 'certificates'];
-const address = ({kind, name, protocol}) => kind === 'peers' ? '#/peers'
+const address = ({kind, name, protocol}) => ['peers', 'sets'].includes(kind) ? `#/${kind}`
   : PAGES.includes(kind) ? `#/${['tcp', 'udp'].includes(protocol) ? `${protocol}/` : ''}${kind}/${encodeURIComponent(name)}` : undefined;
 
 export const entry = (one, short) => h('li', {},
   icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs attention'),
   h('div', {}, h('a', {href: address(one.object)}, isolate(one.title)), h('p', {}, isolate(one.detail)),
+    one.sites?.length > 0 && h('p', {}, 'Affects ', isolate(one.sites.join(', '))),
+    !short && one.peers && h('p', {class: 'hint'}, 'Reported by ', isolate(one.peers.join(', '))),
     !short && one.hint && h('p', {class: 'hint'}, sentence(one.hint)),
     !short && one.object.kind === 'routers' && one.object.protocol === 'http' && h('p', {}, h('a', {class: 'hint', href: `#/requests?router=${encodeURIComponent(one.object.name)}`}, 'Its requests')),
     !short && one.source?.file && h('code', {class: 'source'}, isolate(one.source.file), one.source.line > 0 && `:${one.source.line}`)),
