@@ -88,7 +88,9 @@ fn state(row: &Row, not_built: &BTreeSet<String>) -> &'static str {
         // An option that is omitted on purpose gives the reason itself.
         return if differs && not_built.contains(&row.key) { "differs" } else { "not built" };
     }
-    if row.text.contains("Pontoon extension.") || row.key.split('.').next() == Some("cluster") {
+    if row.text.contains("Pontoon extension.")
+        || matches!(row.key.split('.').next(), Some("cluster" | "notifications"))
+    {
         return "our own";
     }
     if differs { "differs" } else { "works" }

@@ -1,7 +1,6 @@
 """Secrets, as the schemas of `/api/schema` mark them: none leaks, none lacks a mark, and placeholders keep them."""
 
 import copy
-import datetime
 import gzip
 import hashlib
 import json
@@ -13,9 +12,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import harness
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from certificates import self_signed
 from support import ENTRY_POINTS, Case, Server, declare, eventually, request
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -31,17 +28,6 @@ SUSPICIOUS = re.compile(
 origin, collector = Server(lambda _: (500, b"", [])), Server(lambda _: (200, b"", []))
 OTLP = {"otlp": {"http": {"endpoint": collector.url}}}
 PEER = f"127.{random.randrange(128, 255)}.{random.randrange(255)}.1:7300"
-
-
-def self_signed():
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=a.test")
-    validity = [datetime.datetime(year, 1, 1, tzinfo=datetime.UTC) for year in (2020, 2200)]
-    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).sign(key, hashes.SHA256())
-    pem = serialization.Encoding.PEM
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return certificate.public_bytes(pem).decode(), private.decode()
-
-
 CERTIFICATE, KEY = self_signed()
 # What an option needs beside it, by a pattern for its beginning. The keys continue where the match ends.
 NEEDS = {
@@ -68,6 +54,7 @@ SECTIONS = {
     r"metrics\.influxDB2": {"address": origin.url, "org": "a", "bucket": "a"},
     r"metrics\.(datadog|statsD)": {"address": origin.host},
     r"experimental\.\w+\.NAME": {"source": origin.url, "hash": "0" * 64, "moduleName": "a"},
+    r"notifications\.webhooks\.NAME": {"url": origin.url},
     r"cluster": {"name": "a", "address": PEER, "initialPeers.a": PEER, "dataDir": "data"},
 }
 
@@ -301,6 +288,35 @@ class Marks(WithRoles):
             peer.kill()
             found |= leaks("the log", peer.log().encode())
         self.assert_none(found)
+
+
+class Templates(WithRoles):
+    STARTUP = {**Marks.STARTUP, "log": {}, "providers": {"rest": {"insecure": True}}}
+
+    def test_no_secret_can_be_the_text_of_a_template(self):
+        listed = list(objects(self.api("GET", "schema").json, '{{ env "SECRET" }}'))
+        self.assertGreater(len(listed), 100)
+        for section, kind, value in listed:
+            self.assertIn(b"unexpanded template", self.api("PUT", f"config/{section}/{kind}/a", value).raw, value)
+        writes = [
+            "PUT config",
+            "PUT config?dryRun=true",
+            "PATCH config",
+            "PUT sets/a",
+            "PUT providers/rest",
+            "POST check",
+        ]
+        for template in ["{{- env `A` | trim }}", "{{ .Values.secret }}", "${{ secrets.A }}"]:
+            document = {"http": {"middlewares": {"a": {"plugin": {"jwt": {"signingSecret": template}}}}}}
+            for write in writes:
+                self.assertIn(b"unexpanded template", self.api(*write.split(), document).raw, write)
+        self.assertEqual(self.api("GET", "config").json, {})
+
+    def test_templates_for_requests_and_pages_are_accepted(self):
+        client = {"issuer": origin.url, "clientId": "a", "clientSecret": "b", "redirectUrl": "/callback"}
+        login = {"plugin": {"oidc": {**client, "headerTemplates": {"Authorization": "Bearer {{ .accessToken }}"}}}}
+        response = self.put({"middlewares": {"a": login}, "services": {"a": {"respond": {"body": "{{ title }}"}}}})
+        self.assertEqual(response.status, 200, response.raw)
 
 
 def ldap(password, **more):
