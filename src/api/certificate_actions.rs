@@ -10,16 +10,42 @@ use pontoon_acme::state::{self, Place, key_of};
 use pontoon_base::clock;
 use pontoon_cluster::{Reply, Revision};
 use pontoon_control::tls::acme::propose;
+use pontoon_feature::api::Describe;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
-use pontoon_json::set;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 
 use super::parts::{ApiState, RequestHead};
 use super::{certificates, json_response};
 
 /// Longest wait for the leader's result; after it, the response is 202.
 const OPERATION_WAIT: Duration = Duration::from_secs(45);
+
+pub(super) const OPERATION_RESPONSES: Describe =
+    |it| it.json::<AcmeOperation>(200).json::<AcmeOperation>(202);
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CertificateChange {
+    resolver: String,
+    id: String,
+    revision: Revision,
+}
+
+/// A revocation or a key rollover.
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct AcmeOperation {
+    resolver: String,
+    /// Of the revoked certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cert_fingerprint: Option<String>,
+    /// The leader has finished it.
+    done: bool,
+}
 
 impl ApiState {
     /// Asks the leader to renew a certificate now.
@@ -28,10 +54,7 @@ impl ApiState {
         let (resolver, id) = self.issued(&inventory, name, "renew")?;
         let (key, value) = state::renewal_wanted(&resolver, &id, clock::now().as_secs());
         let revision = self.commit(Batch::of_entry(key, Some(value)), &inventory, head).await?;
-        Ok(json_response(
-            StatusCode::ACCEPTED,
-            &json!({ "resolver": resolver, "id": id, "revision": revision }),
-        ))
+        Ok(json_response(StatusCode::ACCEPTED, &CertificateChange { resolver, id, revision }))
     }
 
     pub(super) async fn delete_certificate(
@@ -44,10 +67,7 @@ impl ApiState {
         let (resolver, id) = self.issued(&inventory, name, "remove")?;
         batch.delete_certificate(&resolver, &id);
         let revision = self.commit(batch, &inventory, head).await?;
-        Ok(json_response(
-            StatusCode::OK,
-            &json!({ "resolver": resolver, "id": id, "revision": revision }),
-        ))
+        Ok(json_response(StatusCode::OK, &CertificateChange { resolver, id, revision }))
     }
 
     pub(super) async fn revoke(&self, head: &RequestHead, name: &str) -> Result<Response, Problem> {
@@ -63,7 +83,12 @@ impl ApiState {
             Problem::new(StatusCode::CONFLICT, format!("`{name}` has not been issued yet"))
         })?;
         let operation = Operation::revoke(&inventory, certificate, reason.unwrap_or_default());
-        let body = json!({ "resolver": resolver, "id": id, "certFingerprint": certificates::fingerprint(&certificate.pair) });
+        let body = AcmeOperation {
+            resolver,
+            id: Some(id),
+            cert_fingerprint: certificates::fingerprint(&certificate.pair),
+            done: false,
+        };
         self.operate(&operation, body, head).await
     }
 
@@ -74,14 +99,15 @@ impl ApiState {
     ) -> Result<Response, Problem> {
         let operation =
             Operation { resolver: resolver.to_owned(), action: Action::RollKey, result: None };
-        self.operate(&operation, json!({ "resolver": resolver }), head).await
+        let body = AcmeOperation { resolver: resolver.to_owned(), ..AcmeOperation::default() };
+        self.operate(&operation, body, head).await
     }
 
     /// Hands an operation to the leader, and waits for its result.
     async fn operate(
         &self,
         operation: &Operation,
-        mut body: Value,
+        mut body: AcmeOperation,
         head: &RequestHead,
     ) -> Result<Response, Problem> {
         self.check_resolver(&operation.resolver)?;
@@ -100,10 +126,9 @@ impl ApiState {
             }
         };
         let result = tokio::time::timeout(OPERATION_WAIT, result).await.ok().flatten();
-        let is_done =
+        body.done =
             result.transpose().map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, why))?.is_some();
-        set(&mut body, "done", json!(is_done));
-        Ok(json_response(if is_done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
+        Ok(json_response(if body.done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
     }
 
     /// A new cluster reaches the feature level for records a moment after its first election.
@@ -135,8 +160,7 @@ impl ApiState {
                 Problem::not_found(format!("no certificate is named `{name}`"))
                     .with("hint", json!("GET /api/certificates lists their names"))
             })?;
-        let field = |name: &str| found.get(name).and_then(Value::as_str).map(str::to_owned);
-        field("resolver").zip(field("id")).ok_or_else(|| {
+        found.resolver.zip(found.id).ok_or_else(|| {
             let detail = format!("the certificate `{name}` does not come from a resolver");
             Problem::new(StatusCode::CONFLICT, detail).with(
                 "hint",

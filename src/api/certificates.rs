@@ -8,15 +8,15 @@ use std::sync::Arc;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, key_of, place_of};
 use pontoon_base::hex;
-use pontoon_json::set;
 use pontoon_tls::Pair;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use x509_parser::nom::Parser as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificateParser, X509Name};
 use x509_parser::public_key::PublicKey;
 
-pub(super) use pontoon_feature::api::{instant, timestamp};
+pub(super) use pontoon_feature::api::instant;
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
 /// that, it is the last quarter: whoever renews has begun to by then.
@@ -39,6 +39,61 @@ pub(super) fn life_left(life: Option<(i64, i64)>, now: i64) -> i64 {
 /// Seconds since 1970.
 pub(super) fn now() -> i64 {
     i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX)
+}
+
+/// A certificate, or an order for one.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct CertificateInfo {
+    /// The fingerprint, or `ID@RESOLVER` until it is issued.
+    name: String,
+    sans: Vec<String>,
+    common_name: String,
+    #[serde(flatten)]
+    issued: Option<IssuedCertificate>,
+    /// `enabled`, `warning` or `expired`.
+    status: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) resolver: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) id: Option<String>,
+    #[serde(flatten)]
+    order: Option<OrderState>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct IssuedCertificate {
+    not_before: String,
+    not_after: String,
+    serial_number: String,
+    organization: String,
+    country: String,
+    issuer_org: String,
+    #[serde(rename = "issuerCN")]
+    issuer_cn: String,
+    issuer_country: String,
+    version: String,
+    key_type: &'static str,
+    key_size: usize,
+    signature_algorithm: String,
+    cert_fingerprint: String,
+    public_key_fingerprint: String,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct OrderState {
+    /// `issued`, `ordering`, `waiting` or `failing`, or `none` for a name without an order.
+    state: &'static str,
+    #[serde(rename = "explanationURL", skip_serializing_if = "String::is_empty")]
+    explanation_url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    renew_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_try: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    last_error: String,
 }
 
 /// What a list is filtered and sorted by. Only the rows of one page are turned into JSON.
@@ -91,17 +146,19 @@ impl<'a> Row<'a> {
         words.iter().all(|word| texts.iter().any(|text| text.contains(word.as_str())))
     }
 
-    pub(super) fn to_json(&self, inventory: &Inventory) -> Value {
-        let mut shown = self.pair.and_then(one).unwrap_or_else(|| {
-            json!({ "name": self.name, "sans": self.ordered, "commonName": self.common_name, "status": "warning" })
-        });
-        if let Some(key) = self.key {
-            let (resolver, id) = place_of(key);
-            set(&mut shown, "resolver", json!(resolver));
-            set(&mut shown, "id", json!(id));
-            add_order(&mut shown, &inventory.order(key).unwrap_or_default(), self.pair.is_some());
+    pub(super) fn info(&self, inventory: &Inventory) -> CertificateInfo {
+        let (resolver, id) = self.key.map(place_of).unzip();
+        let record = self.key.map(|key| inventory.order(key).unwrap_or_default());
+        CertificateInfo {
+            name: self.name.clone(),
+            sans: self.names().to_vec(),
+            common_name: self.common_name.clone(),
+            issued: self.pair.and_then(details),
+            status: self.status(now()),
+            resolver,
+            id,
+            order: record.map(|record| OrderState::new(&record, self.pair.is_some())),
         }
-        shown
     }
 }
 
@@ -132,7 +189,11 @@ fn pending_order(inventory: &Inventory) -> impl Iterator<Item = Row<'_>> {
 }
 
 /// The one with this fingerprint, or with this `ID`, `ID@RESOLVER` or name of a host.
-pub(super) fn find(inventory: &Inventory, configured: &[Arc<Pair>], name: &str) -> Option<Value> {
+pub(super) fn find(
+    inventory: &Inventory,
+    configured: &[Arc<Pair>],
+    name: &str,
+) -> Option<CertificateInfo> {
     let (id, resolver) = name.rsplit_once('@').unwrap_or((name, ""));
     let resolvers =
         if resolver.is_empty() { inventory.resolvers() } else { vec![resolver.to_owned()] };
@@ -150,26 +211,32 @@ pub(super) fn find(inventory: &Inventory, configured: &[Arc<Pair>], name: &str) 
         [&|row| row.name == name, &|row| row.key.is_some_and(has_id), &|row| {
             row.names().iter().any(|own| own == name)
         }];
-    tests.iter().find_map(|test| all.iter().find(|row| test(row))).map(|row| row.to_json(inventory))
+    tests.iter().find_map(|test| all.iter().find(|row| test(row))).map(|row| row.info(inventory))
 }
 
-pub(super) fn add_order(one: &mut Value, record: &Record, served: bool) {
-    one["state"] = json!(match record {
-        Record { order: Some(_), .. } => "ordering",
-        Record { failures: 1.., .. } => "failing",
-        _ if served => "issued",
-        _ => "waiting",
-    });
-    if let Some(info) = record.renewal_info.as_ref().filter(|it| !it.explanation_url.is_empty()) {
-        one["explanationURL"] = json!(info.explanation_url);
+impl OrderState {
+    pub(super) fn none() -> Self {
+        Self { state: "none", ..Self::default() }
     }
-    for (name, time) in [("renewAt", record.renew_at), ("nextTry", record.next_try)] {
-        if time > 0 {
-            one[name] = json!(instant(i64::try_from(time).unwrap_or(i64::MAX)));
+
+    pub(super) fn new(record: &Record, is_served: bool) -> Self {
+        let time = |time: u64| (time > 0).then(|| instant(i64::try_from(time).unwrap_or(i64::MAX)));
+        Self {
+            state: match record {
+                Record { order: Some(_), .. } => "ordering",
+                Record { failures: 1.., .. } => "failing",
+                _ if is_served => "issued",
+                _ => "waiting",
+            },
+            explanation_url: record
+                .renewal_info
+                .as_ref()
+                .map(|it| it.explanation_url.clone())
+                .unwrap_or_default(),
+            renew_at: time(record.renew_at),
+            next_try: time(record.next_try),
+            last_error: record.last_error.clone(),
         }
-    }
-    if !record.last_error.is_empty() {
-        one["lastError"] = json!(record.last_error);
     }
 }
 
@@ -196,7 +263,7 @@ pub(super) fn life(pair: &Pair) -> Option<(i64, i64)> {
     Some((validity.not_before.timestamp(), validity.not_after.timestamp()))
 }
 
-fn one(pair: &Pair) -> Option<Value> {
+fn details(pair: &Pair) -> Option<IssuedCertificate> {
     let leaf = &pair.leaf()?;
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let not_before = parsed.validity().not_before.timestamp();
@@ -206,27 +273,23 @@ fn one(pair: &Pair) -> Option<Value> {
         Ok(PublicKey::EC(key)) => ("ECDSA", key.key_size()),
         _ => ("Unknown", 0),
     };
-    let fingerprint = hex::lower(&Sha256::digest(leaf));
-    Some(json!({
-        "name": fingerprint,
-        "sans": pair.names,
-        "notBefore": instant(not_before),
-        "notAfter": instant(not_after),
-        "serialNumber": parsed.serial.to_string(),
-        "commonName": first(parsed.subject().iter_common_name()),
-        "organization": organization(parsed.subject()),
-        "country": first(parsed.subject().iter_country()),
-        "issuerOrg": organization(parsed.issuer()),
-        "issuerCN": first(parsed.issuer().iter_common_name()),
-        "issuerCountry": first(parsed.issuer().iter_country()),
-        "version": format!("v{}", parsed.version().0 + 1),
-        "keyType": key_type,
-        "keySize": key_size,
-        "signatureAlgorithm": signature(&parsed.signature_algorithm.algorithm.to_id_string()),
-        "certFingerprint": fingerprint,
-        "publicKeyFingerprint": hex::lower(&Sha256::digest(parsed.public_key().raw)),
-        "status": status(not_before, not_after, now()),
-    }))
+    Some(IssuedCertificate {
+        not_before: instant(not_before),
+        not_after: instant(not_after),
+        serial_number: parsed.serial.to_string(),
+        organization: organization(parsed.subject()),
+        country: first(parsed.subject().iter_country()),
+        issuer_org: organization(parsed.issuer()),
+        issuer_cn: first(parsed.issuer().iter_common_name()),
+        issuer_country: first(parsed.issuer().iter_country()),
+        version: format!("v{}", parsed.version().0 + 1),
+        key_type,
+        key_size,
+        signature_algorithm: signature(&parsed.signature_algorithm.algorithm.to_id_string())
+            .to_owned(),
+        cert_fingerprint: hex::lower(&Sha256::digest(leaf)),
+        public_key_fingerprint: hex::lower(&Sha256::digest(parsed.public_key().raw)),
+    })
 }
 
 /// Go's name of a signature algorithm.
@@ -249,6 +312,7 @@ pub(super) mod tests {
     use pontoon_acme::packed::Packed;
     use pontoon_acme::state::Issued;
     use pontoon_control::documents::Store;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -319,13 +383,13 @@ pub(super) mod tests {
             inventory(batch, vec![("b.test+1", issued(&["b.test", "a.test"], 4000))]).await;
         let configured = [pair(&["file.test"], 4000), pair(&["a.test", "b.test"], 2001)];
         let all: Vec<_> =
-            rows(&inventory, &configured).map(|row| row.to_json(&inventory)).collect();
+            rows(&inventory, &configured).map(|row| json!(row.info(&inventory))).collect();
         assert_eq!((&all[0]["resolver"], &all[1]["resolver"]), (&Value::Null, &Value::Null));
         assert_eq!((&all[2]["state"], &all[2]["id"]), (&json!("issued"), &json!("b.test+1")));
         assert_eq!(all[3]["state"], "failing");
         assert_eq!(all[3]["lastError"], "no address");
         assert_eq!(all[3]["nextTry"], "1970-01-01T00:01:00Z");
-        let found = |name: &str| find(&inventory, &configured[..1], name);
+        let found = |name: &str| find(&inventory, &configured[..1], name).map(|it| json!(it));
         for one in [&all[0], &all[2], &all[3]] {
             assert_eq!(found(one["name"].as_str().unwrap()).as_ref(), Some(one));
         }

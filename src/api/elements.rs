@@ -2,22 +2,129 @@
 //!
 //! Differs: secrets and the contents of files are redacted, where Traefik shows the secrets and the names of the files.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pontoon_compile::source::{qualify, split};
 use pontoon_compile::{
-    ObjectReport, Report, RouterReport, ServiceReport, StreamServiceReport, Streams,
+    ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport, Streams,
 };
+use pontoon_feature::problems::SourceLocation;
 use pontoon_middleware as middleware;
+use pontoon_provider::Place;
 use pontoon_service::{ServerStatus, State, cookie_name};
 use pontoon_tcp as tcp;
 use pontoon_udp as udp;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::flow::Flow;
 use super::mask::Masker;
+use super::response_schemas as schemas;
 
 type Fields = Map<String, Value>;
+
+/// What a router has beside its options.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RouterState {
+    /// The effective priority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<i64>,
+    status: Status,
+    /// The entry points that it listens on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    using: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    error: Vec<String>,
+}
+
+/// What a service or a middleware has beside its options.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ObjectState {
+    status: Status,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    used_by: Vec<Arc<str>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    error: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ServerStates {
+    /// `UP` or `DOWN` for each server.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    server_status: Map<String, Value>,
+    /// The servers that an operator has drained or taken down.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, State>")]
+    server_state: Map<String, Value>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ExactPriority {
+    /// For clients whose numbers have less than 64 bits.
+    priority_str: String,
+}
+
+/// What lists and details have, but not the raw data.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Identity {
+    /// `NAME@PROVIDER`
+    name: String,
+    provider: String,
+    #[serde(rename = "type", skip_serializing_if = "String::is_empty")]
+    kind: String,
+}
+
+/// What only the response for one object has.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Details {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) source: Option<SourceLocation>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RouterDetails {
+    pub(super) flow: Option<Flow>,
+}
+
+/// Objects by their qualified names.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RawData {
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawHttpRouter>")]
+    routers: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawHttpMiddleware>")]
+    middlewares: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawHttpService>")]
+    services: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawTcpRouter>")]
+    tcp_routers: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawTcpMiddleware>")]
+    tcp_middlewares: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawTcpService>")]
+    tcp_services: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawUdpRouter>")]
+    udp_routers: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(with = "BTreeMap<String, schemas::RawUdpService>")]
+    udp_services: Map<String, Value>,
+}
+
+pub(super) fn location(place: Option<Place>) -> SourceLocation {
+    place.map(|Place { file, line }| SourceLocation { file: Some(file), line }).unwrap_or_default()
+}
 
 pub(super) fn http_router(name: &str, report: &RouterReport) -> Value {
     with_priority(with_tls_options(raw_http_router(name, report)), name, report)
@@ -51,52 +158,48 @@ pub(super) fn object<O: Serialize>(name: &str, report: &ObjectReport<O>) -> Valu
 }
 
 /// `/api/rawdata`: maps by qualified name, empty ones left out.
-pub(super) fn rawdata(report: &Report, masker: &Masker) -> Value {
-    let mut all = Fields::new();
-    let mut add = |key: &str, kind: &str, mut map: Fields| {
+pub(super) fn rawdata(report: &Report, masker: &Masker) -> RawData {
+    let redact = |kind: &str, mut map: Fields| {
         for (name, element) in &mut map {
             *element = masker.redact_element(kind, name, element.take());
         }
-        if !map.is_empty() {
-            all.insert(key.to_owned(), Value::Object(map));
-        }
+        map
     };
-    add(
-        "routers",
-        "http/routers",
-        raw(report.routers.iter().map(|(name, one)| (name, raw_http_router(name, one)))),
-    );
-    add(
-        "middlewares",
-        "http/middlewares",
-        raw(report.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
-    );
-    add(
-        "services",
-        "http/services",
-        raw(report.services.iter().map(|(name, one)| (name, raw_service(name, one)))),
-    );
     let Streams { tcp, udp, .. } = &*report.streams;
-    let tcp_routers = tcp.routers.iter().map(|(name, one)| (name, raw_tcp_router(&one.report)));
-    add("tcpRouters", "tcp/routers", raw(tcp_routers));
-    add(
-        "tcpMiddlewares",
-        "tcp/middlewares",
-        raw(tcp.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
-    );
-    let tcp_services = tcp.services.iter().map(|(name, one)| (name, raw_stream_service(name, one)));
-    add("tcpServices", "tcp/services", raw(tcp_services));
-    add(
-        "udpRouters",
-        "udp/routers",
-        raw(udp.routers.iter().map(|(name, one)| (name, raw_stream_router(one)))),
-    );
-    add(
-        "udpServices",
-        "udp/services",
-        raw(udp.services.iter().map(|(name, one)| (name, raw_object(one)))),
-    );
-    Value::Object(all)
+    RawData {
+        routers: redact(
+            "http/routers",
+            raw(report.routers.iter().map(|(name, one)| (name, raw_http_router(name, one)))),
+        ),
+        middlewares: redact(
+            "http/middlewares",
+            raw(report.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
+        ),
+        services: redact(
+            "http/services",
+            raw(report.services.iter().map(|(name, one)| (name, raw_service(name, one)))),
+        ),
+        tcp_routers: redact(
+            "tcp/routers",
+            raw(tcp.routers.iter().map(|(name, one)| (name, raw_tcp_router(&one.report)))),
+        ),
+        tcp_middlewares: redact(
+            "tcp/middlewares",
+            raw(tcp.middlewares.iter().map(|(name, one)| (name, raw_object(one)))),
+        ),
+        tcp_services: redact(
+            "tcp/services",
+            raw(tcp.services.iter().map(|(name, one)| (name, raw_stream_service(name, one)))),
+        ),
+        udp_routers: redact(
+            "udp/routers",
+            raw(udp.routers.iter().map(|(name, one)| (name, raw_stream_router(one)))),
+        ),
+        udp_services: redact(
+            "udp/services",
+            raw(udp.services.iter().map(|(name, one)| (name, raw_object(one)))),
+        ),
+    }
 }
 
 fn raw<'a>(objects: impl Iterator<Item = (&'a Arc<str>, Fields)>) -> Fields {
@@ -135,35 +238,31 @@ fn raw_stream_router<O: Serialize>(report: &RouterReport<O>) -> Fields {
 }
 
 fn router<O: Serialize>(options: &O, report: &RouterReport<O>) -> Fields {
-    let mut fields = fields(options);
-    if report.priority != 0 {
-        fields.insert("priority".to_owned(), json!(report.priority));
-    }
-    fields.insert("status".to_owned(), json!(report.status));
-    if !report.using.is_empty() {
-        fields.insert("using".to_owned(), json!(report.using));
-    }
-    if !report.errors.is_empty() {
-        fields.insert("error".to_owned(), json!(report.errors));
-    }
-    fields
+    let state = RouterState {
+        priority: Some(report.priority).filter(|priority| *priority != 0),
+        status: report.status,
+        using: report.using.iter().map(|name| str::to_owned(name)).collect(),
+        error: report.errors.iter().map(|error| str::to_owned(error)).collect(),
+    };
+    with(fields(options), &state)
 }
 
-fn with_priority<O>(mut fields: Fields, name: &str, report: &RouterReport<O>) -> Value {
-    fields.insert("priorityStr".to_owned(), json!(report.priority.to_string()));
-    complete(fields, name, "")
+fn with(mut all: Fields, more: &impl Serialize) -> Fields {
+    all.extend(fields(more));
+    all
+}
+
+fn with_priority<O>(fields: Fields, name: &str, report: &RouterReport<O>) -> Value {
+    complete(with(fields, &ExactPriority { priority_str: report.priority.to_string() }), name, "")
 }
 
 fn raw_object<O: Serialize>(report: &ObjectReport<O>) -> Fields {
-    let mut fields = fields(&*report.options);
-    fields.insert("status".to_owned(), json!(report.status));
-    if !report.used_by.is_empty() {
-        fields.insert("usedBy".to_owned(), json!(report.used_by.keys().collect::<Vec<_>>()));
-    }
-    if !report.errors.is_empty() {
-        fields.insert("error".to_owned(), json!(report.errors));
-    }
-    fields
+    let state = ObjectState {
+        status: report.status,
+        used_by: report.used_by.keys().cloned().collect(),
+        error: report.errors.iter().map(|error| str::to_owned(error)).collect(),
+    };
+    with(fields(&*report.options), &state)
 }
 
 /// The type of an object that has exactly one key for it.
@@ -212,7 +311,7 @@ fn name_all(fields: &mut Fields, service: &str) {
 }
 
 /// `serverStatus` is Traefik's; `serverState` tells what an operator decided, where that is anything.
-fn with_statuses(mut fields: Fields, statuses: Vec<ServerStatus>) -> Fields {
+fn with_statuses(fields: Fields, statuses: Vec<ServerStatus>) -> Fields {
     let (mut shown, mut states) = (Fields::new(), Fields::new());
     for status in statuses {
         if status.state != State::Ready {
@@ -220,12 +319,7 @@ fn with_statuses(mut fields: Fields, statuses: Vec<ServerStatus>) -> Fields {
         }
         shown.insert(status.server.to_string(), json!(if status.up() { "UP" } else { "DOWN" }));
     }
-    for (name, all) in [("serverStatus", shown), ("serverState", states)] {
-        if !all.is_empty() {
-            fields.insert(name.to_owned(), Value::Object(all));
-        }
-    }
-    fields
+    with(fields, &ServerStates { server_status: shown, server_state: states })
 }
 
 pub(super) fn service_type(report: &ServiceReport) -> String {
@@ -234,14 +328,11 @@ pub(super) fn service_type(report: &ServiceReport) -> String {
 }
 
 /// Adds what lists and details show beside rawdata.
-fn complete(mut fields: Fields, name: &str, kind: &str) -> Value {
+fn complete(fields: Fields, name: &str, kind: &str) -> Value {
     let provider = name.rsplit_once('@').map_or("", |(_, provider)| provider);
-    fields.insert("name".to_owned(), json!(name));
-    fields.insert("provider".to_owned(), json!(provider));
-    if !kind.is_empty() {
-        fields.insert("type".to_owned(), json!(kind));
-    }
-    Value::Object(fields)
+    let identity =
+        Identity { name: name.to_owned(), provider: provider.to_owned(), kind: kind.to_owned() };
+    Value::Object(with(fields, &identity))
 }
 
 #[cfg(test)]

@@ -3,9 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use pontoon_cluster::Revision;
 use pontoon_compile::explain::{Explanation, Question, explain};
 use pontoon_compile::{Compiled, Settings};
 use pontoon_router::{Late, Target};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::flow::{Addresses, Flow};
@@ -22,6 +25,25 @@ pub struct SampleRequest {
     client: IpAddr,
     secure: bool,
     model: Option<String>,
+}
+
+/// How a request would be routed.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RequestExplanation {
+    pub(super) method: String,
+    pub(super) url: String,
+    pub(super) entry_points: Vec<EntryPointExplanation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) revision: Option<Revision>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct EntryPointExplanation {
+    #[serde(flatten)]
+    routing: Explanation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    flow: Option<Flow>,
 }
 
 /// Why a request cannot be explained.
@@ -111,6 +133,7 @@ impl SampleRequest {
         entry_point: Option<&str>,
     ) -> Result<Value, Error> {
         self.explain_with(compiled, settings, entry_point, |_, _| None)
+            .map(|explanation| json!(explanation))
     }
 
     /// The explanation of the request, with its way from the entry point to the servers.
@@ -120,7 +143,7 @@ impl SampleRequest {
         settings: &Settings,
         entry_point: Option<&str>,
         addresses: &Addresses,
-    ) -> Result<Value, Error> {
+    ) -> Result<RequestExplanation, Error> {
         self.explain_with(compiled, settings, entry_point, |explained, host| {
             Flow::of_explained(compiled, addresses, explained, host)
         })
@@ -133,7 +156,7 @@ impl SampleRequest {
         settings: &Settings,
         entry_point: Option<&str>,
         flow: impl Fn(&Explanation, Option<&str>) -> Option<Flow>,
-    ) -> Result<Value, Error> {
+    ) -> Result<RequestExplanation, Error> {
         if let Some(name) = entry_point.filter(|name| !settings.entry_points.contains_key(*name)) {
             return Err(Error::EntryPoint(name.to_owned()));
         }
@@ -146,18 +169,15 @@ impl SampleRequest {
             Question { target: target.noting(&late), secure: self.secure, port, entry_point };
         let host = self.secure.then(|| question.target.host());
         let explanations = explain(compiled, settings, &question);
-        let shown = explanations.iter().map(|one| {
-            let mut shown = json!(one);
-            if let (Some(fields), Some(flow)) = (shown.as_object_mut(), flow(one, host)) {
-                fields.insert("flow".to_owned(), json!(flow));
-            }
-            shown
-        });
-        Ok(json!({
-            "method": self.method.as_str(),
-            "url": self.uri.to_string(),
-            "entryPoints": shown.collect::<Vec<_>>(),
-        }))
+        let entry_points = explanations
+            .into_iter()
+            .map(|routing| EntryPointExplanation { flow: flow(&routing, host), routing });
+        Ok(RequestExplanation {
+            method: self.method.to_string(),
+            url: self.uri.to_string(),
+            entry_points: entry_points.collect(),
+            revision: None,
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pontoon_cluster::Revision;
-use pontoon_feature::api::{Call, Outcome, Progress, Query};
+use pontoon_feature::api::{Call, Outcome, Progress, Query, WriteProgress};
 use pontoon_feature::{Context, Feature};
 use pontoon_peers::MissingPeers;
 use serde_json::Value;
@@ -54,6 +54,7 @@ impl ApiState {
             values: values.0.iter().map(|value| super::decoded(value).into_owned()).collect(),
             query: head.query,
             author: head.author,
+            hosts: head.limits.map(|limits| limits.hosts.clone()).unwrap_or_default(),
             body,
         };
         self.routes.handlers.get(handler).ok_or_else(interrupted)?(call).await
@@ -66,7 +67,7 @@ impl Progress for ApiState {
         self.await_records().await;
     }
 
-    async fn applied(&self, query: &Query, revision: Revision, body: Value) -> Value {
-        self.with_progress(query, revision, body).await
+    async fn applied(&self, query: &Query, revision: Revision) -> WriteProgress {
+        self.write_progress(query, revision).await
     }
 }

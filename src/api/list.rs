@@ -5,7 +5,7 @@ use pontoon_compile::Report;
 use pontoon_control::monitoring::traffic::Rates;
 use pontoon_http::Response;
 use pontoon_tls::Pair;
-use serde_json::Value;
+use serde::Serialize;
 use std::sync::Arc;
 
 use super::certificates::{self, Row, life_left};
@@ -14,7 +14,7 @@ use super::items::{Item, Kind};
 pub(super) use pontoon_feature::api::{Query, page_of};
 
 /// One page of `all`.
-pub(super) fn page(all: Vec<Value>, query: &Query) -> Response {
+pub(super) fn page<T: Serialize>(all: Vec<T>, query: &Query) -> Response {
     page_of(all, query, |one| one)
 }
 
@@ -130,7 +130,7 @@ pub(super) fn certificates(
     if query.is_descending() {
         all.reverse();
     }
-    page_of(all, query, |row| row.to_json(inventory))
+    page_of(all, query, |row| row.info(inventory))
 }
 
 #[cfg(test)]

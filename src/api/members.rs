@@ -6,7 +6,8 @@ use pontoon_control::documents::PublishError;
 use pontoon_control::providers::files;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::json_response;
 use super::parts::{ApiState, RequestHead};
@@ -20,6 +21,32 @@ pub(crate) enum MemberAction {
     Promote,
     Demote,
     Transfer,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct PublishedFiles {
+    /// Whose files are now active.
+    peer: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Joined {
+    #[serde(rename = "joined")]
+    name: String,
+    /// `voter` or `learner`.
+    role: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Leaving {
+    leaving: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MembersChanged {
+    /// False for a dry run.
+    changed: bool,
+    leader: Option<String>,
 }
 
 impl ApiState {
@@ -38,7 +65,13 @@ impl ApiState {
         })?;
         Ok(json_response(
             StatusCode::OK,
-            &self.with_progress(&head.query, revision, json!({ "peer": self.parts.name })).await,
+            &self
+                .with_progress(
+                    &head.query,
+                    revision,
+                    PublishedFiles { peer: self.parts.name.clone() },
+                )
+                .await,
         ))
     }
 
@@ -61,7 +94,7 @@ impl ApiState {
                 let role = if cluster.joins_as_learner() { "learner" } else { "voter" };
                 return Ok(json_response(
                     StatusCode::OK,
-                    &json!({ "joined": cluster.status().name, "role": role }),
+                    &Joined { name: cluster.status().name, role },
                 ));
             }
             MemberAction::Leave => {
@@ -74,11 +107,12 @@ impl ApiState {
                 // What would lose the quorum is refused before anything is drained.
                 cluster.change(MemberChange::Remove(own.clone()), true).await?;
                 if dry {
-                    let answered = json!({ "changed": false, "leader": cluster.status().leader });
+                    let answered =
+                        MembersChanged { changed: false, leader: cluster.status().leader };
                     return Ok(json_response(StatusCode::OK, &answered));
                 }
                 self.parts.leave.cancel();
-                return Ok(json_response(StatusCode::ACCEPTED, &json!({ "leaving": own })));
+                return Ok(json_response(StatusCode::ACCEPTED, &Leaving { leaving: own }));
             }
             MemberAction::Remove => MemberChange::Remove(named()?),
             MemberAction::Promote => MemberChange::Promote(named()?),
@@ -87,6 +121,6 @@ impl ApiState {
         };
         cluster.change(change, dry).await?;
         let leader = cluster.status().leader;
-        Ok(json_response(StatusCode::OK, &json!({ "changed": !dry, "leader": leader })))
+        Ok(json_response(StatusCode::OK, &MembersChanged { changed: !dry, leader }))
     }
 }

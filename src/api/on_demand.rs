@@ -11,10 +11,11 @@ use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
-use pontoon_json::set;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use super::certificates::OrderState;
 use super::parts::{ApiRequest, ApiState, PathValues, RequestHead};
 use super::{certificates, json_response, list};
 
@@ -26,6 +27,19 @@ const EDITS_MAX: usize = 10_000;
 struct Edits {
     add: Vec<String>,
     remove: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct NameState {
+    name: String,
+    resolver: String,
+    /// It is in the allow list.
+    listed: bool,
+    #[serde(flatten)]
+    order: OrderState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_after: Option<String>,
 }
 
 impl ApiState {
@@ -77,10 +91,7 @@ impl ApiState {
             add.iter().map(|name| (name, true)).chain(remove.iter().map(|name| (name, false)));
         let edits = all.map(|(name, is_allowed)| Ok((host_name(name)?, is_allowed)));
         let revision = self.store_names(asked, edits.collect::<Result<_, Problem>>()?).await?;
-        Ok(json_response(
-            StatusCode::OK,
-            &self.with_progress(&asked.head.query, revision, json!({})).await,
-        ))
+        Ok(json_response(StatusCode::OK, &self.write_progress(&asked.head.query, revision).await))
     }
 
     async fn store_names(
@@ -118,17 +129,21 @@ fn host_name(text: &str) -> Result<String, Problem> {
 }
 
 /// What can be shown to the owner of a name.
-fn state(inventory: &Inventory, resolver: &str, name: &str) -> Value {
+fn state(inventory: &Inventory, resolver: &str, name: &str) -> NameState {
     let key = key_of(resolver, name);
     let has = |kind| inventory.records().of(kind).get(&key).is_some();
     let certificate = inventory.covering(name).max_by_key(|one| one.pair.not_after);
     let record = inventory.order(certificate.map_or(&key, |one| &one.key));
-    let mut shown = json!({ "name": name, "resolver": resolver, "listed": has(Kind::AllowedNames), "state": "none" });
-    if certificate.is_some() || record.is_some() || has(Kind::RequestedNames) {
-        certificates::add_order(&mut shown, &record.unwrap_or_default(), certificate.is_some());
+    let order = if certificate.is_some() || record.is_some() || has(Kind::RequestedNames) {
+        OrderState::new(&record.unwrap_or_default(), certificate.is_some())
+    } else {
+        OrderState::none()
+    };
+    NameState {
+        name: name.to_owned(),
+        resolver: resolver.to_owned(),
+        listed: has(Kind::AllowedNames),
+        order,
+        not_after: certificate.map(|it| certificates::instant(it.pair.not_after)),
     }
-    if let Some(certificate) = certificate {
-        set(&mut shown, "notAfter", json!(certificates::instant(certificate.pair.not_after)));
-    }
-    shown
 }

@@ -3,11 +3,48 @@
 use pontoon_acme::inventory::Inventory;
 use pontoon_compile::{Status, Streams};
 use pontoon_control::plan::follow::ActivePlan;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{StartupInfo, certificates};
 
-fn count(statuses: impl Iterator<Item = Status>) -> Value {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Overview {
+    http: ProtocolCounts,
+    tcp: ProtocolCounts,
+    udp: ProtocolCounts,
+    certificates: StatusCounts,
+    features: EnabledFeatures,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    providers: Vec<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ProtocolCounts {
+    routers: StatusCounts,
+    services: StatusCounts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    middlewares: Option<StatusCounts>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StatusCounts {
+    total: usize,
+    warnings: usize,
+    errors: usize,
+}
+
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EnabledFeatures {
+    /// The backend, or empty.
+    pub tracing: &'static str,
+    /// The backend, or empty.
+    pub metrics: &'static str,
+    pub access_log: bool,
+}
+
+fn count(statuses: impl Iterator<Item = Status>) -> StatusCounts {
     let (mut total, mut warnings, mut errors) = (0, 0, 0);
     for status in statuses {
         total += 1;
@@ -17,10 +54,10 @@ fn count(statuses: impl Iterator<Item = Status>) -> Value {
             Status::Disabled => errors += 1,
         }
     }
-    json!({ "total": total, "warnings": warnings, "errors": errors })
+    StatusCounts { total, warnings, errors }
 }
 
-pub(super) fn of(now: &ActivePlan, inventory: &Inventory, facts: &StartupInfo) -> Value {
+pub(super) fn of(now: &ActivePlan, inventory: &Inventory, facts: &StartupInfo) -> Overview {
     let report = &now.compiled.report;
     let Streams { tcp, udp, .. } = &*report.streams;
     let time = certificates::now();
@@ -35,26 +72,24 @@ pub(super) fn of(now: &ActivePlan, inventory: &Inventory, facts: &StartupInfo) -
                 _ => Status::Enabled,
             }
         }));
-    let mut overview = json!({
-        "http": {
-            "routers": count(report.routers.iter().map(|(_, one)| one.status)),
-            "services": count(report.services.values().map(|one| one.object.status)),
-            "middlewares": count(report.middlewares.values().map(|one| one.status)),
+    Overview {
+        http: ProtocolCounts {
+            routers: count(report.routers.iter().map(|(_, one)| one.status)),
+            services: count(report.services.values().map(|one| one.object.status)),
+            middlewares: Some(count(report.middlewares.values().map(|one| one.status))),
         },
-        "tcp": {
-            "routers": count(tcp.routers.values().map(|one| one.report.status)),
-            "services": count(tcp.services.values().map(|one| one.object.status)),
-            "middlewares": count(tcp.middlewares.values().map(|one| one.status)),
+        tcp: ProtocolCounts {
+            routers: count(tcp.routers.values().map(|one| one.report.status)),
+            services: count(tcp.services.values().map(|one| one.object.status)),
+            middlewares: Some(count(tcp.middlewares.values().map(|one| one.status))),
         },
-        "udp": {
-            "routers": count(udp.routers.values().map(|one| one.status)),
-            "services": count(udp.services.values().map(|one| one.status)),
+        udp: ProtocolCounts {
+            routers: count(udp.routers.values().map(|one| one.status)),
+            services: count(udp.services.values().map(|one| one.status)),
+            middlewares: None,
         },
-        "certificates": certificates,
-        "features": facts.features,
-    });
-    if let Some(fields) = overview.as_object_mut().filter(|_| !facts.providers.is_empty()) {
-        fields.insert("providers".to_owned(), json!(facts.providers));
+        certificates,
+        features: facts.features,
+        providers: facts.providers.clone(),
     }
-    overview
 }

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use pontoon_cluster::{Cluster, Documents, Revision};
-use pontoon_control::membership::peer_problems::PeerProblem;
-use pontoon_feature::api::problem::Problem;
+use pontoon_cluster::{Documents, Revision};
+use pontoon_feature::api::problem::{FieldError, Problem};
 use pontoon_feature::api::{await_consistency, gathered_response};
 use pontoon_http::Response;
 use pontoon_json::set;
 use pontoon_peers::MissingPeers;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::cluster_status::ClusterStatus;
 use super::condition::etag;
 use super::document::{self, Desired, Object, Stored, UPGRADE_GUARD};
 use super::events::Events;
@@ -27,40 +29,34 @@ use super::placeholders::is_upgraded;
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Ready {
+    ready: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CheckResult {
+    valid: bool,
+    errors: Vec<FieldError>,
+    warnings: Vec<String>,
+}
+
 impl ApiState {
     pub(super) fn ready(&self) -> Result<Response, Problem> {
         match self.parts.readiness.check() {
-            Ok(()) => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
+            Ok(()) => Ok(json_response(StatusCode::OK, &Ready { ready: true })),
             Err(reason) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
         }
     }
 
     pub(super) fn status(&self, head: &RequestHead) -> Result<Response, Problem> {
         let problems = self.parts.peer_problems.as_ref().map(|problems| problems.current());
-        let mut status = shown(self.cluster()?, &problems.unwrap_or_default());
+        let mut status = json!(ClusterStatus::new(self.cluster()?, problems.unwrap_or_default()));
         for feature in &self.parts.features.all {
             feature.extend_status(&mut status);
         }
         self.key_digests(head, &mut status);
         Ok(json_response(StatusCode::OK, &status))
-    }
-
-    /// Whose token the caller holds, and whether it can change something here. Blocks.
-    pub(super) fn own_token(&self, head: &RequestHead) -> Result<Response, Problem> {
-        let role = self.role(&head.headers, head.login.as_ref());
-        // It was valid a moment ago.
-        let role = role.ok_or_else(|| {
-            Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
-        })?;
-        let writable = self.parts.writable && role >= Role::Write;
-        let mut own = json!({ "name": head.author, "role": role.as_str(), "writable": writable });
-        if let Some((_, login)) = self
-            .valid_login(head.login.as_ref())
-            .filter(|_| self.token_role(&head.headers).is_none())
-        {
-            set(&mut own, "login", json!({"user": login.0.name, "logoutUrl": login.0.logout}));
-        }
-        Ok(json_response(StatusCode::OK, &own))
     }
 
     pub(super) async fn read(&self, head: &RequestHead) -> Result<Arc<Documents>, Problem> {
@@ -128,7 +124,9 @@ impl ApiState {
             return self.with_secrets(head, wanted, &document.entries);
         }
         let (masker, mut originals) = (self.masker(head.role), HashMap::new());
-        for (key, entry) in &document.entries {
+        for (key, entry) in
+            document.entries.iter().filter(|(key, _)| !pontoon_cluster::is_internal(key))
+        {
             let mut object: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
             if self.placeholders.hide(&masker, key, &mut object) > 0 {
                 originals.insert(object.to_string().into_bytes(), entry);
@@ -207,7 +205,7 @@ impl ApiState {
             &self.parts.addresses,
         );
         let mut explained = explained.map_err(|error| Problem::bad_request(error.to_string()))?;
-        set(&mut explained, "revision", json!(now.revision));
+        explained.revision = Some(now.revision);
         Ok((head.visible(explained), asked.into_head()))
     }
 
@@ -218,26 +216,24 @@ impl ApiState {
         body: &Bytes,
     ) -> Result<Response, Problem> {
         let format = document::format(&head.headers)?;
-        let decoded = document::decode(body, format);
+        let decoded = document::decode(body, format).and_then(|wanted| {
+            super::secrets::reject_templates(&self.masker(None), &wanted).map(|_| wanted)
+        });
         let wanted = match decoded.and_then(|wanted| self.with_secrets_for_check(head, wanted)) {
             Ok(wanted) => wanted,
             Err(problem) => match problem.mistakes() {
-                Some(mistakes) => return Ok(checked(mistakes, &[])),
+                Some(mistakes) => return Ok(checked(mistakes.to_vec(), Vec::new())),
                 None => return Err(problem),
             },
         };
         let wanted = document::keep_names(wanted, &Stored::new());
         let verdict = self.validate_alone(wanted).await?;
-        Ok(checked(&json!(mistakes(&verdict)), &verdict.warnings))
+        Ok(checked(mistakes(&verdict), verdict.warnings))
     }
 }
 
-fn checked(errors: &Value, warnings: &[String]) -> Response {
-    let valid = errors.as_array().is_none_or(Vec::is_empty);
-    json_response(
-        StatusCode::OK,
-        &json!({ "valid": valid, "errors": errors, "warnings": warnings }),
-    )
+fn checked(errors: Vec<FieldError>, warnings: Vec<String>) -> Response {
+    json_response(StatusCode::OK, &CheckResult { valid: errors.is_empty(), errors, warnings })
 }
 
 /// An answer with its revision, or 304 where the caller has it already.
@@ -252,60 +248,4 @@ fn tagged(head: &RequestHead, revision: Revision, value: &Value) -> Response {
     };
     response.headers_mut().insert(header::ETAG, tag);
     response
-}
-
-/// With one decimal.
-fn milliseconds(duration: std::time::Duration) -> f64 {
-    (duration.as_secs_f64() * 10_000.0).round() / 10.0
-}
-
-/// `GET /cluster`
-fn shown(cluster: &Cluster, problems: &[PeerProblem]) -> Value {
-    let status = cluster.status();
-    let problem = |PeerProblem { kind, peer, title, detail, hint }: &PeerProblem| json!({ "kind": kind.as_str(), "peer": peer, "title": title, "detail": detail, "hint": hint });
-    let peers: Vec<Value> = status
-        .peers
-        .iter()
-        .map(|peer| {
-            json!({
-                "name": peer.name,
-                "address": peer.address,
-                "role": peer.role,
-                "leader": peer.leader,
-                "reachable": peer.reachable,
-                "lastContactMs": peer.last_contact_ms,
-                "revision": peer.revision,
-                "planDigest": peer.plan_digest,
-                "release": peer.release,
-                "level": peer.level,
-                // What it said last may be long ago.
-                "ready": peer.ready && peer.reachable,
-                "files": peer.files,
-                "trouble": peer.trouble,
-                "roundTripMs": peer.round_trip.map(milliseconds),
-                "syncMs": peer.sync.map(milliseconds),
-                "electionTimeoutMs": peer.election_timeout.map(milliseconds),
-                "timingWarning": peer.timing_warning,
-                "clockOffsetMs": peer.clock_offset_ms,
-                "clockSkewMs": peer.clock_skew_ms,
-            })
-        })
-        .collect();
-    json!({
-        "name": status.name,
-        "id": status.id,
-        "hash": status.hash,
-        "leader": status.leader,
-        "term": status.term,
-        "level": status.level,
-        "levelHolds": cluster.level_holds().into_iter().collect::<Value>(),
-        "faultTolerance": status.fault_tolerance(),
-        "revision": status.revision,
-        "committed": status.committed,
-        "planDigest": status.plan_digest,
-        "ready": status.ready,
-        "quorum": !problems.iter().any(|problem| problem.kind.stops_writes()),
-        "problems": problems.iter().map(problem).collect::<Value>(),
-        "peers": peers,
-    })
 }

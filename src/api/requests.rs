@@ -8,8 +8,11 @@ use pontoon_control::monitoring::requests::{Polled, Selection, Served, Watch};
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{gathered_response, with_missing_peers};
 use pontoon_http::Response;
+use pontoon_observe::requests::Entry;
 use pontoon_peers::{Gathered, MissingPeers};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
+use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -20,12 +23,29 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RecentRequest {
+    peer: String,
+    #[serde(flatten, serialize_with = "without_raw_time")]
+    request: Arc<Entry>,
+    time: Option<String>,
+}
+
+/// The data of the events `request`, `peers`, `missingPeers` and `dropped`.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(super) enum RequestEvent {
+    Request(RecentRequest),
+    Peers(Vec<String>),
+    Dropped { count: u64 },
+}
+
 impl ApiState {
     pub(super) async fn requests(&self, head: &RequestHead) -> Result<Response, Problem> {
         let limit = number(head, "limit")?
             .map_or(LIMIT_DEFAULT, |limit| usize::try_from(limit).unwrap_or(LIMIT_MAX));
         let recent = self.parts.requests.recent(&selection(head)?, limit.min(LIMIT_MAX)).await;
-        Ok(gathered_response(recent.value.iter().map(shown).collect(), &recent.missing))
+        Ok(gathered_response(recent.value.iter().map(shown).collect::<Vec<_>>(), &recent.missing))
     }
 
     pub(super) async fn watch_requests(
@@ -50,14 +70,21 @@ fn selection(head: &RequestHead) -> Result<Selection, Problem> {
         .map_err(|error| Problem::bad_request(error.to_string()))
 }
 
-fn shown(served: &Served) -> Value {
+fn shown(served: &Served) -> RecentRequest {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(served.request.time_us) * 1000);
-    let mut shown = json!(served);
-    if let Some(fields) = shown.as_object_mut() {
-        fields.remove("timeUs");
-        fields.insert("time".to_owned(), json!(time.ok().and_then(|it| it.format(&Rfc3339).ok())));
+    RecentRequest {
+        peer: served.peer.clone(),
+        request: served.request.clone(),
+        time: time.ok().and_then(|it| it.format(&Rfc3339).ok()),
     }
-    shown
+}
+
+fn without_raw_time<S: Serializer>(request: &Entry, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = json!(request);
+    if let Some(fields) = fields.as_object_mut() {
+        fields.shift_remove("timeUs");
+    }
+    fields.serialize(serializer)
 }
 
 async fn feed(mut watch: Watch, mut events: Events) {
@@ -66,21 +93,22 @@ async fn feed(mut watch: Watch, mut events: Events) {
         let Polled { requests, dropped, peers, missing } = watch.poll().await;
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let mut add =
-            |event: &str, data: Value| _ = write!(text, "event: {event}\ndata: {data}\n\n");
+        let mut add = |event: &str, data: RequestEvent| {
+            _ = write!(text, "event: {event}\ndata: {}\n\n", json!(data));
+        };
         if peers != known_peers {
-            add("peers", json!(peers));
+            add("peers", RequestEvent::Peers(peers.clone()));
             known_peers = peers;
         }
         if missing != known_missing {
-            add("missingPeers", json!(missing));
+            add("missingPeers", RequestEvent::Peers(missing.iter().cloned().collect()));
             known_missing = missing;
         }
         for served in &requests {
-            add("request", shown(served));
+            add("request", RequestEvent::Request(shown(served)));
         }
         if dropped > 0 {
-            add("dropped", json!({ "count": dropped }));
+            add("dropped", RequestEvent::Dropped { count: dropped });
         }
         if !text.is_empty() && !send(&watch, &mut events, text).await {
             return;

@@ -11,9 +11,12 @@ use pontoon_acme::inventory::Inventory;
 use pontoon_acme::packed::Packed;
 use pontoon_acme::state::{self, Account, Issued, Key, Stored, encoded, key_of};
 use pontoon_acme::storage::{self, Unread};
+use pontoon_cluster::Revision;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::parts::{ApiState, RequestHead, interrupted};
@@ -27,8 +30,32 @@ struct Import {
     expiries: BTreeMap<String, i64>,
     taken: Vec<String>,
     /// Those that are not taken, and why.
-    left: Vec<Value>,
+    left: Vec<SkippedCertificate>,
     warnings: Vec<String>,
+}
+
+/// Traefik's `acme.json`: `Account` and `Certificates` by resolver.
+pub(super) type AcmeFile = BTreeMap<String, Map<String, Value>>;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ResolverName {
+    pub(super) name: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ImportResult {
+    revision: Revision,
+    /// Each as `ID@RESOLVER`.
+    taken: Vec<String>,
+    left: Vec<SkippedCertificate>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct SkippedCertificate {
+    id: String,
+    resolver: String,
+    reason: String,
 }
 
 impl ApiState {
@@ -47,8 +74,7 @@ impl ApiState {
         for batch in batches {
             revision = self.commit(batch, &inventory, head).await?;
         }
-        let body =
-            json!({ "revision": revision, "taken": taken, "left": left, "warnings": warnings });
+        let body = ImportResult { revision, taken, left, warnings };
         Ok(json_response(StatusCode::OK, &body))
     }
 
@@ -70,9 +96,13 @@ impl Import {
             Problem::bad_request(format!("the body is not an acme.json of Traefik: {error}"))
         })?;
         let mut import = Self::default();
-        import.left.extend(unread.into_iter().map(|Unread { resolver, id, reason }| {
-            json!({ "id": id, "resolver": resolver, "reason": reason })
-        }));
+        import.left.extend(
+            unread.into_iter().map(|Unread { resolver, id, reason }| SkippedCertificate {
+                id,
+                resolver,
+                reason,
+            }),
+        );
         for (resolver, stored) in file {
             import.add(
                 inventory,
@@ -131,7 +161,7 @@ impl Import {
                     continue;
                 }
             };
-            self.left.push(json!({ "id": id, "resolver": resolver, "reason": reason }));
+            self.left.push(SkippedCertificate { id, resolver: resolver.to_owned(), reason });
         }
         self.batches.extend(Some(batch).filter(|batch| !batch.is_empty()));
     }

@@ -4,21 +4,101 @@ pub(super) mod cache;
 
 use std::sync::Arc;
 
-use pontoon_cluster::{Standing, Status};
+use pontoon_cluster::{Revision, Role, Standing, Status};
 use pontoon_compile::Report;
 use pontoon_control::membership::peer_problems::Kind;
+use pontoon_feature::Severity;
 use pontoon_feature::api::gathered_response;
 use pontoon_feature::api::problem::Problem;
+use pontoon_feature::problems::ProblemSource as _;
 use pontoon_http::Response;
 use pontoon_observe::traffic::Series;
 use pontoon_peers::Gathered;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use self::cache::{CachedSummary, Lag};
-use super::diagnosis::CACHE_TTL;
-use super::parts::ApiState;
+use super::diagnosis::{CACHE_TTL, REQUEST_KINDS};
+use super::parts::{ApiState, interrupted};
 use super::traffic;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ClusterSummary {
+    #[serde(flatten)]
+    peers: Peers,
+    /// This peer belongs to the cluster.
+    member: bool,
+    /// Why it has no contact with the others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
+    /// Names a peer whose startup options differ from the others'.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    difference: Option<String>,
+    traffic: traffic::CurrentTraffic,
+    problems: ProblemCounts,
+    failing: Vec<FailingObject>,
+    counts: ObjectCounts,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Peers {
+    /// The peer that responds.
+    name: String,
+    leader: Option<String>,
+    quorum: bool,
+    revision: Revision,
+    #[serde(rename = "peers")]
+    all: Vec<PeerSummary>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct PeerSummary {
+    name: String,
+    #[serde(flatten)]
+    member: Option<MemberSummary>,
+    leader: bool,
+    reachable: bool,
+    revision: Revision,
+    behind_ms: u64,
+    last_contact_ms: Option<u64>,
+    release: String,
+    /// Requests per second.
+    rate: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MemberSummary {
+    address: String,
+    #[schemars(with = "String")]
+    role: Role,
+    ready: bool,
+    trouble: Option<String>,
+}
+
+/// Without internal objects.
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
+struct ObjectCounts {
+    routers: usize,
+    services: usize,
+    middlewares: usize,
+    certificates: usize,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ProblemCounts {
+    bad: usize,
+    warn: usize,
+}
+
+/// An object or a server that fails most of its requests.
+#[derive(Serialize, JsonSchema)]
+struct FailingObject {
+    kind: String,
+    name: String,
+    server: Option<String>,
+}
 
 impl ApiState {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {
@@ -28,28 +108,41 @@ impl ApiState {
         }
         // Whoever comes while it is made waits for it.
         let mut last = self.summary.lock().await;
-        let (found, ()) = tokio::join!(self.diagnose(), self.refresh_figures(&mut last));
-        let found = found?;
-        let [bad, warn] = found.counts();
+        let (found, ()) =
+            tokio::join!(self.parts.diagnosis.problems(), self.refresh_figures(&mut last));
+        let found = found.ok_or_else(interrupted)?;
         let CachedSummary { by_peer: Gathered { value: by_peer, missing }, counts, lag, .. } =
             &mut *last;
-        let mut summary = match cluster {
+        let peers = match cluster {
             Some(cluster) => of_cluster(&cluster.status(), by_peer, lag),
-            None => alone(&self.parts.name, self.parts.readiness.view.load().revision.0, by_peer),
+            None => alone(&self.parts.name, self.parts.readiness.view.load().revision, by_peer),
         };
         let member = cluster.is_none_or(|cluster| *cluster.standing().borrow() == Standing::Member);
-        if let Some(fields) = summary.as_object_mut() {
-            fields.insert("member".to_owned(), member.into());
-            let problems = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
-            let mut causes =
-                problems.filter(|it| matches!(it.kind, Kind::NotMember | Kind::Secret));
-            let cause = causes.next().map(|it| format!("{}. {} {}", it.title, it.detail, it.hint));
-            fields.extend(cause.map(|cause| ("cause".to_owned(), cause.into())));
-            fields.insert("traffic".to_owned(), traffic::latest_values(&traffic::sum(by_peer)));
-            fields.insert("problems".to_owned(), json!({ "bad": bad, "warn": warn }));
-            fields.insert("failing".to_owned(), found.failing());
-            fields.insert("counts".to_owned(), counts.clone());
-        }
+        let problems = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
+        let problems: Vec<_> = problems.collect();
+        let difference = problems.iter().find(|it| it.kind == Kind::StartupOptions);
+        let mut causes =
+            problems.iter().filter(|it| matches!(it.kind, Kind::NotMember | Kind::Secret));
+        let cause = causes.next().map(|it| format!("{}. {} {}", it.title, it.detail, it.hint));
+        let failing = found.listed.iter().filter(|it| REQUEST_KINDS.contains(&it.kind.as_str()));
+        let failing = failing.map(|it| FailingObject {
+            kind: it.object.kind.clone(),
+            name: it.object.name.clone(),
+            server: it.server.clone(),
+        });
+        let summary = ClusterSummary {
+            peers,
+            member,
+            cause,
+            difference: difference.map(|it| it.title.clone()),
+            traffic: traffic::latest_values(&traffic::sum(by_peer)),
+            problems: ProblemCounts {
+                bad: found.count(Severity::Bad),
+                warn: found.count(Severity::Warn),
+            },
+            failing: failing.collect(),
+            counts: *counts,
+        };
         Ok(gathered_response(summary, &(&*missing | &found.missing_peers)))
     }
 
@@ -61,9 +154,7 @@ impl ApiState {
         let now = self.parts.readiness.view.load();
         let certificates = now.compiled.listed_certificates.len()
             + self.parts.store.inventory().certificates().len();
-        if last.counted != Some(now.plans)
-            || last.counts.get("certificates") != Some(&json!(certificates))
-        {
+        if last.counted != Some(now.plans) || last.counts.certificates != certificates {
             last.counts = counts(&now.compiled.report, certificates);
             last.counted = Some(now.plans);
         }
@@ -78,70 +169,74 @@ fn rate(by_peer: &[(String, Series)], name: &str) -> f64 {
     traffic::rounded(rate)
 }
 
-fn alone(name: &str, revision: u64, by_peer: &[(String, Series)]) -> Value {
-    json!({
-        "name": name,
-        "leader": name,
-        "quorum": true,
-        "revision": revision,
-        "peers": [{
-            "name": name,
-            "leader": true,
-            "reachable": true,
-            "revision": revision,
-            "behindMs": 0,
-            "lastContactMs": 0,
-            "release": env!("CARGO_PKG_VERSION"),
-            "rate": rate(by_peer, ""),
-        }],
-    })
+fn alone(name: &str, revision: Revision, by_peer: &[(String, Series)]) -> Peers {
+    let own = PeerSummary {
+        name: name.to_owned(),
+        member: None,
+        leader: true,
+        reachable: true,
+        revision,
+        behind_ms: 0,
+        last_contact_ms: Some(0),
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        rate: rate(by_peer, ""),
+    };
+    Peers {
+        name: name.to_owned(),
+        leader: Some(name.to_owned()),
+        quorum: true,
+        revision,
+        all: vec![own],
+    }
 }
 
-fn of_cluster(status: &Status, by_peer: &[(String, Series)], lag: &mut Lag) -> Value {
+fn of_cluster(status: &Status, by_peer: &[(String, Series)], lag: &mut Lag) -> Peers {
     let newest = status.peers.iter().map(|peer| peer.revision).max().unwrap_or(status.revision);
     let now = Instant::now();
     lag.note(status.peers.iter().map(|peer| peer.revision).min().unwrap_or(newest), newest, now);
     let mut peers = Vec::new();
     for peer in &status.peers {
         let known = if peer.name == status.name { "" } else { &peer.name };
-        peers.push(json!({
-            "name": peer.name,
-            "address": peer.address,
-            "role": peer.role,
-            "leader": peer.leader,
-            "reachable": peer.reachable,
-            "ready": peer.reachable && peer.ready,
-            "revision": peer.revision,
-            "behindMs": lag.of(peer.revision, now).as_millis(),
-            "lastContactMs": peer.last_contact_ms,
-            "release": peer.release,
-            "trouble": peer.trouble,
-            "rate": rate(by_peer, known),
-        }));
+        peers.push(PeerSummary {
+            name: peer.name.clone(),
+            member: Some(MemberSummary {
+                address: peer.address.clone(),
+                role: peer.role,
+                ready: peer.reachable && peer.ready,
+                trouble: peer.trouble.clone(),
+            }),
+            leader: peer.leader,
+            reachable: peer.reachable,
+            revision: peer.revision,
+            behind_ms: u64::try_from(lag.of(peer.revision, now).as_millis()).unwrap_or(u64::MAX),
+            last_contact_ms: peer.last_contact_ms,
+            release: peer.release.clone(),
+            rate: rate(by_peer, known),
+        });
     }
-    json!({
-        "name": status.name,
-        "leader": status.leader,
-        "quorum": status.leader.is_some() && status.reaches_majority(),
-        "revision": newest,
-        "peers": peers,
-    })
+    Peers {
+        name: status.name.clone(),
+        leader: status.leader.clone(),
+        quorum: status.leader.is_some() && status.reaches_majority(),
+        revision: newest,
+        all: peers,
+    }
 }
 
 /// Without those of our own.
-fn counts(report: &Report, certificates: usize) -> Value {
+fn counts(report: &Report, certificates: usize) -> ObjectCounts {
     fn count<'a>(names: impl Iterator<Item = &'a Arc<str>>) -> usize {
         names.filter(|name| !name.ends_with("@internal")).count()
     }
     let (tcp, udp) = (&report.streams.tcp, &report.streams.udp);
-    json!({
-        "routers": count(report.routers.iter().map(|(name, _)| name))
+    ObjectCounts {
+        routers: count(report.routers.iter().map(|(name, _)| name))
             + count(tcp.routers.keys())
             + count(udp.routers.keys()),
-        "services": count(report.services.keys())
+        services: count(report.services.keys())
             + count(tcp.services.keys())
             + count(udp.services.keys()),
-        "middlewares": count(report.middlewares.keys()) + count(tcp.middlewares.keys()),
-        "certificates": certificates,
-    })
+        middlewares: count(report.middlewares.keys()) + count(tcp.middlewares.keys()),
+        certificates,
+    }
 }

@@ -2,15 +2,29 @@
 
 use pontoon_config::entry_key::entry_key;
 use pontoon_control::plan::follow::ActivePlan;
+use pontoon_feature::problems::SourceLocation;
 use pontoon_provider::Providers;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::elements::location;
 use super::mask::{Masker, shape_of};
 
 const KIND: &str = "tls/options";
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct TlsOptionsInfo {
+    name: String,
+    provider: String,
+    #[schemars(with = "pontoon_tls::options::Options")]
+    options: Value,
+    error: Vec<String>,
+    source: SourceLocation,
+}
+
 /// By provider and name, each with its place and what is wrong with it. Blocks.
-pub(super) fn all(now: &ActivePlan, providers: &Providers) -> Vec<Value> {
+pub(super) fn all(now: &ActivePlan, providers: &Providers) -> Vec<TlsOptionsInfo> {
     let mut all = Vec::new();
     for (provider, source) in now.sources.iter() {
         for (short, options) in &source.tls_options {
@@ -19,15 +33,15 @@ pub(super) fn all(now: &ActivePlan, providers: &Providers) -> Vec<Value> {
             let problems = now.compiled.tls_problems().iter();
             let own = problems
                 .filter(|one| one.kind == KIND && (one.name == name || one.name == **short));
-            let errors: Vec<&str> = own.map(|one| one.text.as_str()).collect();
+            let error = own.map(|one| one.text.clone()).collect();
             let place = providers.place(provider, &entry_key(KIND, short));
-            all.push(json!({
-                "name": name,
-                "provider": provider,
-                "options": Masker::default().redact(shape_of(KIND), json!(options)),
-                "error": errors,
-                "source": place.map_or_else(|| json!({}), |place| json!(place)),
-            }));
+            all.push(TlsOptionsInfo {
+                name,
+                provider: provider.to_string(),
+                options: Masker::default().redact(shape_of(KIND), json!(options)),
+                error,
+                source: location(place),
+            });
         }
     }
     all

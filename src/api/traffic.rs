@@ -5,8 +5,10 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::with_missing_peers;
 use pontoon_http::Response;
 use pontoon_observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Query, Series};
-use pontoon_peers::Gathered;
-use serde_json::{Map, Value, json};
+use pontoon_peers::{Gathered, MissingPeers};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::json_response;
 use super::parts::{ApiState, RequestHead, number};
@@ -43,37 +45,70 @@ pub(super) fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-/// Rates and milliseconds.
-fn shown(series: &Series) -> Value {
-    let line = |rates: &[f64]| rates.iter().copied().map(rounded).collect::<Vec<_>>();
-    let mut shown = durations(series);
-    shown.insert("step".to_owned(), json!(series.step));
-    shown.insert("rate".to_owned(), json!(line(&series.rate)));
-    shown.insert("errors".to_owned(), json!(line(&series.errors)));
-    shown.insert("clientErrors".to_owned(), json!(line(&series.client_errors)));
-    shown.insert("redirects".to_owned(), json!(line(&series.redirects)));
-    Value::Object(shown)
+/// Requests per second, oldest first.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct TrafficSeries {
+    #[serde(flatten)]
+    durations: Percentiles,
+    /// Seconds between two values.
+    step: u32,
+    rate: Vec<f64>,
+    errors: Vec<f64>,
+    client_errors: Vec<f64>,
+    redirects: Vec<f64>,
+    #[serde(skip_serializing_if = "MissingPeers::is_empty")]
+    missing_peers: MissingPeers,
 }
 
-fn durations(series: &Series) -> Map<String, Value> {
-    let percentiles = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99)];
-    let shown = percentiles.map(|(name, part)| {
-        (name.to_owned(), json!(rounded(series.durations.percentile_ms(part))))
-    });
-    shown.into_iter().collect()
+/// Requests per second at this moment.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct CurrentTraffic {
+    #[serde(flatten)]
+    durations: Percentiles,
+    rate: Option<f64>,
+    errors: Option<f64>,
+    client_errors: Option<f64>,
+    redirects: Option<f64>,
 }
 
-/// Of the whole, at this moment.
-pub(super) fn latest_values(series: &Series) -> Value {
-    let mut shown = durations(series);
-    shown.insert("rate".to_owned(), json!(series.rate.last().copied().map(rounded)));
-    shown.insert("errors".to_owned(), json!(series.errors.last().copied().map(rounded)));
-    shown.insert(
-        "clientErrors".to_owned(),
-        json!(series.client_errors.last().copied().map(rounded)),
-    );
-    shown.insert("redirects".to_owned(), json!(series.redirects.last().copied().map(rounded)));
-    Value::Object(shown)
+#[derive(Serialize, JsonSchema)]
+struct Percentiles {
+    /// The median duration, in milliseconds.
+    p50: f64,
+    p90: f64,
+    p99: f64,
+}
+
+fn shown(series: &Series) -> TrafficSeries {
+    let line = |rates: &[f64]| rates.iter().copied().map(rounded).collect();
+    TrafficSeries {
+        durations: durations(series),
+        step: series.step,
+        rate: line(&series.rate),
+        errors: line(&series.errors),
+        client_errors: line(&series.client_errors),
+        redirects: line(&series.redirects),
+        missing_peers: MissingPeers::new(),
+    }
+}
+
+fn durations(series: &Series) -> Percentiles {
+    let [p50, p90, p99] =
+        [0.5, 0.9, 0.99].map(|part| rounded(series.durations.percentile_ms(part)));
+    Percentiles { p50, p90, p99 }
+}
+
+pub(super) fn latest_values(series: &Series) -> CurrentTraffic {
+    let last = |rates: &[f64]| rates.last().copied().map(rounded);
+    CurrentTraffic {
+        durations: durations(series),
+        rate: last(&series.rate),
+        errors: last(&series.errors),
+        client_errors: last(&series.client_errors),
+        redirects: last(&series.redirects),
+    }
 }
 
 /// What all peers have together.
@@ -124,10 +159,10 @@ impl ApiState {
         // The keys of the response are names, so the list is in each value.
         let member = |(name, series): (String, Series)| {
             let mut value = shown(&series);
-            if !missing.is_empty() && matches!(of, Scope::Each(_)) {
-                pontoon_json::set(&mut value, "missingPeers", json!(missing));
+            if matches!(of, Scope::Each(_)) {
+                value.missing_peers.clone_from(&missing);
             }
-            (name, value)
+            (name, json!(value))
         };
         let body: Value = all.into_iter().map(member).collect();
         Ok(with_missing_peers(json_response(StatusCode::OK, &body), &missing))

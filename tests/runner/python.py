@@ -23,10 +23,11 @@ class Requirements:
     # An option of `unshare`.
     namespace: str = ""
     # Directories that `tests/peers` has installed.
-    libraries: tuple[str, ...] = ("sdks", "mmdb")
+    libraries: tuple[str, ...] = ("sdks", "mmdb", "schemas")
+    stage: str = "peers"
 
 
-# The tests of the stage `peers`, by the beginning of their names. All others need only the binary and mocks.
+# The tests of later stages, by the beginning of their names. All others need only the binary and mocks.
 WITH_PROGRAMS = {
     "ai::frameworks::": Requirements(libraries=("frameworks",)),
     "ai::real_model::": Requirements("PONTOON_TEST_MODEL"),
@@ -39,9 +40,13 @@ WITH_PROGRAMS = {
     "edge::full_disk::": Requirements("root", "--mount"),
     "edge::ldap::": Requirements(),
     "edge::logins::Logins::a_peer_with_a_wrong_clock": Requirements(),  # faketime
+    "edge::notifications::Alone::prometheus_": Requirements(),
+    "edge::openapi::Generated::": Requirements(libraries=("openapi-client", "schemas")),
     "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::real_logins::": Requirements(),
+    "edge::sets::Dashboard::": Requirements(),  # chromium
     "providers::authority::": Requirements(),  # pebble
+    "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
 }
 
 
@@ -71,7 +76,7 @@ def black_box_test(binary: Path, path: Path, method: str, name: str) -> Test:
     }
     isolation = ["unshare", requirements.namespace] if requirements.namespace else []
     command = [*isolation, sys.executable, "-B", str(path), method]
-    return Test("peers" if listed else "it", name, command, ROOT, environment, ONE_PASSED, requirements.needs)
+    return Test(listed.stage if listed else "it", name, command, ROOT, environment, ONE_PASSED, requirements.needs)
 
 
 def tests(binary: Path) -> list[Test]:

@@ -2,7 +2,7 @@
 
 use http_body_util::BodyExt as _;
 use pontoon_compile::testing::compiled;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 

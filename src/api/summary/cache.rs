@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use pontoon_cluster::Revision;
 use pontoon_observe::traffic::Series;
 use pontoon_peers::Gathered;
-use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant};
 
@@ -17,7 +16,7 @@ const REVISIONS_MAX: usize = 256;
 pub(crate) struct CachedSummary {
     pub(super) made: Option<Instant>,
     pub(super) by_peer: Gathered<Vec<(String, Series)>>,
-    pub(super) counts: Value,
+    pub(super) counts: super::ObjectCounts,
     /// The number of the plan that `counts` are of.
     pub(super) counted: Option<u64>,
     pub(super) lag: Lag,

@@ -9,12 +9,14 @@ use pontoon_router::options::Observability;
 use pontoon_service as service;
 use pontoon_state::Map;
 use pontoon_tcp as tcp;
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 use super::source::{qualify, split};
 
 /// Traefik's status of an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, JsonSchema)]
+#[schemars(rename = "ObjectStatus", rename_all = "lowercase")]
 pub enum Status {
     #[default]
     Enabled,

@@ -1,5 +1,6 @@
 //! `/api/ai`: what the AI gateway does on all peers, its keys, and its cache.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header};
@@ -7,29 +8,92 @@ use pontoon_base::{clock, hex};
 use pontoon_cluster::{Command, Expected, PatchDocument, Reply};
 use pontoon_config::decode;
 use pontoon_feature::api::{
-    Access, Call, Outcome, Problem, Query, Route, await_consistency, gathered_response,
-    json_response, timestamp,
+    Access, Call, Outcome, Partial, Problem, Query, Route, Written, await_consistency,
+    gathered_response, json_response, timestamp,
 };
-use pontoon_json::set;
 use pontoon_peers::Gathered;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::budget::Standing;
-use crate::cache_shard::{Filter, Question};
+use crate::cache_shard::{About, Filter, Question};
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
 use crate::models::price_date;
 use crate::peers::{KEY_OWNER, KEYS, keys, summary};
+use crate::statistics::Summary;
 use crate::targets::split_key;
-use crate::usage::{Selection, csv};
+use crate::usage::{Selection, UsageRow, csv};
 
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;
 const KEYS_MAX: usize = 10_000;
 
-fn to_json(key: KeyOptions) -> Value {
-    json!(KeyOptions { sha256: String::new(), ..key })
+#[derive(Serialize, JsonSchema)]
+struct GatewayStatus {
+    usage: Summary,
+    targets: BTreeMap<String, TargetStatus>,
+    budgets: Vec<Standing>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TargetStatus {
+    model: String,
+    provider: &'static str,
+    url: Arc<str>,
+    /// The remaining cooldown.
+    rests_seconds: u64,
+    /// The remaining cooldown of single models, in seconds.
+    resting_models: BTreeMap<String, u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct UsageReport {
+    from: String,
+    to: String,
+    price_date: &'static str,
+    #[schemars(with = "Vec<UsageRow>")]
+    rows: Vec<Value>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CreatedKey {
+    #[serde(flatten)]
+    options: KeyOptions,
+    /// No other response contains it.
+    key: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RevokedKey {
+    name: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CachedResponses {
+    total: usize,
+    entries: Vec<CachedResponse>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CachedResponse {
+    #[serde(flatten)]
+    about: About,
+    peer: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DroppedResponses {
+    dropped: usize,
+    peers: Vec<String>,
+}
+
+fn without_digest(key: KeyOptions) -> KeyOptions {
+    KeyOptions { sha256: String::new(), ..key }
 }
 
 /// An empty value is a value: `?key=$UNSET` must not drop the whole cache.
@@ -41,13 +105,20 @@ fn filter(query: &Query) -> Filter {
 
 pub(crate) fn routes(gateway: &Arc<Gateway>) -> Vec<Route> {
     vec![
-        Route::new("GET", "/api/ai", Access::Read, gateway, status),
-        Route::new("GET", "/api/ai/usage", Access::Read, gateway, usage),
-        Route::new("GET", "/api/ai/keys", Access::Read, gateway, list_keys),
-        Route::new("POST", "/api/ai/keys", Access::Write, gateway, create_key),
-        Route::new("DELETE", "/api/ai/keys/{name}", Access::Write, gateway, revoke_key),
-        Route::new("GET", "/api/ai/cache", Access::Read, gateway, list_cached),
+        Route::new("GET", "/api/ai", Access::Read, gateway, status)
+            .returns::<Partial<GatewayStatus>>(),
+        Route::new("GET", "/api/ai/usage", Access::Read, gateway, usage)
+            .responds(|it| it.json::<UsageReport>(200).media(200, "text/csv")),
+        Route::new("GET", "/api/ai/keys", Access::Read, gateway, list_keys)
+            .returns::<Vec<KeyOptions>>(),
+        Route::new("POST", "/api/ai/keys", Access::Write, gateway, create_key)
+            .responds(|it| it.json::<Written<CreatedKey>>(201)),
+        Route::new("DELETE", "/api/ai/keys/{name}", Access::Write, gateway, revoke_key)
+            .returns::<Written<RevokedKey>>(),
+        Route::new("GET", "/api/ai/cache", Access::Read, gateway, list_cached)
+            .returns::<Partial<CachedResponses>>(),
         Route::new("DELETE", "/api/ai/cache", Access::Write, gateway, drop_cached)
+            .returns::<Partial<DroppedResponses>>()
             .with_parameters(&["id", "middleware", "key", "model"]),
     ]
 }
@@ -59,15 +130,14 @@ async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
         let all = resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1));
         let own = all.filter(|((id, _), _)| **id == *target.id);
         let seconds = own.clone().map(|(_, seconds)| seconds).max().unwrap_or(0);
-        let models: Value =
-            own.filter_map(|((_, model), seconds)| Some((model?, seconds))).collect();
-        let fields = json!({
-            "model": target.model,
-            "provider": target.provider,
-            "url": target.url,
-            "restsSeconds": seconds,
-            "restingModels": models,
-        });
+        let models = own.filter_map(|((_, model), seconds)| Some((model?.to_owned(), seconds)));
+        let fields = TargetStatus {
+            model: target.model.clone(),
+            provider: target.provider,
+            url: target.url.clone(),
+            rests_seconds: seconds,
+            resting_models: models.collect(),
+        };
         (target.id.to_string(), fields)
     });
     let mut budgets: Vec<_> = gateway
@@ -83,7 +153,7 @@ async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
             .then_with(|| one.source.cmp(&other.source))
     });
     budgets.truncate(STANDINGS_MAX);
-    let body = json!({"usage": usage, "targets": targets.collect::<Value>(), "budgets": budgets});
+    let body = GatewayStatus { usage, targets: targets.collect(), budgets };
     Ok(gathered_response(body, &missing))
 }
 
@@ -96,7 +166,7 @@ async fn usage(_: Arc<Gateway>, call: Call) -> Outcome {
     match call.query.get("format") {
         None | Some("json") => Ok(json_response(
             StatusCode::OK,
-            &json!({"from": from, "to": to, "priceDate": price_date(), "rows": rows}),
+            &UsageReport { from, to, price_date: price_date(), rows },
         )),
         Some("csv") => {
             Ok(crate::body::answer(HeaderValue::from_static("text/csv; charset=utf-8"), csv(&rows)))
@@ -109,7 +179,7 @@ async fn list_keys(_: Arc<Gateway>, call: Call) -> Outcome {
     await_consistency(call.replica(), &call.query).await?;
     Ok(json_response(
         StatusCode::OK,
-        &keys(call.replica()).into_iter().map(to_json).collect::<Value>(),
+        &keys(call.replica()).into_iter().map(without_digest).collect::<Vec<_>>(),
     ))
 }
 
@@ -142,8 +212,7 @@ async fn create_key(gateway: Arc<Gateway>, call: Call) -> Outcome {
         StatusCode::CONFLICT,
         format!("key `{}` already exists: revoke it, or choose another name", key.name),
     );
-    let mut body = to_json(key);
-    set(&mut body, "key", secret);
+    let body = CreatedKey { options: without_digest(key), key: secret };
     let mut response =
         json_response(StatusCode::CREATED, &change_keys(&call, patch, body).await?.ok_or(taken)?);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -156,7 +225,7 @@ async fn revoke_key(_: Arc<Gateway>, call: Call) -> Outcome {
         delete: vec![(name.to_owned(), Expected::Present)],
         ..PatchDocument::default()
     };
-    let body = change_keys(&call, patch, json!({"name": name})).await?;
+    let body = change_keys(&call, patch, RevokedKey { name: name.to_owned() }).await?;
     Ok(json_response(
         StatusCode::OK,
         &body.ok_or_else(|| Problem::not_found(format!("there is no key `{name}`")))?,
@@ -164,11 +233,11 @@ async fn revoke_key(_: Arc<Gateway>, call: Call) -> Outcome {
 }
 
 /// `body` with the progress of the change; `None` if the key is not as expected.
-async fn change_keys(
+async fn change_keys<T>(
     call: &Call,
     patch: PatchDocument,
-    body: Value,
-) -> Result<Option<Value>, Problem> {
+    body: T,
+) -> Result<Option<Written<T>>, Problem> {
     let patch = PatchDocument { provider: KEYS.to_owned(), ..patch };
     match call.replica().propose(Command::patch(patch, &call.author)).await?.reply {
         Reply::Stored { revision, .. } => Ok(Some(call.applied(revision, body).await)),
@@ -182,19 +251,18 @@ async fn list_cached(gateway: Arc<Gateway>, call: Call) -> Outcome {
     let (mut total, mut entries) = (0, Vec::new());
     for (peer, reply) in all.value {
         total += reply.count;
-        for mut entry in reply.entries.iter().map(|entry| json!(entry)) {
-            set(&mut entry, "peer", peer.as_str());
-            entries.push(entry);
-        }
+        entries.extend(
+            reply.entries.into_iter().map(|about| CachedResponse { about, peer: peer.clone() }),
+        );
     }
-    Ok(gathered_response(json!({"total": total, "entries": entries}), &all.missing))
+    Ok(gathered_response(CachedResponses { total, entries }, &all.missing))
 }
 
 async fn drop_cached(gateway: Arc<Gateway>, call: Call) -> Outcome {
     let all = gateway.cache.gather(&call.context.name, Question::Drop(filter(&call.query))).await;
-    let peers: Vec<_> = all.value.iter().map(|(peer, _)| peer).collect();
+    let peers: Vec<_> = all.value.iter().map(|(peer, _)| peer.clone()).collect();
     let dropped: usize = all.value.iter().map(|(_, reply)| reply.count).sum();
-    Ok(gathered_response(json!({"dropped": dropped, "peers": peers}), &all.missing))
+    Ok(gathered_response(DroppedResponses { dropped, peers }, &all.missing))
 }
 
 #[cfg(test)]

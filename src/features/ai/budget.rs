@@ -218,7 +218,8 @@ pub struct Denied {
 }
 
 /// An account as the API shows it.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AIBudget")]
 pub struct Standing {
     pub(crate) owner: String,
     pub kind: String,

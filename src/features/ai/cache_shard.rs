@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use pontoon_ai_formats::question::distance;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ const SCOPE_ENTRIES_MAX: usize = 512;
 const LISTED_MAX: usize = 500;
 
 /// What the API shows of an entry: nothing that was asked or answered.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct About {
     /// The hash of the tenant and the whole request.

@@ -8,6 +8,7 @@ use ::http::Uri;
 use pontoon_ai_formats::Usage;
 use pontoon_base::cores::PerCore;
 use pontoon_observe::family::{Durations, Family, Label, Point, Value, sorted};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::price::PARTS;
@@ -107,7 +108,8 @@ impl Default for Statistics {
 }
 
 /// Sums by `models`, `keys` and `targets`, then by name, then by what is counted.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AIFigures")]
 pub struct Summary(pub BTreeMap<String, BTreeMap<String, BTreeMap<String, f64>>>);
 
 impl Summary {

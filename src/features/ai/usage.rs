@@ -18,6 +18,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+pub(crate) use self::report::UsageRow;
 pub(crate) use self::report::recent_days;
 pub use self::report::{COLUMNS, Error, Selection, csv};
 use crate::gateway::Gateway;

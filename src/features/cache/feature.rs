@@ -4,16 +4,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use pontoon_feature::api::Route;
+use pontoon_feature::api::{Route, SchemaFn, add_fields, schema_of};
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_middleware::plugin::Builder;
 use pontoon_observe::family::Family;
 use pontoon_peers::MissingPeers;
 use pontoon_startup::Startup;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 use tracing::error;
 
 use crate::{Caches, Middlewares, api, disk};
+
+#[derive(Serialize, JsonSchema)]
+struct CacheExplanation {
+    /// What each peer has cached for the request.
+    cache: Vec<PeerCacheState>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PeerCacheState {
+    peer: String,
+    state: String,
+}
 
 #[async_trait]
 impl Feature for Caches {
@@ -48,7 +62,7 @@ impl Feature for Caches {
     fn problems(&self) -> Vec<Diagnostic> {
         let misplaced = self.misplaced().into_iter().map(|name| Diagnostic {
             severity: Severity::Warn,
-            kind: "cache-order",
+            kind: "cache_order",
             title: format!("{name} caches nothing where a guard follows it"),
             subject: Subject::Middleware(name),
             detail: "A hit would skip the guard, so those requests bypass the cache.".to_owned(),
@@ -57,7 +71,7 @@ impl Feature for Caches {
         });
         let disk = self.disk.as_ref().and_then(|disk| disk.error()).map(|error| Diagnostic {
             severity: Severity::Warn,
-            kind: "cache-disk",
+            kind: "cache_disk",
             title: "The disk tier of the HTTP cache fails".to_owned(),
             subject: Subject::ThisPeer,
             detail: format!("{error}. Responses are still cached in memory."),
@@ -72,6 +86,10 @@ impl Feature for Caches {
         self.families()
     }
 
+    fn explain_schema(&self) -> Option<SchemaFn> {
+        Some(schema_of::<CacheExplanation>)
+    }
+
     async fn explain(
         &self,
         context: &Context,
@@ -81,9 +99,8 @@ impl Feature for Caches {
         let name = middleware.get("name").and_then(Value::as_str).unwrap_or_default();
         let states = self.states(context, name, request).await;
         if !states.value.is_empty() {
-            let all =
-                states.value.iter().map(|(peer, state)| json!({"peer": peer, "state": state}));
-            pontoon_json::set(middleware, "cache", all.collect::<Value>());
+            let all = states.value.into_iter().map(|(peer, state)| PeerCacheState { peer, state });
+            add_fields(middleware, &CacheExplanation { cache: all.collect() });
         }
         states.missing
     }

@@ -7,6 +7,7 @@ use http::{HeaderMap, Method, Uri};
 use pontoon_feature::Context;
 use pontoon_observe::family::{Family, Label, Point, Value};
 use pontoon_peers::Gathered;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -26,7 +27,7 @@ pub struct Statistics {
     pub disk: Option<Size>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OfMiddleware {
     /// By result.
@@ -35,8 +36,9 @@ pub struct OfMiddleware {
     pub size: Size,
 }
 
-#[derive(Debug, Default, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, Copy, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "CacheSize")]
 pub struct Size {
     pub urls: u64,
     pub bytes: u64,

@@ -1,6 +1,7 @@
 //! `/api/waf`: the incidents of all peers, and the installation of a rule set.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +9,14 @@ use http::StatusCode;
 use pontoon_artifacts::Slot;
 use pontoon_cluster::Cluster;
 use pontoon_feature::api::{
-    Access, Call, Outcome, Problem, Route, gathered_response, json_response,
+    Access, Call, Outcome, Partial, Problem, Route, gathered_response, json_response,
 };
 use pontoon_peers::{Gathered, Topic};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::incidents::{Incident, Proposal, Proposals};
-use crate::{Firewalls, rule_set};
+use crate::{FirewallInfo, Firewalls, RuleSetInfo, rule_set};
 
 /// WebAssembly plugins use this name too, with another request.
 const TOPIC: Topic<Request, Report> = Topic::json("plugins", Duration::from_secs(1));
@@ -35,11 +36,41 @@ struct Report {
     proposals: Vec<Proposal>,
 }
 
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct FirewallStatus {
+    rule_set: RuleSetStatus,
+    middlewares: BTreeMap<String, FirewallInfo>,
+    incidents: Vec<Incident>,
+    proposals: Vec<Proposal>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RuleSetStatus {
+    #[serde(flatten)]
+    loaded: Option<RuleSetInfo>,
+    /// Why there is no rule set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct InstalledRuleSet {
+    rule_set: RuleSetInfo,
+    /// This peer uses it.
+    applied: bool,
+}
+
 pub(crate) fn routes(firewalls: &Arc<Firewalls>) -> Vec<Route> {
     vec![
-        Route::new("GET", "/api/waf", Access::Read, firewalls, status),
-        Route::new("GET", "/api/waf/incidents/{id}", Access::Read, firewalls, incident),
-        Route::new("PUT", "/api/waf/rules", Access::Admin, firewalls, install).with_upload(),
+        Route::new("GET", "/api/waf", Access::Read, firewalls, status)
+            .returns::<Partial<FirewallStatus>>(),
+        Route::new("GET", "/api/waf/incidents/{id}", Access::Read, firewalls, incident)
+            .returns::<Incident>(),
+        Route::new("PUT", "/api/waf/rules", Access::Admin, firewalls, install)
+            .with_upload()
+            .returns::<InstalledRuleSet>(),
     ]
 }
 
@@ -56,15 +87,15 @@ async fn status(firewalls: Arc<Firewalls>, call: Call) -> Outcome {
         proposals.add(proposal);
     }
     let rule_set = match &**firewalls.rule_set.load() {
-        Ok(set) => set.describe(),
-        Err(reason) => json!({ "missing": reason }),
+        Ok(set) => RuleSetStatus { loaded: Some(set.describe()), missing: None },
+        Err(reason) => RuleSetStatus { loaded: None, missing: Some(reason.clone()) },
     };
-    let body = json!({
-        "ruleSet": rule_set,
-        "middlewares": firewalls.describe(),
-        "incidents": all.incidents,
-        "proposals": proposals.likeliest(PROPOSALS_MAX),
-    });
+    let body = FirewallStatus {
+        rule_set,
+        middlewares: firewalls.describe(),
+        incidents: all.incidents,
+        proposals: proposals.likeliest(PROPOSALS_MAX),
+    };
     Ok(gathered_response(body, &missing))
 }
 
@@ -95,7 +126,7 @@ async fn install(firewalls: Arc<Firewalls>, call: Call) -> Outcome {
     let new = installing.await?;
     let is_active = || matches!(&**firewalls.rule_set.load(), Ok(set) if set.origin == new.origin);
     let applied = call.context.await_reload(is_active).await;
-    Ok(json_response(StatusCode::OK, &json!({"ruleSet": new.describe(), "applied": applied})))
+    Ok(json_response(StatusCode::OK, &InstalledRuleSet { rule_set: new.describe(), applied }))
 }
 
 fn local(firewalls: &Firewalls, request: &Request) -> Report {

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_waf::{Match, parameter_for};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
@@ -25,8 +26,9 @@ const TEXT_BYTES_MAX: usize = 200;
 const PARAMETERS: [&str; 5] = ["ARGS", "FILES", "REQUEST_COOKIES", "REQUEST_HEADERS", "XML"];
 
 /// A request in which rules have found something.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "FirewallIncident")]
 pub struct Incident {
     pub id: String,
     /// Since the Unix epoch.
@@ -48,7 +50,8 @@ pub struct Incident {
 }
 
 /// What one rule has found.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "FirewallFinding")]
 pub struct Finding {
     pub rule: u32,
     pub message: String,
@@ -82,7 +85,8 @@ impl Finding {
 }
 
 /// An exclusion that would have let requests pass.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "FirewallProposal")]
 pub struct Proposal {
     pub middleware: String,
     pub rule: u32,

@@ -16,6 +16,7 @@ mod queue;
 mod rule_set;
 mod sample;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
@@ -28,8 +29,10 @@ use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
 use pontoon_startup::Startup;
 use pontoon_waf::{Library, Mode, Rules};
+use schemars::JsonSchema;
 use schemars::{Schema, schema_for};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use tracing::info;
 
 use self::guard::{Guard, Unavailable};
@@ -52,6 +55,20 @@ pub struct RuleSet {
     pub origin: String,
 }
 
+#[derive(Serialize, JsonSchema)]
+pub struct RuleSetInfo {
+    version: Option<String>,
+    /// Its directory, or the SHA-256 of its archive.
+    origin: String,
+    rules: usize,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct FirewallInfo {
+    mode: &'static str,
+    rules: usize,
+}
+
 impl RuleSet {
     /// Compiles the rules of level 1: it blocks.
     pub fn new(library: Library, origin: String) -> Result<Self, pontoon_waf::Error> {
@@ -59,8 +76,12 @@ impl RuleSet {
         Ok(Self { library, stock, origin })
     }
 
-    pub fn describe(&self) -> Value {
-        json!({"version": self.library.version(), "origin": self.origin, "rules": self.stock.count()})
+    pub fn describe(&self) -> RuleSetInfo {
+        RuleSetInfo {
+            version: self.library.version().map(str::to_owned),
+            origin: self.origin.clone(),
+            rules: self.stock.count(),
+        }
     }
 }
 
@@ -178,12 +199,12 @@ impl Firewalls {
     }
 
     /// Mode and number of rules, by middleware. Of two with one name, the older only ends its requests.
-    pub fn describe(&self) -> Value {
+    pub fn describe(&self) -> BTreeMap<String, FirewallInfo> {
         let guards = self.guards.lock();
         let row = |guard: Arc<Guard>| {
             (
                 guard.reporter.middleware.to_string(),
-                json!({"mode": word(guard.rules.mode()), "rules": guard.rules.count()}),
+                FirewallInfo { mode: word(guard.rules.mode()), rules: guard.rules.count() },
             )
         };
         guards.iter().filter_map(Weak::upgrade).map(row).collect()

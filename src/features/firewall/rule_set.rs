@@ -43,7 +43,10 @@ impl Firewalls {
 
     pub(crate) fn log_rule_set(&self) {
         match &**self.rule_set.load() {
-            Ok(set) => info!(set = %set.describe(), "rule set of the firewall loaded"),
+            Ok(set) => {
+                let set = serde_json::json!(set.describe());
+                info!(%set, "rule set of the firewall loaded");
+            }
             Err(error) => error!(%error, "the firewall has no rule set"),
         }
     }

@@ -1,36 +1,64 @@
 //! `/api/geoip`: looks up addresses, and installs databases.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
 use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response};
-use pontoon_http::geo::{self, Country};
-use serde_json::json;
+use pontoon_http::geo;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::{Database, Databases, Part};
+use crate::{Database, DatabaseInfo, Databases, Part};
+
+#[derive(Serialize, JsonSchema)]
+struct GeoStatus {
+    databases: BTreeMap<&'static str, DatabaseInfo>,
+    /// Why files are not in use.
+    errors: BTreeMap<String, String>,
+    /// With the parameter `address`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    found: Option<GeoRecord>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct GeoRecord {
+    country: Option<String>,
+    asn: Option<u32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct InstalledDatabase {
+    databases: BTreeMap<&'static str, DatabaseInfo>,
+    /// This peer uses it.
+    applied: bool,
+}
 
 pub(crate) fn routes(databases: &Arc<Databases>) -> Vec<Route> {
     vec![
         Route::new("GET", "/api/geoip", Access::Read, databases, |databases, call| {
             ready(status(&databases, &call))
-        }),
-        Route::new("PUT", "/api/geoip/database", Access::Admin, databases, install).with_upload(),
+        })
+        .returns::<GeoStatus>(),
+        Route::new("PUT", "/api/geoip/database", Access::Admin, databases, install)
+            .with_upload()
+            .returns::<InstalledDatabase>(),
     ]
 }
 
 /// The databases of this peer, and their records for the parameter `address`.
 fn status(databases: &Databases, call: &Call) -> Outcome {
-    let mut body = json!({"databases": databases.describe(), "errors": databases.errors()});
+    let mut body =
+        GeoStatus { databases: databases.describe(), errors: databases.errors(), found: None };
     if let Some(text) = call.query.get("address") {
         let address = text
             .trim()
             .parse()
             .map_err(|_error| Problem::bad_request(format!("`{text}` is not an IP address")))?;
         let (country, asn) = (geo::COUNTRIES.get(address), geo::NETWORKS.get(address));
-        let found = json!({"country": country.as_ref().map(Country::as_str), "asn": asn});
-        pontoon_json::set(&mut body, "found", found);
+        body.found = Some(GeoRecord { country: country.map(|it| it.as_str().to_owned()), asn });
     }
     Ok(json_response(StatusCode::OK, &body))
 }
@@ -51,13 +79,11 @@ async fn install(databases: Arc<Databases>, call: Call) -> Outcome {
     let (parts, origin) = call.context.artifacts.install(upload, check).await?;
     let is_active = || {
         let in_use = databases.in_use.lock();
-        parts.iter().all(|part| {
-            in_use.get(part.name()).and_then(|it| it.get("origin")).is_some_and(|it| *it == origin)
-        })
+        parts.iter().all(|part| in_use.get(part.name()).is_some_and(|it| it.origin == origin))
     };
     let applied = call.context.await_reload(is_active).await;
     Ok(json_response(
         StatusCode::OK,
-        &json!({"databases": databases.describe(), "applied": applied}),
+        &InstalledDatabase { databases: databases.describe(), applied },
     ))
 }

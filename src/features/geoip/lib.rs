@@ -19,8 +19,10 @@ use pontoon_base::task::Group;
 use pontoon_http::geo::{self, Country};
 use pontoon_middleware::plugin::Registry;
 use pontoon_startup::Startup;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use tracing::{error, info};
 
 const LOCAL_BYTES_MAX: usize = 256 << 20;
@@ -150,9 +152,18 @@ pub struct Databases {
     local: Mutex<Vec<Local>>,
     are_local: bool,
     /// By the name of their part.
-    in_use: Mutex<BTreeMap<&'static str, Value>>,
+    in_use: Mutex<BTreeMap<&'static str, DatabaseInfo>>,
     /// By file or part.
     errors: Mutex<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+struct DatabaseInfo {
+    #[serde(rename = "type")]
+    kind: String,
+    /// In seconds since 1970.
+    built: u64,
+    origin: String,
 }
 
 impl Databases {
@@ -169,8 +180,8 @@ impl Databases {
         Arc::new(databases)
     }
 
-    fn describe(&self) -> Value {
-        json!(*self.in_use.lock())
+    fn describe(&self) -> BTreeMap<&'static str, DatabaseInfo> {
+        self.in_use.lock().clone()
     }
 
     /// Why files are not in use, by their names.
@@ -201,7 +212,12 @@ impl Databases {
         }
         let about = database.reader.metadata();
         info!(part = part.name(), origin = database.origin, "GeoIP database loaded");
-        self.in_use.lock().insert(part.name(), json!({"type": about.database_type, "built": about.build_epoch, "origin": database.origin}));
+        let loaded = DatabaseInfo {
+            kind: about.database_type.clone(),
+            built: about.build_epoch,
+            origin: database.origin.clone(),
+        };
+        self.in_use.lock().insert(part.name(), loaded);
     }
 
     /// True if a file has changed. It blocks. Of two files with the same part, the first counts.

@@ -3,37 +3,62 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Table};
 use pontoon_feature::api::{
     Access, Call, Outcome, Problem, Query, Route, blocking, json_response, page_of, timestamp,
 };
 use pontoon_http::Response;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::Logins;
 use crate::sessions::{self, Error, Listed};
 
 const FILTERS: &[&str] = &["user", "middleware"];
 
-fn to_json(login: &Listed) -> Value {
-    json!({
-        "id": login.id(),
-        "user": login.user,
-        "subject": login.subject,
-        "middleware": login.middleware,
-        "since": timestamp(login.since),
-        "until": timestamp(login.until),
-    })
+#[derive(Serialize, JsonSchema)]
+struct ActiveLogin {
+    id: String,
+    user: String,
+    subject: String,
+    middleware: Arc<str>,
+    since: String,
+    until: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EndedLogins {
+    ended: usize,
+    revision: Revision,
+}
+
+impl From<Listed> for ActiveLogin {
+    fn from(login: Listed) -> Self {
+        Self {
+            id: login.id().to_owned(),
+            user: login.user,
+            subject: login.subject,
+            middleware: login.middleware,
+            since: timestamp(login.since),
+            until: timestamp(login.until),
+        }
+    }
 }
 
 pub(crate) fn routes(logins: &Arc<Logins>) -> Vec<Route> {
     vec![
         Route::new("GET", "/api/logins", Access::Read, logins, |_, call| {
             blocking(move || Ok(list(&call)))
-        }),
-        Route::new("DELETE", "/api/logins", Access::Write, logins, end).with_parameters(FILTERS),
+        })
+        .returns::<Vec<ActiveLogin>>(),
+        Route::new("DELETE", "/api/logins", Access::Write, logins, end)
+            .with_parameters(FILTERS)
+            .returns::<EndedLogins>(),
         Route::new("DELETE", "/api/logins/{id}", Access::Write, logins, end)
-            .with_parameters(FILTERS),
+            .with_parameters(FILTERS)
+            .returns::<EndedLogins>(),
     ]
 }
 
@@ -50,7 +75,7 @@ fn list(call: &Call) -> Response {
     };
     let mut all: Vec<_> = sessions::list(records.of(Kind::Logins)).filter(is_found).collect();
     all.sort_by_key(|login| std::cmp::Reverse(login.since));
-    page_of(all, &call.query, |login| to_json(&login))
+    page_of(all, &call.query, ActiveLogin::from)
 }
 
 /// Those that fit the id in the path, and the parameters `user` and `middleware`.
@@ -79,7 +104,7 @@ async fn end(_: Arc<Logins>, call: Call) -> Outcome {
     if ended == 0 && id.is_some() {
         return Err(Problem::not_found("no login has this id"));
     }
-    Ok(json_response(StatusCode::OK, &json!({"ended": ended, "revision": revision})))
+    Ok(json_response(StatusCode::OK, &EndedLogins { ended, revision }))
 }
 
 /// An empty value, as from an unset shell variable, must not select everybody.

@@ -8,7 +8,6 @@ use pontoon_cluster::Cluster;
 use pontoon_feature::api::{Access, Call, Outcome, Route, gathered_response};
 use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::guests::{Guests, Usage};
 
@@ -26,7 +25,7 @@ struct Report {
 }
 
 pub(crate) fn routes(guests: &Arc<Guests>) -> Vec<Route> {
-    vec![Route::new("GET", "/api/plugins", Access::Any, guests, usage)]
+    vec![Route::new("GET", "/api/plugins", Access::Any, guests, usage).returns::<Vec<Usage>>()]
 }
 
 pub(crate) fn serve_peers(guests: &Arc<Guests>, cluster: &Cluster) {
@@ -52,5 +51,5 @@ async fn usage(guests: Arc<Guests>, call: Call) -> Outcome {
         sum.instances += more.instances;
         sum.memory_bytes += more.memory_bytes;
     }
-    Ok(gathered_response(sums.values().map(|sum| json!(sum)).collect(), &all.missing))
+    Ok(gathered_response(Vec::from_iter(sums.into_values()), &all.missing))
 }

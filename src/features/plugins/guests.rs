@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::cores::is_sweep_due;
 use pontoon_middleware::plugin::{Absent, Builder, OnFailure, config};
 use pontoon_middleware::{BuildContext, BuildError, Middleware, Shared};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,8 +25,9 @@ pub(crate) trait Instances: Middleware {
 }
 
 /// What a middleware's instances have done, and what they hold.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "PluginUsage")]
 pub(crate) struct Usage {
     pub(crate) middleware: String,
     pub(crate) calls: u64,

@@ -1,8 +1,10 @@
 //! API endpoints of features. The crate `api` authenticates their callers, checks parameters, and limits bodies and concurrency.
 
+mod hosts;
 pub mod problem;
 mod query;
 mod response;
+mod schema;
 
 use std::sync::Arc;
 
@@ -12,16 +14,18 @@ use futures_util::future::BoxFuture;
 use pontoon_artifacts::Upload;
 use pontoon_cluster::{Replica, Revision};
 use pontoon_http::Response;
-use serde_json::Value;
+use schemars::JsonSchema;
 
 use crate::Context;
 
+pub use hosts::{HostPattern, InvalidHost};
 pub use problem::Problem;
 pub use query::{Query, page_of};
 pub use response::{
-    MISSING_PEERS, gathered_response, instant, json_response, timestamp, traefik_error,
-    with_missing_peers,
+    MISSING_PEERS, Partial, PeerProgress, TraefikError, WriteProgress, Written, add_fields,
+    gathered_response, instant, json_response, timestamp, traefik_error, with_missing_peers,
 };
+pub use schema::{Describe, ResponseSchema, Responses, SchemaFn, merge_schemas, schema_of};
 
 pub type Outcome = Result<Response, Problem>;
 pub type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -32,7 +36,11 @@ pub enum Access {
     Any,
     Read,
     Write,
+    /// Like `Write`, and open to tokens that are limited to purging. The endpoint must enforce [`Call::hosts`].
+    Purge,
     Admin,
+    /// The user that this process runs as, or the role `admin`. For actions that store nothing.
+    Owner,
 }
 
 /// One endpoint.
@@ -45,6 +53,7 @@ pub struct Route {
     pub parameters: &'static [&'static str],
     /// Replaces the API's default.
     pub body_bytes_max: Option<usize>,
+    pub responses: Describe,
     pub handler: Handler,
 }
 
@@ -58,7 +67,26 @@ impl Route {
     ) -> Self {
         let state = state.clone();
         let handler: Handler = Box::new(move |call| Box::pin(handler(state.clone(), call)));
-        Self { method, path, access, parameters: &[], body_bytes_max: None, handler }
+        Self {
+            method,
+            path,
+            access,
+            parameters: &[],
+            body_bytes_max: None,
+            responses: |none| none,
+            handler,
+        }
+    }
+
+    /// Declares 200 with JSON as its response.
+    #[must_use]
+    pub fn returns<T: JsonSchema>(self) -> Self {
+        self.responds(|it| it.json::<T>(200))
+    }
+
+    #[must_use]
+    pub fn responds(self, responses: Describe) -> Self {
+        Self { responses, ..self }
     }
 
     #[must_use]
@@ -83,8 +111,8 @@ pub trait Progress: Send + Sync {
     /// Waits until a new cluster accepts records.
     async fn records_available(&self);
 
-    /// Waits until a write is active here, or with `wait=all` on all peers, and adds the result to `body`.
-    async fn applied(&self, query: &Query, revision: Revision, body: Value) -> Value;
+    /// Waits until a write is active here, or with `wait=all` on all peers.
+    async fn applied(&self, query: &Query, revision: Revision) -> WriteProgress;
 }
 
 /// An authorized request.
@@ -96,6 +124,8 @@ pub struct Call {
     pub query: Query,
     /// The name of the token; empty without one.
     pub author: String,
+    /// The hosts that the token is limited to; empty if it has no such limit.
+    pub hosts: Vec<HostPattern>,
     pub body: Bytes,
 }
 
@@ -109,8 +139,8 @@ impl Call {
     }
 
     /// See [`Progress::applied`].
-    pub async fn applied(&self, revision: Revision, body: Value) -> Value {
-        self.progress.applied(&self.query, revision, body).await
+    pub async fn applied<T>(&self, revision: Revision, body: T) -> Written<T> {
+        Written { body, progress: self.progress.applied(&self.query, revision).await }
     }
 
     pub fn upload(&self) -> Result<Upload<'_>, Problem> {

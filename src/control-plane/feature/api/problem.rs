@@ -7,6 +7,7 @@ use pontoon_cluster::{ChangeError, ProposeError, ReadError, Revision};
 use pontoon_config::decode;
 use pontoon_http::Response;
 use pontoon_peers::MissingPeers;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -20,13 +21,28 @@ pub struct Problem(Box<Content>);
 struct Content {
     status: StatusCode,
     detail: String,
+    errors: Option<Vec<FieldError>>,
     /// Members beside those of the RFC.
     more: Map<String, Value>,
     header: Option<(HeaderName, HeaderValue)>,
 }
 
+/// An error (RFC 9457). It may also have `hint`, `revision`, `oldest`, `outcome` or `missingPeers`.
+#[derive(Serialize, JsonSchema)]
+pub struct ProblemDetails {
+    #[serde(rename = "type")]
+    kind: &'static str,
+    title: &'static str,
+    status: u16,
+    detail: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    errors: Option<Vec<FieldError>>,
+    #[serde(flatten)]
+    more: Map<String, Value>,
+}
+
 /// One mistake in what was sent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct FieldError {
     /// Keys from the root, with dots between; empty for the whole.
     pub path: String,
@@ -67,7 +83,13 @@ impl From<decode::Error> for FieldError {
 
 impl Problem {
     pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
-        Self(Box::new(Content { status, detail: detail.into(), more: Map::new(), header: None }))
+        Self(Box::new(Content {
+            status,
+            detail: detail.into(),
+            errors: None,
+            more: Map::new(),
+            header: None,
+        }))
     }
 
     pub fn bad_request(detail: impl Into<String>) -> Self {
@@ -88,7 +110,9 @@ impl Problem {
         let count = mistakes.len();
         let noun = if count == 1 { "error" } else { "errors" };
         let detail = format!("the document has {count} {noun}; nothing was stored");
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, detail).with("errors", json!(mistakes))
+        let mut problem = Self::new(StatusCode::UNPROCESSABLE_ENTITY, detail);
+        problem.0.errors = Some(mistakes.to_vec());
+        problem
     }
 
     /// 412 with the revision that the object or document has; 0 where there is none.
@@ -135,8 +159,8 @@ impl Problem {
     }
 
     /// The list of mistakes of a 422.
-    pub fn mistakes(&self) -> Option<&Value> {
-        self.0.more.get("errors")
+    pub fn mistakes(&self) -> Option<&[FieldError]> {
+        self.0.errors.as_deref()
     }
 
     pub fn status(&self) -> StatusCode {
@@ -144,16 +168,16 @@ impl Problem {
     }
 
     pub fn into_response(self) -> Response {
-        let Content { status, detail, more, header: field } = *self.0;
-        let mut body = json!({
-            "type": "about:blank",
-            "title": status.canonical_reason().unwrap_or_default(),
-            "status": status.as_u16(),
-            "detail": detail,
-        });
-        if let Some(fields) = body.as_object_mut() {
-            fields.extend(more);
-        }
+        let Content { status, detail, errors, more, header: field } = *self.0;
+        let title = status.canonical_reason().unwrap_or_default();
+        let body = ProblemDetails {
+            kind: "about:blank",
+            title,
+            status: status.as_u16(),
+            detail,
+            errors,
+            more,
+        };
         let mut response = json_response(status, &body);
         let headers = response.headers_mut();
         let kind = HeaderValue::from_static("application/problem+json");

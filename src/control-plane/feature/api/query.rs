@@ -5,7 +5,7 @@ use std::num::IntErrorKind;
 use http::{HeaderValue, StatusCode};
 use percent_encoding::percent_decode_str;
 use pontoon_http::Response;
-use serde_json::Value;
+use serde::Serialize;
 
 use super::{json_response, traefik_error};
 
@@ -72,7 +72,7 @@ fn bad_request(message: &str) -> Response {
 }
 
 /// One page of `all`, of which only that is made into JSON. `X-Next-Page` is 1 on the last one.
-pub fn page_of<T>(all: Vec<T>, query: &Query, show: impl Fn(T) -> Value) -> Response {
+pub fn page_of<T, S: Serialize>(all: Vec<T>, query: &Query, show: impl Fn(T) -> S) -> Response {
     let numbers = query
         .number("per_page", 100)
         .and_then(|size| query.number("page", 1).map(|page| (page, size)));
@@ -86,7 +86,7 @@ pub fn page_of<T>(all: Vec<T>, query: &Query, show: impl Fn(T) -> Value) -> Resp
     }
     let total = all.len();
     let more = start.saturating_add(size) < total;
-    let shown: Vec<Value> = all.into_iter().skip(start).take(size).map(show).collect();
+    let shown: Vec<S> = all.into_iter().skip(start).take(size).map(show).collect();
     let mut response = json_response(StatusCode::OK, &shown);
     let next = if more { page + 1 } else { 1 };
     response.headers_mut().insert("x-next-page", HeaderValue::from(next));

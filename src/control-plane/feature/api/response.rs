@@ -2,8 +2,10 @@
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pontoon_cluster::Revision;
 use pontoon_http::{Body, Response};
 use pontoon_peers::MissingPeers;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -12,12 +14,71 @@ use time::format_description::well_known::Rfc3339;
 /// Lists the peers whose part a response lacks.
 pub const MISSING_PEERS: HeaderName = HeaderName::from_static("pontoon-missing-peers");
 
+/// The result of a write.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Written{T}")]
+pub struct Written<T> {
+    #[serde(flatten)]
+    pub body: T,
+    #[serde(flatten)]
+    pub progress: WriteProgress,
+}
+
+/// How far a write has become active.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WriteProgress {
+    pub revision: Revision,
+    /// It is active on this peer, or with `wait=all` on all peers.
+    pub applied: bool,
+    /// Peers that disable objects with options that their release does not know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_releases: Vec<String>,
+    /// With `wait=all`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<Vec<PeerProgress>>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PeerProgress {
+    pub name: String,
+    pub applied: bool,
+}
+
+/// Data from all peers that have responded.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "Gathered{T}")]
+pub struct Partial<T> {
+    #[serde(flatten)]
+    body: T,
+    /// The peers whose part is missing.
+    #[serde(skip_serializing_if = "MissingPeers::is_empty")]
+    missing_peers: MissingPeers,
+}
+
+/// An error of Traefik's endpoints, or of pagination.
+#[derive(Serialize, JsonSchema)]
+pub struct TraefikError {
+    message: String,
+}
+
 /// 200 with data from all peers but the `missing` ones. An object also lists them in `missingPeers`.
-pub fn gathered_response(mut body: Value, missing: &MissingPeers) -> Response {
-    if !missing.is_empty() {
-        pontoon_json::set(&mut body, "missingPeers", json!(missing));
+pub fn gathered_response(body: impl Serialize, missing: &MissingPeers) -> Response {
+    let body = json!(body);
+    let response = if body.is_object() {
+        json_response(StatusCode::OK, &Partial { body, missing_peers: missing.clone() })
+    } else {
+        json_response(StatusCode::OK, &body)
+    };
+    with_missing_peers(response, missing)
+}
+
+/// Adds the fields of a struct to `object`, for a response that several parts contribute to.
+pub fn add_fields(object: &mut Value, fields: &impl Serialize) {
+    if let (Value::Object(object), Value::Object(fields)) = (object, json!(fields)) {
+        object.extend(fields);
     }
-    with_missing_peers(json_response(StatusCode::OK, &body), missing)
 }
 
 pub fn with_missing_peers(mut response: Response, missing: &MissingPeers) -> Response {
@@ -47,7 +108,7 @@ pub fn json_response(status: StatusCode, value: &impl Serialize) -> Response {
 
 /// An error of Traefik's calls: JSON that says it is text, as Go's `http.Error` makes it.
 pub fn traefik_error(status: StatusCode, message: &str) -> Response {
-    let mut response = json_response(status, &json!({ "message": message }));
+    let mut response = json_response(status, &TraefikError { message: message.to_owned() });
     let headers = response.headers_mut();
     let text = HeaderValue::from_static("text/plain; charset=utf-8");
     headers.insert(header::CONTENT_TYPE, text);

@@ -7,7 +7,9 @@ use jiff::tz::TimeZone;
 use pontoon_ai_formats::json::printed;
 use pontoon_cluster::Replica;
 use pontoon_cluster::records::Kind;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::{DAY_SECONDS, Row, Totals, today};
 use crate::price::PARTS;
@@ -94,25 +96,50 @@ impl Selection {
                     names.filter_map(|(name, is_kept)| is_kept.then_some(name)).collect();
                 sums.entry(group).or_default().add(totals);
             }
-            sums.into_iter().map(|(group, totals)| object(group, totals)).collect()
+            sums.into_iter().map(|(group, totals)| json!(UsageRow::new(&group, totals))).collect()
         });
         rows.await.unwrap_or_default()
     }
 }
 
-fn object(group: Vec<(&str, String)>, totals: Totals) -> Value {
-    let Totals { calls, unpriced, input, cached, output, cost } = totals;
-    let figures = [
-        json!(calls),
-        json!(input),
-        json!(cached),
-        json!(output),
-        json!(cost as f64 / PARTS),
-        json!(unpriced),
-    ];
-    let members = group.into_iter().map(|(name, text)| (name, Value::from(text)));
-    let members = members.chain(COLUMNS.into_iter().skip(GROUPS).zip(figures));
-    members.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>().into()
+/// The totals of one group. It has only the names that were grouped by.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AIUsageRow")]
+pub(crate) struct UsageRow {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    day: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    model: Option<String>,
+    requests: u64,
+    input_tokens: u64,
+    cached_tokens: u64,
+    output_tokens: u64,
+    cost: f64,
+    unpriced_requests: u64,
+}
+
+impl UsageRow {
+    fn new(group: &[(&str, String)], totals: Totals) -> Self {
+        let name =
+            |column: &str| group.iter().find(|(it, _)| *it == column).map(|(_, name)| name.clone());
+        Self {
+            day: name("day"),
+            team: name("team"),
+            key: name("key"),
+            model: name("model"),
+            requests: totals.calls,
+            input_tokens: totals.input,
+            cached_tokens: totals.cached,
+            output_tokens: totals.output,
+            cost: totals.cost as f64 / PARTS,
+            unpriced_requests: totals.unpriced,
+        }
+    }
 }
 
 /// The figures of the last 31 days, by date; `None` if there are none.

@@ -1,0 +1,173 @@
+//! `GET /api/response-schemas`: what each endpoint responds with. `docs/reference/openapi.json` is generated from it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use pontoon_compile::explain::Middleware;
+use pontoon_dynamic::Configuration;
+use pontoon_feature::api::problem::ProblemDetails;
+use pontoon_feature::api::{
+    Describe, ResponseSchema, Responses, SchemaFn, TraefikError, json_response, merge_schemas,
+};
+use pontoon_http::Response;
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::certificates::CertificateInfo;
+use super::cluster_status::ClusterStatus;
+use super::elements::{
+    Details, ExactPriority, Identity, ObjectState, RawData, RouterDetails, RouterState,
+    ServerStates,
+};
+use super::overview::Overview;
+use super::parts::ApiState;
+use super::tls_options::TlsOptionsInfo;
+use super::{EntryPointName, OptionSchemas, VersionInfo};
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ResponseSchemas {
+    /// By `METHOD PATH`.
+    endpoints: BTreeMap<String, Vec<ResponseSchema>>,
+    /// The targets of references to `#/components/schemas/`.
+    schemas: Map<String, Value>,
+}
+
+/// Names objects that have the fields of several structs. They are assembled as JSON, because secrets are redacted there.
+macro_rules! merged {
+    ($($name:ident: $($part:ty),+;)+) => {$(
+        pub(super) enum $name {}
+
+        impl JsonSchema for $name {
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+                merge_schemas(&[$(<$part>::json_schema(generator)),+])
+            }
+        }
+    )+};
+}
+
+merged! {
+    RawHttpRouter: pontoon_router::Options, RouterState;
+    HttpRouterInfo: RawHttpRouter, Identity, Details, ExactPriority;
+    HttpRouterDetails: HttpRouterInfo, RouterDetails;
+    RawTcpRouter: pontoon_tcp::options::Router, RouterState;
+    TcpRouterInfo: RawTcpRouter, Identity, Details, ExactPriority;
+    TcpRouterDetails: TcpRouterInfo, RouterDetails;
+    RawUdpRouter: pontoon_udp::options::Router, RouterState;
+    UdpRouterInfo: RawUdpRouter, Identity, Details;
+    UdpRouterDetails: UdpRouterInfo, RouterDetails;
+    RawHttpService: pontoon_service::Options, ObjectState, ServerStates;
+    HttpServiceInfo: RawHttpService, Identity, Details;
+    RawTcpService: pontoon_tcp::options::Service, ObjectState, ServerStates;
+    TcpServiceInfo: RawTcpService, Identity, Details;
+    RawUdpService: pontoon_udp::options::Service, ObjectState;
+    UdpServiceInfo: RawUdpService, Identity, Details;
+    RawHttpMiddleware: pontoon_middleware::Options, ObjectState;
+    HttpMiddlewareInfo: RawHttpMiddleware, Identity, Details;
+    RawTcpMiddleware: pontoon_tcp::options::Middleware, ObjectState;
+    TcpMiddlewareInfo: RawTcpMiddleware, Identity, Details;
+    EntryPointInfo: pontoon_entrypoint::Options, EntryPointName;
+}
+
+/// The endpoints outside the routing table: Traefik's, and those of other internal services.
+const OTHERS: &[(&str, Describe)] = &[
+    ("GET /api/http/routers", list::<HttpRouterInfo>),
+    ("GET /api/http/routers/{name}", one::<HttpRouterDetails>),
+    ("GET /api/tcp/routers", list::<TcpRouterInfo>),
+    ("GET /api/tcp/routers/{name}", one::<TcpRouterDetails>),
+    ("GET /api/udp/routers", list::<UdpRouterInfo>),
+    ("GET /api/udp/routers/{name}", one::<UdpRouterDetails>),
+    ("GET /api/http/services", list::<HttpServiceInfo>),
+    ("GET /api/http/services/{name}", one::<HttpServiceInfo>),
+    ("GET /api/tcp/services", list::<TcpServiceInfo>),
+    ("GET /api/tcp/services/{name}", one::<TcpServiceInfo>),
+    ("GET /api/udp/services", list::<UdpServiceInfo>),
+    ("GET /api/udp/services/{name}", one::<UdpServiceInfo>),
+    ("GET /api/http/middlewares", list::<HttpMiddlewareInfo>),
+    ("GET /api/http/middlewares/{name}", one::<HttpMiddlewareInfo>),
+    ("GET /api/tcp/middlewares", list::<TcpMiddlewareInfo>),
+    ("GET /api/tcp/middlewares/{name}", one::<TcpMiddlewareInfo>),
+    ("GET /api/entrypoints", list::<EntryPointInfo>),
+    ("GET /api/entrypoints/{name}", one::<EntryPointInfo>),
+    ("GET /api/certificates", list::<CertificateInfo>),
+    ("GET /api/certificates/{name}", one::<CertificateInfo>),
+    ("GET /api/tls/options", list::<TlsOptionsInfo>),
+    ("GET /api/overview", one::<Overview>),
+    ("GET /api/rawdata", one::<RawData>),
+    ("GET /api/schema", one::<OptionSchemas>),
+    ("GET /api/version", one::<VersionInfo>),
+    ("GET /api/support-dump", |it| it.media(200, "application/gzip")),
+    ("PUT /api/providers/rest", one::<Configuration>),
+    ("GET /ping", probe),
+    ("GET /ready", probe),
+    ("GET /ready/fit", probe),
+    ("GET /metrics", |it| it.media(200, "text/plain")),
+];
+
+fn one<T: JsonSchema>(responses: Responses) -> Responses {
+    responses.json::<T>(200)
+}
+
+fn list<T: JsonSchema>(responses: Responses) -> Responses {
+    responses.json::<Vec<T>>(200)
+}
+
+fn probe(responses: Responses) -> Responses {
+    responses.media(200, "text/plain").media(503, "text/plain")
+}
+
+impl ApiState {
+    /// Blocks.
+    pub(super) fn response_schemas(&self) -> Response {
+        let mut generator = generator();
+        let others = OTHERS.iter().map(|(endpoint, describe)| ((*endpoint).to_owned(), *describe));
+        let endpoints = self
+            .routes
+            .responses()
+            .chain(others)
+            .map(|(endpoint, describe)| {
+                (endpoint, describe(Responses::default()).schemas(&mut generator))
+            })
+            .collect();
+        for feature in &self.parts.features.all {
+            add_optional::<ClusterStatus>(&mut generator, feature.status_schema());
+            add_optional::<Middleware>(&mut generator, feature.explain_schema());
+        }
+        json_response(
+            StatusCode::OK,
+            &ResponseSchemas { endpoints, schemas: generator.take_definitions(true) },
+        )
+    }
+}
+
+/// A generator that has the dynamic options and the errors.
+fn generator() -> SchemaGenerator {
+    let settings = SchemaSettings::draft2020_12().for_serialize();
+    let mut generator =
+        settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
+    generator.subschema_for::<Configuration>();
+    // Clients also send options, and may omit any of them.
+    for options in generator.definitions_mut().values_mut().filter_map(Value::as_object_mut) {
+        options.remove("required");
+    }
+    generator.subschema_for::<ProblemDetails>();
+    generator.subschema_for::<TraefikError>();
+    generator
+}
+
+/// Adds the fields of a feature to the schema of `T`.
+fn add_optional<T: JsonSchema>(generator: &mut SchemaGenerator, fields: Option<SchemaFn>) {
+    let added = fields.and_then(|fields| fields(generator).remove("properties"));
+    let schema = generator.definitions_mut().get_mut(&*T::schema_name());
+    if let (Some(Value::Object(all)), Some(Value::Object(added))) =
+        (schema.and_then(|it| it.get_mut("properties")), added)
+    {
+        all.extend(added);
+    }
+}
