@@ -408,7 +408,7 @@ async fn an_engine_is_reached_by_socket_and_over_tls() {
     }
 }
 
-/// `runsOn: eachPeer`: what each engine has is routed by all peers, also once its own peer is gone.
+/// `runsOn: eachPeer`: what each engine has is routed by all peers, in a shared network also once its own peer is gone.
 #[tokio::test]
 async fn each_peer_may_watch_an_engine_of_its_own() {
     let (_backend, server) = echo("app", "http").await;
@@ -416,6 +416,8 @@ async fn each_peer_may_watch_an_engine_of_its_own() {
     let mut peers = Peers::start(options).await;
     let engines = ALL.map(|peer| {
         let engine = Engine::at(&peers.home(peer).join("engine.sock"));
+        engine.has("/networks", json!([{"Name": "bridge", "Driver": "macvlan"}]));
+        engine.has("/_ping", "OK".into());
         let rule = format!("Path(`/of-{peer}`)");
         let labels = json!({"traefik.http.routers.same.rule": rule});
         engine.has("/containers/json", json!([container("one", &server, labels)]));

@@ -83,6 +83,10 @@ impl Client {
         Ok(Self { engine, timeout: timeout.unwrap_or(capped(TIMEOUT)), authorization })
     }
 
+    pub(super) fn url(&self) -> &str {
+        self.engine.server().url()
+    }
+
     fn request(&self, path: &str, filters: &Filters<'_>) -> Request<Bytes> {
         let mut target = path.to_owned();
         if !filters.is_empty() {

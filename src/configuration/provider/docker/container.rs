@@ -29,6 +29,8 @@ pub struct Container {
     pub mode: Mode,
     /// Its address in each network, by the network's name.
     pub(crate) networks: BTreeMap<String, String>,
+    /// A network may be recreated under its name, with another driver.
+    pub(crate) network_ids: BTreeMap<String, String>,
     pub ports: Vec<Port>,
 }
 
@@ -109,6 +111,8 @@ struct Endpoint {
     four: String,
     #[serde(rename = "GlobalIPv6Address")]
     six: String,
+    #[serde(rename = "NetworkID")]
+    network_id: String,
 }
 
 /// The answer of `GET /containers/ID/json`.
@@ -207,8 +211,12 @@ impl From<Inspected> for Container {
 impl Container {
     /// With its addresses in its networks.
     fn inside(self, host: &HostConfig, settings: NetworkSettings) -> Self {
+        let attached = settings.networks.iter();
+        let network_ids = attached
+            .filter_map(|(name, end)| Some((name.clone(), end.as_ref()?.network_id.clone())))
+            .collect();
         let addresses = settings.networks.into_iter().filter_map(|(name, end)| {
-            let Endpoint { four, six } = end?;
+            let Endpoint { four, six, .. } = end?;
             Some((name, if four.is_empty() { six } else { four }))
         });
         let mode = match host.network_mode.as_str() {
@@ -218,7 +226,7 @@ impl Container {
                 None => Mode::Own,
             },
         };
-        Self { networks: addresses.collect(), mode, ..self }
+        Self { networks: addresses.collect(), network_ids, mode, ..self }
     }
 }
 

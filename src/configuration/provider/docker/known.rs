@@ -2,16 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_base::clock;
 use tracing::error;
 
 use super::container::{Container, Mode};
+use super::locality::{Network, Topology};
 use super::rules::{Around, Rules};
 use crate::Entries;
 use crate::file::inline;
 use crate::labels::alike::{holders, other_name};
 use crate::labels::extras::Extras;
-use crate::labels::merge::Merged;
 use crate::labels::tell;
+use crate::replicas::inventory::{self, Engine};
+use crate::replicas::{Replica, SingleHost};
 
 /// Containers that are read before other tasks of the runtime have their turn.
 const AT_ONCE: usize = 50;
@@ -23,39 +26,71 @@ type ReadExtras = fn(&BTreeMap<String, String>) -> Result<Extras, String>;
 pub(crate) struct Known<'a> {
     rules: &'a Rules,
     extras: ReadExtras,
-    containers: BTreeMap<String, Container>,
+    pub(super) containers: BTreeMap<String, Container>,
+    networks: Vec<Network>,
     said: BTreeMap<String, Said>,
-    merged: Merged,
+    output: Output,
+    entries: Entries,
     /// Who keeps a name that several services come to.
     holders: BTreeMap<String, String>,
     /// Where containers are that have the network of the engine's host.
     pub host: String,
 }
 
+/// What the entries are.
+pub(crate) enum Output {
+    /// The containers one by one, which the leader merges with those of other peers.
+    Inventory(Engine),
+    Configuration(Box<SingleHost>),
+}
+
+impl Output {
+    pub(crate) fn configuration(provider: &'static str) -> Self {
+        Self::Configuration(Box::new(SingleHost::new(provider)))
+    }
+}
+
 /// What came of reading a container.
 struct Said {
-    instance: String,
     problems: Vec<String>,
     /// Its labels name files, whose contents may change.
     names_files: bool,
+    /// Its address may be that of another container.
+    follows_others: bool,
 }
 
 impl<'a> Known<'a> {
-    pub(crate) fn new(rules: &'a Rules, extras: ReadExtras) -> Self {
+    pub(crate) fn new(rules: &'a Rules, extras: ReadExtras, output: Output) -> Self {
+        let mut entries = Entries::new();
+        if let Output::Inventory(engine) = &output {
+            engine.write(&mut entries);
+        }
         Self {
             rules,
             extras,
             containers: BTreeMap::new(),
             said: BTreeMap::new(),
-            merged: Merged::default(),
+            networks: Vec::new(),
+            output,
+            entries,
             holders: BTreeMap::new(),
             host: "127.0.0.1".to_owned(),
         }
     }
 
-    /// All objects.
     pub(crate) fn entries(&self) -> &Entries {
-        self.merged.entries()
+        &self.entries
+    }
+
+    pub(super) async fn set_networks(&mut self, networks: Vec<Network>) {
+        // Engines list them in any order.
+        let is_same = networks.len() == self.networks.len()
+            && networks.iter().all(|network| self.networks.contains(network));
+        if !is_same {
+            self.networks = networks;
+            let all = self.containers.keys().cloned().collect();
+            self.update(Vec::new(), all).await;
+        }
     }
 
     /// Takes a list of all containers.
@@ -85,13 +120,9 @@ impl<'a> Known<'a> {
             }
             changed.insert(id);
         }
-        // Their addresses may have changed with those of others.
-        let follows = |container: &Container| matches!(container.mode, Mode::Container(_));
-        let followers = self.containers.iter().filter(|(_, container)| follows(container));
         if !changed.is_empty() {
-            changed.extend(followers.map(|(id, _)| id.clone()).collect::<Vec<_>>());
-        }
-        if !changed.is_empty() {
+            let followers = self.said.iter().filter(|(_, said)| said.follows_others);
+            changed.extend(followers.map(|(id, _)| id.clone()));
             changed.extend(self.settle_names());
         }
         for (number, id) in changed.iter().enumerate() {
@@ -100,7 +131,9 @@ impl<'a> Known<'a> {
                 tokio::task::yield_now().await;
             }
         }
-        self.merged.tell_conflicts();
+        if let Output::Configuration(merged) = &mut self.output {
+            merged.write(&mut self.entries, clock::now().as_secs());
+        }
     }
 
     /// Takes it that these containers do not run any more, until more is known of them.
@@ -137,15 +170,12 @@ impl<'a> Known<'a> {
     fn read(&mut self, id: &str) {
         let before = self.said.remove(id);
         let Some(container) = self.containers.get(id) else {
-            if let Some(said) = before {
-                self.merged.remove(&said.instance);
-            }
+            self.put(id, None);
             return;
         };
         let other = other_name(&self.holders, &container.service, &container.owner);
         let renamed = other.map(|service| Container { service, ..container.clone() });
         let container = renamed.as_ref().unwrap_or(container);
-        let instance = format!("{}-{id}", container.service);
         let find = |name: &str| {
             let by_name = || self.containers.values().find(|container| container.name == name);
             self.containers.get(name).or_else(by_name)
@@ -161,12 +191,45 @@ impl<'a> Known<'a> {
         if !told {
             tell("container", &container.name, &container.labels, &problems);
         }
-        if let Some(before) = before.filter(|before| before.instance != instance) {
-            self.merged.remove(&before.instance);
+        let mut replica = Replica {
+            name: format!("{}-{id}", container.service),
+            application: container.owner.clone(),
+            created: container.age,
+            serves: container.runs && container.healthy,
+            ..Replica::new(&configuration)
+        };
+        let follows_others = matches!(container.mode, Mode::Container(_))
+            || container.labels.keys().any(|it| it.to_ascii_lowercase().ends_with(".server.url"));
+        if matches!(self.output, Output::Inventory(_)) {
+            self.mark_local_servers(id, &mut replica);
         }
-        self.merged.put(&instance, configuration);
-        let said = Said { instance, problems, names_files: inlined.any };
-        self.said.insert(id.to_owned(), said);
+        self.put(id, Some(replica).filter(|it| !it.objects.is_empty()));
+        self.said
+            .insert(id.to_owned(), Said { problems, names_files: inlined.any, follows_others });
+    }
+
+    fn mark_local_servers(&self, id: &str, replica: &mut Replica) {
+        let topology = Topology {
+            networks: &self.networks,
+            containers: &self.containers,
+            host: &self.host,
+            advertised: self.rules.here.as_deref(),
+        };
+        for server in replica.objects.values_mut().flat_map(|object| &mut object.servers) {
+            server.container = topology.claim(id, server.address()).map(|it| it.to_string());
+        }
+    }
+
+    fn put(&mut self, id: &str, replica: Option<Replica>) {
+        if let Output::Configuration(merged) = &mut self.output {
+            merged.put(id, replica);
+            return;
+        }
+        match replica.as_ref().map(inventory::encode) {
+            same if self.entries.get(id) == same.as_ref() => {}
+            Some(entry) => drop(self.entries.insert(id.into(), entry)),
+            None => drop(self.entries.remove(id)),
+        }
     }
 }
 
@@ -200,7 +263,7 @@ mod tests {
     #[tokio::test]
     async fn a_list_replaces_what_was_known_and_leaves_what_is_the_same() {
         let rules = Rules::parse("", "Host(`{{ .Name }}`)").unwrap();
-        let mut known = Known::new(&rules, Extras::of_docker);
+        let mut known = Known::new(&rules, Extras::of_docker, Output::configuration("docker"));
         let (a, b) = (container("a", "10.0.0.1", &[]), container("b", "10.0.0.2", &[]));
         known.replace(all(&[("1", &a), ("2", &b)])).await;
         assert_eq!(known.entries().len(), 4);
@@ -220,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn services_whose_names_read_the_same_stay_apart() {
         let rules = Rules::parse("", "Host(`{{ .Name }}`)").unwrap();
-        let mut known = Known::new(&rules, Extras::of_docker);
+        let mut known = Known::new(&rules, Extras::of_docker, Output::configuration("docker"));
         let owned = |owner: &str, address: &str| Container {
             owner: owner.to_owned(),
             age: address.len() as u64,
@@ -241,7 +304,7 @@ mod tests {
     #[tokio::test]
     async fn who_uses_the_network_of_another_follows_it() {
         let rules = Rules::parse("", "Host(`{{ .Name }}`)").unwrap();
-        let mut known = Known::new(&rules, Extras::of_docker);
+        let mut known = Known::new(&rules, Extras::of_docker, Output::configuration("docker"));
         let lender = container("lender", "10.0.0.1", &[]);
         let mode = Mode::Container("1".to_owned());
         let networks = BTreeMap::new();
@@ -260,7 +323,7 @@ mod tests {
         let path = file.path().display().to_string();
         let label = "traefik.http.middlewares.m.basicauth.usersfile";
         let rules = Rules::parse("", "Host(`{{ .Name }}`)").unwrap();
-        let mut known = Known::new(&rules, Extras::of_docker);
+        let mut known = Known::new(&rules, Extras::of_docker, Output::configuration("docker"));
         let one = container("a", "10.0.0.1", &[(label, &path)]);
         known.replace(all(&[("1", &one)])).await;
         assert!(text(&known, "http/middlewares/m").contains("hash-1"));

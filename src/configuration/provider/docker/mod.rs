@@ -3,15 +3,20 @@
 //! As in Traefik v3. The engine's events say which containers to look at again; a list of all is asked for
 //! at the start, after each break, and once a minute.
 //!
+//! In a cluster it runs on every peer, and sends an inventory of its containers, which the leader merges.
+//!
 //! Differs: events of pausing, renaming and networks count too, not only `start`, `die` and those of health.
 
+mod check;
 pub mod client;
 pub(crate) mod container;
 pub(crate) mod known;
+mod locality;
 mod options;
 pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,13 +24,16 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::follow::{Feed, Source, follow};
 use super::labels::extras::Extras;
+use super::replicas::inventory::Engine;
 use super::{Provider, ProviderError, Updates};
+use check::Check;
 use client::{Client, Error, Event, Events, Filters};
 use container::{Container, Inspected, Listed, Mode};
-use known::Known;
+use known::{Known, Output};
 
 pub use options::{Docker, ENDPOINT, RunsOn};
 
@@ -42,7 +50,7 @@ const ONE_BY_ONE_MAX: usize = 20;
 const INSPECTED_AT_ONCE: usize = 8;
 /// Longest time that a list may be behind the events.
 const LOOK_SOON: Duration = Duration::from_secs(2);
-/// Longest wait for the address of the engine's host.
+/// Longest wait for the address of the engine's host, and for its networks.
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 
 /// What may change an address or whether a container is used. What health checks do by themselves is left out.
@@ -63,61 +71,38 @@ const EVENTS: [&str; 12] = [
 
 /// The provider of one engine.
 pub struct DockerProvider {
-    client: Client,
+    client: Arc<Client>,
     rules: Rules,
     watch: bool,
-    /// The engine is this peer's own.
-    local: bool,
-    /// Where other peers find this one, if they must.
-    here: Option<String>,
+    /// Only in a cluster.
+    engine: Option<Engine>,
 }
 
 impl DockerProvider {
-    /// Does not connect yet. The error names the option. `here` is the host by which other peers know this one.
+    /// Does not connect yet. The error names the option. `here` is the host by which other peers know this one; `None`
+    /// without a cluster.
     pub fn new(options: &Docker, here: Option<&str>) -> Result<Self, ProviderError> {
-        let local = options.runs_on == RunsOn::EachPeer;
-        let here = here.filter(|_| local).map(str::to_owned);
         let named = |error: String| ProviderError::Source(format!("providers.docker: {error}"));
         let (username, password) = (&options.username, &options.password);
         let limit = options.http_client_timeout.positive();
         let client =
             Client::new(&options.endpoint, options.tls.as_ref(), username, password, limit);
         let rules = Rules::parse(&options.constraints, &options.default_rule).map_err(named)?;
+        let client = Arc::new(client.map_err(named)?);
+        let (runs_on, is_remote) = (options.runs_on, locality::is_remote(client.url()));
         Ok(Self {
-            client: client.map_err(named)?,
+            client,
             rules: Rules {
                 exposed_by_default: options.exposed_by_default,
                 allow_empty_services: options.allow_empty_services,
                 use_bind_port_ip: options.use_bind_port_ip,
                 network: options.network.clone(),
-                here: here.clone(),
+                here: here.filter(|_| runs_on == RunsOn::EachPeer).map(str::to_owned),
                 ..rules
             },
             watch: options.watch,
-            local,
-            here,
+            engine: here.map(|_| Engine { runs_on, is_remote, ..Engine::default() }),
         })
-    }
-
-    /// Looks at all containers.
-    async fn list(&self, known: &mut Known<'_>) -> Result<(), Error> {
-        let all: Vec<Listed> = self.client.get("/containers/json?all=1", &Filters::new()).await?;
-        let (whole, parts): (Vec<_>, Vec<_>) = all.into_iter().partition(Listed::is_whole);
-        let whole = whole.into_iter().map(|mut one| (std::mem::take(&mut one.id), one.into()));
-        let mut all: BTreeMap<String, Container> = whole.collect();
-        let parts = parts.into_iter().map(|one| one.id).filter(|id| is_id(id)).collect();
-        all.extend(self.inspect(parts).await?.into_iter().filter_map(|(id, one)| Some((id, one?))));
-        self.find_host(known, all.values()).await;
-        known.replace(all).await;
-        Ok(())
-    }
-
-    /// Looks at some containers, one by one.
-    async fn look(&self, known: &mut Known<'_>, ids: BTreeSet<String>) -> Result<(), Error> {
-        let found = self.inspect(ids).await?;
-        self.find_host(known, found.iter().filter_map(|(_, container)| container.as_ref())).await;
-        known.update(found, Vec::new()).await;
-        Ok(())
     }
 
     /// What is told of each of these containers by itself; `None`: there is none.
@@ -126,12 +111,8 @@ impl DockerProvider {
         ids: BTreeSet<String>,
     ) -> Result<Vec<(String, Option<Container>)>, Error> {
         let one = |id: String| async move {
-            let path = format!("/containers/{id}/json");
-            match self.client.get::<Inspected>(&path, &Filters::new()).await {
-                Ok(container) => Ok((id, Some(container.into()))),
-                Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => Ok((id, None)),
-                Err(error) => Err(error),
-            }
+            let container = inspect(&self.client, &id).await;
+            container.map(|container| (id, container))
         };
         let asked = futures_util::stream::iter(ids).map(one).buffered(INSPECTED_AT_ONCE);
         asked.try_collect().await
@@ -143,7 +124,7 @@ impl DockerProvider {
         known: &mut Known<'_>,
         mut containers: impl Iterator<Item = &Container>,
     ) {
-        if self.here.is_some() || !containers.any(|container| container.mode == Mode::Host) {
+        if self.rules.here.is_some() || !containers.any(|container| container.mode == Mode::Host) {
             return;
         }
         for name in ["host.docker.internal", "host.containers.internal"] {
@@ -158,10 +139,25 @@ impl DockerProvider {
     }
 }
 
+/// `None` if there is no such container.
+async fn inspect(client: &Client, id: &str) -> Result<Option<Container>, Error> {
+    match client.get::<Inspected>(&format!("/containers/{id}/json"), &Filters::new()).await {
+        Ok(container) => Ok(Some(container.into())),
+        Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 /// An engine that is followed, and what is known of it.
 struct Following<'a> {
     provider: &'a DockerProvider,
     known: Known<'a>,
+    /// Only in a cluster.
+    check: Option<Arc<Check>>,
+    /// The names and IDs of the networks that containers had when the networks were last requested.
+    attached: BTreeSet<(String, String)>,
+    /// That request has failed.
+    lacks_networks: bool,
 }
 
 #[async_trait]
@@ -170,46 +166,122 @@ impl Source for Following<'_> {
 
     /// Without `watch`, it looks once.
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Error> {
-        let Self { provider, known } = self;
+        let (provider, check) = (self.provider, self.check.clone());
         // Events first, so that nothing happens between the list and them.
         let events =
             if provider.watch { Some(provider.client.events(&filters()).await) } else { None };
-        provider.list(known).await?;
-        feed.send(known.entries());
+        self.list().await?;
+        self.send(feed);
         let Some(events) = events else { return Ok(()) };
         let events = events?;
         feed.works();
-        self.provider.client.while_alive(self.watch(events, feed)).await
+        let _watching = check.as_ref().map(|check| check.begin_watching());
+        let read_settings = async {
+            if let Some(check) = &check {
+                check.read_settings().await;
+            }
+            Ok(())
+        };
+        let watch = Box::pin(provider.client.while_alive(self.watch(events, feed)));
+        let result = tokio::try_join!(watch, read_settings);
+        if let (Err(Error::Events(_)), Some(check)) = (&result, &check) {
+            check.note_closed_events();
+        }
+        result.map(drop)
     }
 }
 
 impl Following<'_> {
+    /// Looks at all containers.
+    async fn list(&mut self) -> Result<(), Error> {
+        let all: Vec<Listed> =
+            self.provider.client.get("/containers/json?all=1", &Filters::new()).await?;
+        let (whole, parts): (Vec<_>, Vec<_>) = all.into_iter().partition(Listed::is_whole);
+        let whole = whole.into_iter().map(|mut one| (std::mem::take(&mut one.id), one.into()));
+        let mut all: BTreeMap<String, Container> = whole.collect();
+        let parts = parts.into_iter().map(|one| one.id).filter(|id| is_id(id)).collect();
+        all.extend(
+            self.provider
+                .inspect(parts)
+                .await?
+                .into_iter()
+                .filter_map(|(id, one)| Some((id, one?))),
+        );
+        self.provider.find_host(&mut self.known, all.values()).await;
+        self.known.replace(all).await;
+        self.read_networks(self.lacks_networks).await;
+        Ok(())
+    }
+
+    /// Looks at some containers, one by one.
+    async fn look(&mut self, ids: BTreeSet<String>) -> Result<(), Error> {
+        let found = self.provider.inspect(ids).await?;
+        self.provider
+            .find_host(
+                &mut self.known,
+                found.iter().filter_map(|(_, container)| container.as_ref()),
+            )
+            .await;
+        self.known.update(found, Vec::new()).await;
+        self.read_networks(false).await;
+        Ok(())
+    }
+
+    /// Requests the networks if a container has joined an unknown one. A proxy in front of the socket may deny that.
+    async fn read_networks(&mut self, is_retry: bool) {
+        if self.provider.engine.is_none() {
+            return;
+        }
+        let attached: BTreeSet<_> =
+            self.known.containers.values().flat_map(|it| it.network_ids.clone()).collect();
+        if attached.is_subset(&self.attached) && !is_retry {
+            return;
+        }
+        self.attached = attached;
+        let response =
+            timeout(LOOKUP_MAX, self.provider.client.get("/networks", &Filters::new())).await;
+        let networks = response.ok().and_then(Result::ok);
+        if networks.is_none() && !self.lacks_networks {
+            warn!(
+                "cannot list the engine's networks, so overlay and macvlan addresses are relayed too; allow GET on /networks"
+            );
+        }
+        self.lacks_networks = networks.is_none();
+        self.known.set_networks(networks.unwrap_or_default()).await;
+    }
+
+    fn send(&self, feed: &mut Feed) {
+        if let Some(check) = &self.check {
+            check.update(&self.known.containers);
+        }
+        feed.send(self.known.entries());
+    }
+
     async fn watch(&mut self, mut events: Events, feed: &mut Feed) -> Result<(), Error> {
-        let Self { provider, known } = self;
         // A list may be behind the events: after some, it is asked for again.
         let mut due = Instant::now() + LOOK_SOON;
         let mut quiet_since = Instant::now();
         loop {
             match timeout_at(due, events.next()).await {
                 Err(_elapsed) => {
-                    provider.list(known).await?;
+                    self.list().await?;
                     let quiet = quiet_since.elapsed() >= LOOK_SOON;
                     due = Instant::now() + if quiet { LOOK_AGAIN } else { LOOK_SOON };
                 }
                 Ok(first) => {
                     quiet_since = Instant::now();
                     let changed = Changed::gather(first?, &mut events).await?;
-                    known.ended(&changed.ended).await;
-                    feed.send(known.entries());
+                    self.known.ended(&changed.ended).await;
+                    self.send(feed);
                     if changed.ids.len() > ONE_BY_ONE_MAX {
-                        provider.list(known).await?;
+                        self.list().await?;
                         due = due.min(Instant::now() + LOOK_SOON);
                     } else {
-                        provider.look(known, changed.ids).await?;
+                        self.look(changed.ids).await?;
                     }
                 }
             }
-            feed.send(known.entries());
+            self.send(feed);
         }
     }
 }
@@ -272,15 +344,27 @@ impl Provider for DockerProvider {
     }
 
     fn is_local(&self) -> bool {
-        self.local
+        self.engine.is_some()
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let mut known = Known::new(&self.rules, Extras::of_docker);
-        if let Some(here) = &self.here {
+        let check = self.engine.map(|_| Arc::new(Check::new(self.client.clone())));
+        if let Some(check) = check.clone() {
+            pontoon_upstream::peer::set_container_check(check);
+        }
+        let output = self.engine.map_or_else(|| Output::configuration("docker"), Output::Inventory);
+        let mut known = Known::new(&self.rules, Extras::of_docker, output);
+        if let Some(here) = &self.rules.here {
             known.host.clone_from(here);
         }
-        follow("docker", Following { provider: self, known }, updates, stop).await
+        let source = Following {
+            provider: self,
+            known,
+            check,
+            attached: BTreeSet::new(),
+            lacks_networks: false,
+        };
+        follow("docker", source, updates, stop).await
     }
 
     /// All peers may see the same engine, or each its own: nothing is to be compared.

@@ -35,31 +35,35 @@ pub struct Docker {
     #[default("Host(`{{ normalize .Name }}`)".to_owned())]
     pub(crate) default_rule: String,
     /// User name for HTTP basic authentication. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub username: String,
     /// Password for HTTP basic authentication. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
     pub password: Secret,
     /// Address of the Docker API: `unix:///PATH`, `tcp://HOST:PORT`, `http://…` or `https://…`. Default: `DOCKER_HOST`, or
     /// `unix:///var/run/docker.sock`. Differs: `ssh://` is not supported.
     #[default(ENDPOINT.to_owned())]
     #[schemars(transform = Mark::Url)]
+    #[schemars(extend("x-machine-specific" = true))]
     pub endpoint: String,
     /// TLS settings for the Docker API. Default: for `tcp://`, from `DOCKER_CERT_PATH` and `DOCKER_TLS_VERIFY`; `https://` trusts
     /// the system CAs.
+    #[schemars(extend("x-machine-specific" = true))]
     pub tls: Option<ClientTls>,
-    /// Whether the leader watches one engine, or each peer its own; objects are then named `NAME@docker-PEER`. Default: `leader`.
-    /// Pontoon extension.
-    pub(crate) runs_on: RunsOn,
+    /// Whose containers a cluster serves: with `leader`, those of one engine, which all peers should share; with `eachPeer`, those
+    /// of every peer's engine, with the replicas on several hosts as one service. Default: `leader`. Pontoon extension.
+    pub runs_on: RunsOn,
     /// Timeout of an API request, except for the event stream. Default: 0, which means 30 s.
     pub(crate) http_client_timeout: Duration,
 }
 
-/// Who watches a source.
+/// Which engines a cluster uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RunsOn {
-    /// One peer for all.
+    /// One engine for all peers.
     #[default]
     Leader,
-    /// Each peer a source of its own.
+    /// The engine of each peer.
     EachPeer,
 }

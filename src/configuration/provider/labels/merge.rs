@@ -1,4 +1,4 @@
-//! What all instances say, put together: equal objects are one, and services that are alike share their servers.
+//! What all instances of a catalog say, put together: equal objects are one, and services that are alike share their servers.
 //!
 //! As in Traefik v3, except that a router or service with middlewares is refused instead of skipped if instances contradict each
 //! other, so that no other router takes its requests. Only objects of instances that have changed are looked at again.

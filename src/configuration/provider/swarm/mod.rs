@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::docker::client::{Client, Error, Event, Events, Filters};
-use super::docker::known::Known;
+use super::docker::known::{Known, Output};
 use super::docker::rules::Rules;
 use super::follow::{Feed, Source, follow};
 use super::labels::extras::Extras;
@@ -163,7 +163,7 @@ impl Provider for SwarmProvider {
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let known = Known::new(&self.rules, Extras::of_swarm);
+        let known = Known::new(&self.rules, Extras::of_swarm, Output::configuration("swarm"));
         follow("swarm", Following { provider: self, known }, updates, stop).await
     }
 

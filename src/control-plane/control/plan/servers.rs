@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
-use pontoon_cluster::{Document, Documents};
+use pontoon_cluster::{Document, Documents, Revision};
 use pontoon_compile::Report;
 use pontoon_service::State;
 use serde::{Deserialize, Serialize};
+
+use crate::providers::hosts;
 
 /// Name of the document.
 pub const DOCUMENT: &str = pontoon_cluster::SERVER_STATES;
@@ -41,28 +43,44 @@ pub fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str, Decis
 
 /// What a plan was last made to obey.
 #[derive(Default)]
-pub struct AppliedOverrides(Option<Arc<Document>>);
+pub struct AppliedOverrides {
+    document: Option<Arc<Document>>,
+    /// Of the names of merged Docker services.
+    names_revision: Option<Revision>,
+}
+
+fn revision_of(documents: &Documents, name: &str) -> Option<Revision> {
+    documents.documents.get(name).map(|document| document.revision)
+}
 
 impl AppliedOverrides {
     /// True if `documents` decide something else.
     pub(crate) fn differs(&self, documents: &Documents) -> bool {
-        let revision = |document: &Arc<Document>| document.revision;
-        self.0.as_ref().map(revision) != documents.documents.get(DOCUMENT).map(revision)
+        self.document.as_ref().map(|document| document.revision) != revision_of(documents, DOCUMENT)
+            || self.names_revision != revision_of(documents, hosts::State::DOCUMENT)
     }
 
     /// Has the services of a plan obey `documents`. A new plan must, before it is in force: its services may be new.
     pub(crate) fn enforce(&mut self, documents: &Documents, report: &Report) {
         let now = documents.documents.get(DOCUMENT).cloned();
-        for (service, server, _) in self.0.iter().flat_map(|before| decisions(before)) {
+        let hosts = hosts::State::stored(documents);
+        let apply = |service: &str, server: &str, state: State| {
+            report.rule(service, server, state);
+            if let Some((service, server)) = hosts.merged_server(documents, service, server) {
+                report.rule(&service, &server, state);
+            }
+        };
+        for (service, server, _) in self.document.iter().flat_map(|before| decisions(before)) {
             let still =
                 now.as_ref().is_some_and(|now| now.entries.contains_key(&*key(service, server)));
             if !still {
-                report.rule(service, server, State::Ready);
+                apply(service, server, State::Ready);
             }
         }
         for (service, server, decision) in now.iter().flat_map(|now| decisions(now)) {
-            report.rule(service, server, decision.state);
+            apply(service, server, decision.state);
         }
-        self.0 = now;
+        self.document = now;
+        self.names_revision = revision_of(documents, hosts::State::DOCUMENT);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::clock;
-use pontoon_cluster::{Document, Expected, PatchDocument, ProposeError};
+use pontoon_cluster::{Document, Expected, PatchDocument, ProposeError, is_internal};
 use pontoon_provider::retention::{Missing, is_router};
 use pontoon_provider::source_errors::{self, Retained};
 use pontoon_provider::{Entries, Update};
@@ -104,7 +104,11 @@ impl Brake {
     /// an election, after which the correction looks like a loss of routes, and retaining them would repeat the crash.
     fn served_document(&self) -> Option<Arc<Document>> {
         let provider = self.publisher.document;
-        let stored = self.store.document(provider)?;
+        let mut stored = self.store.document(provider)?;
+        // Such entries override others, so a retained one would hide what the source has now.
+        while let Some(key) = first_internal_key(&stored) {
+            Arc::make_mut(&mut stored).entries.remove(&key);
+        }
         let Some(fallback) = self.store.fallback() else { return Some(stored) };
         let good = fallback.documents.get(provider)?;
         let served = stored
@@ -154,6 +158,11 @@ impl Brake {
         };
         self.store.patch(patch, provider).await.map(drop)
     }
+}
+
+/// Internal keys sort before those of objects.
+fn first_internal_key(document: &Document) -> Option<Arc<str>> {
+    document.entries.keys().next().filter(|key| is_internal(key)).cloned()
 }
 
 impl Drop for Brake {

@@ -2,6 +2,7 @@
 
 mod brake;
 pub mod files;
+pub mod hosts;
 pub mod internal;
 pub mod orphaned_documents;
 pub(crate) mod provider_health;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use pontoon_cluster::{Document, Documents, is_internal};
 use pontoon_compile::{Source, Sources};
 
+use crate::providers::hosts::with_owned_entries;
+
 /// The documents that hold configuration.
 pub(super) fn configuration(
     documents: &Documents,
@@ -38,7 +40,8 @@ pub(super) fn updated(sources: &Sources, before: &Documents, now: &Documents) ->
                 let old = old.map_or(&empty, |old| old);
                 let nothing = Source::default();
                 let source = source.map_or(&nothing, |source| source);
-                Arc::new(source.with(changes(old, document)))
+                let (old, new) = (with_owned_entries(old), with_owned_entries(document));
+                Arc::new(source.with(changes(&old, &new)))
             }
         };
         next.insert(provider.as_str().into(), source);
@@ -49,5 +52,7 @@ pub(super) fn updated(sources: &Sources, before: &Documents, now: &Documents) ->
 /// Entries that differ: key, and what it holds now.
 fn changes<'a>(old: &'a Document, new: &'a Document) -> Vec<(&'a str, Option<&'a [u8]>)> {
     let found = old.entries.differences(&new.entries, |a, b| a.bytes == b.bytes);
-    found.into_iter().map(|one| (&**one.key, one.new.map(|entry| &*entry.bytes))).collect()
+    // The document of the API also describes its sets.
+    let objects = found.into_iter().filter(|one| !is_internal(one.key));
+    objects.map(|one| (&**one.key, one.new.map(|entry| &*entry.bytes))).collect()
 }

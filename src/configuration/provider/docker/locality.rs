@@ -1,0 +1,227 @@
+//! Tells the addresses that mean something only on the engine's host from those that every peer can dial.
+//!
+//! In doubt an address is local: relaying costs a round trip, whereas dialing it elsewhere may reach another container.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::Deserialize;
+
+use super::check::Claim;
+use super::client::null_is_default;
+use super::container::{Container, Mode};
+
+/// Names that each host, or each engine, resolves for itself.
+const LOCAL_DOMAINS: [&str; 5] =
+    [".localhost", ".localdomain", ".docker.internal", ".containers.internal", ".dns.podman"];
+
+/// An entry of `GET /networks`.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Network {
+    name: String,
+    driver: String,
+    scope: String,
+    internal: bool,
+    #[serde(rename = "IPAM", deserialize_with = "null_is_default")]
+    ipam: Ipam,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Ipam {
+    #[serde(deserialize_with = "null_is_default")]
+    config: Vec<Pool>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Pool {
+    subnet: String,
+}
+
+impl Network {
+    fn spans_hosts(&self) -> bool {
+        match self.driver.as_str() {
+            "overlay" => true,
+            "macvlan" | "ipvlan" => !self.internal,
+            "bridge" | "host" | "null" => false,
+            _plugin => matches!(self.scope.as_str(), "global" | "swarm"),
+        }
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        let mut subnets = self.ipam.config.iter().filter_map(|it| it.subnet.parse::<IpNet>().ok());
+        subnets.any(|subnet| subnet.contains(&address))
+    }
+}
+
+/// An engine, as far as it decides what an address means.
+pub(super) struct Topology<'a> {
+    /// Empty if the engine does not list them.
+    pub(super) networks: &'a [Network],
+    pub(super) containers: &'a BTreeMap<String, Container>,
+    /// The address of containers in the host's network.
+    pub(super) host: &'a str,
+    /// The address at which other peers reach this machine.
+    pub(super) advertised: Option<&'a str>,
+}
+
+impl<'a> Topology<'a> {
+    /// What must hold for `address`, a URL or `HOST:PORT`, to lead to the container `id`. `None` if it is not host-local.
+    pub(super) fn claim(&self, id: &'a str, address: &str) -> Option<Claim<'a>> {
+        let container = self.containers.get(id)?;
+        let (host, port) = host_and_port(address);
+        let others = self.containers.iter().map(|(id, it)| (id.as_str(), it));
+        let running = others.clone().filter(|(_, it)| it.runs);
+        let holder =
+            [(id, container)].into_iter().chain(running).chain(others).find_map(|(id, it)| {
+                let (network, _) = it.networks.iter().find(|(_, address)| **address == host)?;
+                (!host.is_empty()).then_some((id, network))
+            });
+        if let Some((holder, network)) = holder {
+            let is_shared = self.networks.iter().any(|it| it.name == *network && it.spans_hosts());
+            return (!is_shared).then_some(Claim::Address(holder));
+        }
+        let mut bindings = container.ports.iter();
+        if let Some(binding) = bindings.find(|it| it.ip == host && Some(it.outside) == port) {
+            return self.is_local(&host).then_some(Claim::Port(id, binding.outside));
+        }
+        let is_local = self.is_local(&host) || (container.mode != Mode::Own && host == self.host);
+        let is_advertised = self.advertised.is_some_and(|it| it.eq_ignore_ascii_case(&host));
+        (is_local && !is_advertised).then_some(Claim::Running(id))
+    }
+
+    fn is_local(&self, host: &str) -> bool {
+        let Ok(address) = host.parse::<IpAddr>().map(|it| it.to_canonical()) else {
+            return self.is_local_name(host);
+        };
+        let is_reserved = match address {
+            // Docker's default pools are in 172.16.0.0/12.
+            IpAddr::V4(address) => {
+                address.is_link_local()
+                    || (self.networks.is_empty() && matches!(address.octets(), [172, 16..32, ..]))
+            }
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        is_reserved
+            || address.is_loopback()
+            || address.is_unspecified()
+            || self.networks.iter().any(|it| !it.spans_hosts() && it.contains(address))
+    }
+
+    /// The engine's DNS server resolves `CONTAINER`, `ALIAS`, and both followed by `.NETWORK`.
+    fn is_local_name(&self, host: &str) -> bool {
+        let Some((_, domain)) = host.split_once('.') else { return true };
+        LOCAL_DOMAINS.iter().any(|domain| host.ends_with(domain))
+            || self.containers.values().any(|it| {
+                it.name.eq_ignore_ascii_case(host)
+                    || it.networks.keys().any(|network| network.eq_ignore_ascii_case(domain))
+            })
+    }
+}
+
+/// Whether the endpoint of an engine names another machine.
+pub(super) fn is_remote(endpoint: &str) -> bool {
+    let topology =
+        Topology { networks: &[], containers: &BTreeMap::new(), host: "", advertised: None };
+    !endpoint.starts_with("unix:") && !topology.is_local(&host_and_port(endpoint).0)
+}
+
+/// The host is in lower case, without brackets or a final dot.
+fn host_and_port(address: &str) -> (String, Option<u16>) {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let authority = authority.rsplit('@').next().unwrap_or_default();
+    let with_port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+    let (host, port) = with_port.unwrap_or((authority, ""));
+    (host.trim_matches(['[', ']', '.']).to_ascii_lowercase(), port.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::docker::container::Port;
+
+    fn containers() -> BTreeMap<String, Container> {
+        let container = |networks: &[(&str, &str)]| Container {
+            runs: true,
+            networks: networks.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect(),
+            ..Container::default()
+        };
+        let ports = ["127.0.0.1", "::1", "172.17.0.1", "192.0.2.7", "0.0.0.0"].map(|ip| Port {
+            inside: 80,
+            outside: 8080,
+            ip: ip.to_owned(),
+        });
+        let web = container(&[
+            ("bridge", "172.17.0.2"),
+            ("six", "fd00::2"),
+            ("overlay", "10.0.1.2"),
+            ("lan", "192.0.2.50"),
+            ("closed", "10.0.2.2"),
+            ("weave", "10.32.0.2"),
+        ]);
+        BTreeMap::from([
+            ("web".to_owned(), Container { ports: ports.into(), ..web }),
+            ("vpn".to_owned(), container(&[("bridge", "172.17.0.3")])),
+            ("host".to_owned(), Container { mode: Mode::Host, ..container(&[("host", "")]) }),
+        ])
+    }
+
+    #[test]
+    fn every_kind_of_host_local_address_has_a_claim() {
+        let networks: Vec<Network> = serde_json::from_value(json!([
+            {"Name": "bridge", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "172.17.0.0/16"}]}},
+            {"Name": "six", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fd00::/64"}]}},
+            {"Name": "overlay", "Driver": "overlay", "IPAM": {"Config": null}},
+            {"Name": "lan", "Driver": "macvlan", "IPAM": {"Config": [{"Subnet": "192.0.2.0/24"}]}},
+            {"Name": "closed", "Driver": "macvlan", "Internal": true},
+            {"Name": "weave", "Driver": "weaveworks/net-plugin", "Scope": "swarm"},
+        ]))
+        .unwrap();
+        let (containers, advertised) = (&containers(), Some("edge-1"));
+        let topology = Topology { networks: &networks, containers, host: "10.9.9.9", advertised };
+        for (addresses, expected) in [
+            (
+                "http://172.17.0.2:80 172.17.0.2:53 [fd00::2]:80 10.0.2.2:80",
+                Some(Claim::Address("web")),
+            ),
+            ("h2c://172.17.0.3:80", Some(Claim::Address("vpn"))),
+            ("127.0.0.1:8080 http://[::1]:8080 172.17.0.1:8080", Some(Claim::Port("web", 8080))),
+            (
+                "http://LOCALHOST. http://a.localhost:1 http://u:p@127.0.0.9/a.b http://[::1] http://0.0.0.0:1 \
+                 http://[::ffff:127.0.0.1] http://[fe80::1]:1 http://[fd00::1] http://172.17.0.1:1 http://db:1 \
+                 http://db.six http://host.docker.internal:1 http://host.containers.internal",
+                Some(Claim::Running("web")),
+            ),
+            (
+                "10.0.1.2:80 192.0.2.50:80 10.32.0.2:80 192.0.2.7:8080 edge-1:8080 https://a.example",
+                None,
+            ),
+        ] {
+            for address in addresses.split(' ') {
+                assert_eq!(topology.claim("web", address), expected, "{address}");
+            }
+        }
+        assert_eq!(topology.claim("host", "10.9.9.9:80"), Some(Claim::Running("host")));
+    }
+
+    #[test]
+    fn networks_that_the_engine_does_not_list_are_local() {
+        let containers = &containers();
+        let topology = Topology { networks: &[], containers, host: "", advertised: None };
+        assert_eq!(topology.claim("web", "10.0.1.2:80"), Some(Claim::Address("web")));
+        assert_eq!(topology.claim("web", "172.17.0.1:8080"), Some(Claim::Port("web", 8080)));
+    }
+
+    #[test]
+    fn only_an_endpoint_on_another_machine_is_remote() {
+        assert!(["tcp://192.0.2.1:2376", "https://docker.example"].into_iter().all(is_remote));
+        let local = ["", "unix://a.b/c.sock", "tcp://socket-proxy:2375", "tcp://127.0.0.1:2375"];
+        assert!(!local.into_iter().any(is_remote));
+    }
+}

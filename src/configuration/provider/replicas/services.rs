@@ -1,0 +1,123 @@
+//! Decides which containers are replicas of one service, and lists their servers.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value as Json, json};
+
+use super::Merge;
+use super::members::{Definition, partition};
+use super::names::Groups;
+use super::replica::{Server, service_key};
+use super::route::Route;
+
+/// A service of one container, with the routers of that container which lead to it.
+pub(super) struct Exposed<'a> {
+    service: Definition<'a>,
+    pub(super) routers: Vec<(Definition<'a>, Route<'a>)>,
+}
+
+impl<'a> Exposed<'a> {
+    pub(super) fn new(service: Definition<'a>, provider: &str) -> Self {
+        let routers = service.routers().filter(|router| {
+            service_key(router.key, router.shape(), provider).as_deref() == Some(service.key)
+        });
+        Self { service, routers: routers.map(|it| (it, Route::of(it.shape()))).collect() }
+    }
+
+    pub(super) fn shares_route(&self, other: &Self) -> bool {
+        self.routers.iter().any(|(_, own)| other.routers.iter().any(|(_, it)| own.overlaps(it)))
+    }
+
+    fn has_explicit_rule(&self) -> bool {
+        self.routers.iter().any(|(router, _)| router.shape().get("defaultRule").is_none())
+    }
+
+    fn is_same_service(&self, other: &Self) -> bool {
+        let projects = [self, other].map(|it| it.service.replica.compose_project());
+        if self.shares_route(other) {
+            return true;
+        }
+        if self.service.host.name != other.service.host.name {
+            let [own, theirs] = projects;
+            return self.routers.is_empty() && other.routers.is_empty() && own == theirs;
+        }
+        // On one engine the name is enough, as in Traefik, unless the labels show two different sites.
+        let has_common_router = self
+            .routers
+            .iter()
+            .any(|(own, _)| other.routers.iter().any(|(theirs, _)| own.key == theirs.key));
+        let is_other_site = matches!(projects, [Some(own), Some(theirs)] if own != theirs)
+            && self.has_explicit_rule()
+            && other.has_explicit_rule();
+        !has_common_router && !is_other_site
+    }
+}
+
+/// Differs between services of one name that stay apart.
+pub(super) fn identity(service: Definition<'_>, provider: &str) -> String {
+    let first = Exposed::new(service, provider).routers.iter().map(|(_, it)| it.identity()).min();
+    first.unwrap_or_else(|| service.replica.compose_project().unwrap_or_default().to_owned())
+}
+
+impl<'a> Merge<'a> {
+    pub(super) fn name_services(&mut self) -> Groups<'a> {
+        let (members, provider) = (self.members, self.context.provider);
+        let mut named = Groups::new();
+        for (key, definitions) in members.of_kind("services") {
+            let groups =
+                partition(definitions, |it| Exposed::new(it, provider), Exposed::is_same_service);
+            named.extend(self.names.assign(key, groups, |it| identity(it, provider)));
+        }
+        named
+    }
+
+    /// Returns the groups without the containers whose guards their service lacks.
+    pub(super) fn add_services(&mut self, mut groups: Groups<'a>) -> Groups<'a> {
+        for (key, group) in &mut groups {
+            let shape = self.reconcile(key, group);
+            if self.differing.contains_key(key) {
+                let guards = self.guards(key, &shape);
+                group.retain(|it| guards.covers(&self.demanded(*it)));
+            }
+            self.add_service(key.clone(), shape, group);
+        }
+        groups
+    }
+
+    /// Adds a service with the servers of `group`. Those of lost hosts stay only if there are no others: a container may have
+    /// outlived its peer.
+    pub(super) fn add_service(&mut self, key: String, mut shape: Json, group: &[Definition<'a>]) {
+        let has_live = group.iter().any(|it| it.is_live() && !it.object.servers.is_empty());
+        let mut group: Vec<_> = group.iter().filter(|it| it.is_live() || !has_live).collect();
+        group.sort_by_key(|it| (it.host.name.as_str(), it.replica.name.as_str()));
+        let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
+        for server in group.into_iter().flat_map(|it| &it.object.servers) {
+            let peers = self.owners(server);
+            let mut options = server.options.as_object().cloned().unwrap_or_default();
+            if let Some(container) = &server.container {
+                options.insert("owner".to_owned(), json!({"peers": peers, "container": container}));
+            }
+            if seen.insert((server.address(), peers)) {
+                servers.push(Json::Object(options));
+            }
+        }
+        if let Some(balancer) = shape.get_mut("loadBalancer").and_then(Json::as_object_mut) {
+            balancer.shift_remove("servers");
+            if !servers.is_empty() {
+                balancer.insert("servers".to_owned(), servers.into());
+            }
+        }
+        self.objects.insert(key, shape);
+    }
+
+    /// Empty if every peer dials the server directly.
+    fn owners(&self, server: &'a Server) -> BTreeSet<&'a str> {
+        let Some(container) = &server.container else { return BTreeSet::new() };
+        let mut owners = self.members.owners(container, server.address());
+        let peers = self.context.peers;
+        if !peers.is_empty() && peers.iter().all(|peer| owners.contains(peer.as_str())) {
+            owners.clear();
+        }
+        owners
+    }
+}

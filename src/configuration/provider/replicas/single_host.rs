@@ -1,0 +1,127 @@
+//! The merged objects of one engine or swarm. A change merges only the containers that it can affect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+
+use super::replica::references;
+use super::route::Route;
+use super::{Conflicts, Context, Host, Replica, Replicas, merge};
+use crate::{Entries, entries_after};
+
+/// With longer chains of related containers, merging all is cheaper than finding them.
+const SEARCH_ROUNDS_MAX: usize = 8;
+
+#[derive(Default)]
+pub(crate) struct SingleHost {
+    provider: &'static str,
+    replicas: Replicas,
+    /// By container: hashes of its keys, references and routes. Containers without a common one do not affect each other.
+    links: BTreeMap<Arc<str>, Vec<u64>>,
+    hasher: RandomState,
+    /// The old and new versions of the containers that have changed since the last merge.
+    changed: Vec<Arc<Replica>>,
+    conflicts: Conflicts,
+    /// The result has conflicts or derived objects, which only a complete merge keeps up to date.
+    is_contested: bool,
+    merges: u64,
+}
+
+impl SingleHost {
+    pub(crate) fn new(provider: &'static str) -> Self {
+        Self { provider, ..Self::default() }
+    }
+
+    /// `None` removes a container.
+    pub(crate) fn put(&mut self, id: &str, replica: Option<Replica>) {
+        let known = self.replicas.get(id);
+        let sequence = known.map_or(self.merges, |known| known.sequence);
+        let replica = replica.map(|it| Arc::new(Replica { sequence, ..it }));
+        if known == replica.as_ref() {
+            return;
+        }
+        self.changed.extend(self.replicas.remove(id));
+        self.links.remove(id);
+        if let Some(replica) = replica {
+            let (id, links) = (Arc::<str>::from(id), self.links_of(&replica));
+            self.links.insert(id.clone(), links);
+            self.changed.push(replica.clone());
+            self.replicas.insert(id, replica);
+        }
+    }
+
+    /// Brings the entries of the previous call up to date.
+    pub(crate) fn write(&mut self, entries: &mut Entries, now_seconds: u64) {
+        let changed = std::mem::take(&mut self.changed);
+        if changed.is_empty() && !self.conflicts.has_expired_claim(now_seconds) {
+            return;
+        }
+        self.merges += 1;
+        if !self.is_contested
+            && let Some(affected) = self.affected_by(&changed)
+            && let (objects, _, false) = self.merge(&affected, now_seconds)
+        {
+            for key in changed.iter().chain(affected.values()).flat_map(|it| it.keys()) {
+                match objects.get(key).map(Vec::as_slice) {
+                    same if same == entries.get(key).map(|it| &**it) => {}
+                    Some(bytes) => drop(entries.insert(key.into(), bytes.into())),
+                    None => drop(entries.remove(key)),
+                }
+            }
+            return;
+        }
+        let (objects, conflicts, is_contested) = self.merge(&self.replicas, now_seconds);
+        conflicts.log_new(&self.conflicts);
+        (self.conflicts, self.is_contested) = (conflicts, is_contested);
+        *entries = entries_after(entries, objects);
+    }
+
+    /// Also returns whether the result is contested.
+    fn merge(
+        &self,
+        replicas: &Replicas,
+        now_seconds: u64,
+    ) -> (BTreeMap<String, Vec<u8>>, Conflicts, bool) {
+        let context = Context {
+            provider: self.provider,
+            peers: &BTreeSet::new(),
+            only_host: None,
+            previous: &self.conflicts,
+            now_seconds,
+        };
+        let (objects, conflicts) =
+            merge(&[Host { replicas: replicas.clone(), ..Host::default() }], context);
+        let defined: BTreeSet<&str> = replicas.values().flat_map(|it| it.keys()).collect();
+        let is_contested = conflicts != Conflicts::default()
+            || objects.keys().any(|key| !defined.contains(key.as_str()));
+        (objects, conflicts, is_contested)
+    }
+
+    fn affected_by(&self, changed: &[Arc<Replica>]) -> Option<Replicas> {
+        let mut reached: BTreeSet<u64> = changed.iter().flat_map(|it| self.links_of(it)).collect();
+        for _ in 0..SEARCH_ROUNDS_MAX {
+            let (before, mut affected) = (reached.len(), Replicas::new());
+            for ((id, replica), links) in self.replicas.iter().zip(self.links.values()) {
+                if links.iter().any(|link| reached.contains(link)) {
+                    reached.extend(links);
+                    affected.insert(id.clone(), replica.clone());
+                }
+            }
+            if reached.len() == before {
+                return Some(affected);
+            }
+        }
+        None
+    }
+
+    fn links_of(&self, replica: &Replica) -> Vec<u64> {
+        let mut links = Vec::new();
+        for (key, object) in &replica.objects {
+            let used = references(key, &object.shape, self.provider);
+            let rule = crate::retention::is_router(key).then(|| Route::of(&object.shape).rule);
+            let texts = used.iter().map(|(_, key)| key.as_str()).chain([key.as_str()]).chain(rule);
+            links.extend(texts.map(|text| self.hasher.hash_one(text)));
+        }
+        links
+    }
+}

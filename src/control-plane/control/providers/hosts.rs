@@ -1,0 +1,116 @@
+//! The Docker engines of a cluster.
+//!
+//! ```text
+//! each peer's provider -> .docker-PEER (inventory) -> the leader's merger -> docker, docker-PEER, and its state in .docker
+//! ```
+//!
+//! The result is an ordinary document, so all peers have the same, and the compiler knows nothing about hosts.
+
+mod legacy;
+mod merger;
+mod publisher;
+mod state;
+
+use std::sync::Arc;
+
+use pontoon_cluster::{Document, Documents};
+use pontoon_config::entry_key::entry_key;
+use pontoon_provider::docker::RunsOn;
+use pontoon_provider::replicas::inventory::{Engine, container_ids};
+use pontoon_service::{Owner, server_name};
+use serde::Deserialize as _;
+
+pub(crate) use legacy::with_owned_entries;
+pub use legacy::withheld_services;
+pub use merger::Merger;
+pub(crate) use publisher::publish;
+pub use state::State;
+
+pub const PROVIDER: &str = "docker";
+/// The feature level from which on peers publish inventories.
+const LEVEL: u32 = 5;
+/// Followed by the name of a peer.
+const INVENTORY_PREFIX: &str = ".docker-";
+
+/// The containers of one peer.
+#[derive(Clone)]
+struct Inventory {
+    peer: String,
+    engine: Engine,
+    document: Arc<Document>,
+}
+
+impl Inventory {
+    fn all(documents: &Documents) -> Vec<Self> {
+        let inventory = |(name, document): (&String, &Arc<Document>)| {
+            let peer = name.strip_prefix(INVENTORY_PREFIX)?.to_owned();
+            Some(Self { peer, engine: Engine::stored(document)?, document: document.clone() })
+        };
+        documents.documents.iter().filter_map(inventory).collect()
+    }
+
+    fn is_each_peer(&self) -> bool {
+        self.engine.runs_on == RunsOn::EachPeer
+    }
+
+    fn is_empty(&self) -> bool {
+        container_ids(&self.document).next().is_none()
+    }
+
+    /// Container IDs are random, so a common one shows a common engine, however each peer connects to it.
+    fn overlaps(&self, other: &Self) -> bool {
+        container_ids(&self.document).any(|id| other.document.entries.contains_key(id))
+    }
+
+    fn contradicts(&self, other: &Self) -> bool {
+        !(self.overlaps(other) || (self.is_empty() && other.is_empty()))
+    }
+}
+
+impl State {
+    /// The peers with `runsOn: leader` whose containers are ignored, because they see another engine than [`Self::source`].
+    pub fn ignored_peers(&self, documents: &Documents) -> Vec<String> {
+        let all = Inventory::all(documents);
+        let Some(source) = self.source_in(&all) else { return Vec::new() };
+        let ignored = all.iter().filter(|it| {
+            !it.is_each_peer() && !self.sharing.contains_key(&it.peer) && it.contradicts(source)
+        });
+        ignored.map(|it| it.peer.clone()).collect()
+    }
+
+    /// For `NAME@docker-PEER` of a kind such as `http/routers`: the merged object that it is part of.
+    pub fn merged_name(&self, kind: &str, qualified: &str) -> Option<String> {
+        let (name, provider) = qualified.rsplit_once('@')?;
+        let peer = peer_of(provider).filter(|peer| self.each_peer.contains(*peer))?;
+        let derived =
+            self.conflicts.renamed.get(&entry_key(kind, name)).and_then(|it| it.get(peer));
+        Some(format!("{}@{PROVIDER}", derived.map_or(name, String::as_str)))
+    }
+
+    /// The names that a server of `NAME@docker-PEER` and its service have after the merge.
+    pub(crate) fn merged_server(
+        &self,
+        documents: &Documents,
+        service: &str,
+        server: &str,
+    ) -> Option<(String, String)> {
+        let (name, provider) = service.rsplit_once('@')?;
+        ["http/services", "tcp/services", "udp/services"].into_iter().find_map(|kind| {
+            let merged = self.merged_name(kind, service)?;
+            let entry =
+                documents.documents.get(provider)?.entries.get(entry_key(kind, name).as_str())?;
+            // The bare address would also mean the replicas of other hosts.
+            legacy::servers(Some(entry)).iter().find_map(|options| {
+                let address = legacy::address(options)?;
+                let owner = options.get("owner").and_then(|it| Owner::deserialize(it).ok());
+                let full = server_name(address, owner.as_ref());
+                (server == address || server == full).then(|| (merged.clone(), full))
+            })
+        })
+    }
+}
+
+/// `PEER` in `docker-PEER`.
+fn peer_of(document: &str) -> Option<&str> {
+    document.strip_prefix(PROVIDER)?.strip_prefix('-')
+}

@@ -1,0 +1,215 @@
+"""Peers that each have a mock of a Docker engine. The drill `three-docker-hosts` has real ones."""
+
+import contextlib
+import itertools
+import json
+import os
+import socket
+import threading
+import unittest
+from unittest import mock
+
+import harness
+from case import Case
+from server import Fault, Mock
+from sources import WEB_PORT, Docker
+
+TCP_PORT, UDP_PORT = 7381, 7382
+GUARD = {"http.routers.web.middlewares": "guard", "http.middlewares.guard.ipallowlist.sourcerange": "192.0.2.0/24"}
+STREAMS = {
+    "tcp.routers.web.rule": "HostSNI(`*`)",
+    "tcp.routers.web.entrypoints": "tcp",
+    "udp.routers.web.entrypoints": "udp",
+}
+CLOCK = itertools.count(1)
+
+
+class App(Mock):
+    """Responds with its name, over HTTP and UDP."""
+
+    def __init__(self, name):
+        self.name, self.udp = name, socket.socket(type=socket.SOCK_DGRAM)
+        self.udp.bind(("127.0.0.1", 0))
+        super().__init__()
+        threading.Thread(target=self.reply, daemon=True).start()
+
+    def reply(self):
+        while True:
+            self.udp.sendto(self.name.encode(), self.udp.recvfrom(100)[1])
+
+    def handle(self, request, connection):
+        connection.respond(200, {"name": self.name}, "Connection: close\r\n")
+
+
+class Engine(Docker):
+    """Its sites are the IDs of its containers."""
+
+    def __init__(self):
+        self.containers = {}
+        super().__init__()
+        self.set_sites()
+
+    def run(self, name, site, labels=None, network="bridge"):
+        app = App(name)
+        labels = {"http.routers.web.rule": f"Host(`{site}`)", "http.routers.web.entrypoints": "web", **(labels or {})}
+        for protocol in {key.split(".")[0] for key in labels}:
+            port = app.udp.getsockname()[1] if protocol == "udp" else app.port
+            labels[f"{protocol}.services.web.loadbalancer.server.port"] = str(port)
+        self.containers[name] = {
+            "Id": name,
+            "Created": next(CLOCK),
+            "State": "running",
+            "Labels": {f"traefik.{key}": value for key, value in labels.items()},
+            "HostConfig": {"NetworkMode": "default"},
+            "NetworkSettings": {"Networks": {network: {"IPAddress": "127.0.0.1"}}},
+        }
+        self.set_sites(*self.containers)
+        return app
+
+    def remove(self, name):
+        del self.containers[name]
+        self.set_sites(*self.containers)
+
+    def resources(self):
+        listed = list(self.containers.values())
+        found = {"/containers/json": listed, "/networks": [{"Name": it, "Driver": it} for it in ["bridge", "overlay"]]}
+        for it in listed:
+            inspected = {"Name": it["Id"], "Created": "", "State": {"Status": "running"}, "Config": it}
+            found[f"/containers/{it['Id']}/json"] = it | inspected
+        return found
+
+
+class Hosts(Case):
+    def prepare(self, runs_on, routes=None, **providers):
+        engines = [Engine() for _ in range(3)]
+        if routes:
+            (self.root / "routes.yml").write_text(json.dumps({"http": {"routers": routes}}))
+            providers["file"] = {"filename": str(self.root / "routes.yml")}
+        for number, engine in enumerate(engines, 1):
+            ports = {"web": WEB_PORT, "tcp": TCP_PORT, "udp": f"{UDP_PORT}/udp"}
+            entry_points = {name: {"address": f"{self.network}.{number}:{port}"} for name, port in ports.items()}
+            self.add_peer(
+                providers={"docker": {"endpoint": engine.url, "runsOn": runs_on}, **providers},
+                entryPoints={**entry_points, "traefik": {"address": "127.0.0.1:0"}},
+            )
+        return engines
+
+    def visit(self, peer, site):
+        """The name of the container, or else the status. The sites `tcp` and `udp` are those entry points."""
+        address = f"{self.network}.{self.peers.index(peer) + 1}"
+        if site not in ("tcp", "udp"):
+            response = harness.call(peer.web, "GET", "/", None, {"Host": site})
+            return response.json["name"] if response.status == 200 else response.status
+        kind, port = (socket.SOCK_DGRAM, UDP_PORT) if site == "udp" else (socket.SOCK_STREAM, TCP_PORT)
+        with socket.socket(type=kind) as client, contextlib.suppress(OSError):
+            client.settimeout(2)
+            client.connect((address, port))
+            client.send(b"GET / HTTP/1.1\r\nHost: none\r\n\r\n")
+            return client.recv(1000).decode().split(" ")[-1].strip('"}')
+        return ""
+
+    def serves(self, site, *responses, at=None):
+        def sample(peer):
+            seen = set()
+            # Each core balances by itself, so a round can take more visits than there are servers.
+            for count in range(1, 30):
+                seen.add(self.visit(peer, site))
+                if not seen <= set(responses) or (len(seen) == len(responses) and count >= 2 * len(responses)):
+                    break
+            return seen
+
+        for peer in at or self.running():
+            self.until(lambda peer=peer: sample(peer), set(responses))
+
+
+class EachPeer(Hosts):
+    def test_replicas_are_one_service_that_outlives_a_host_and_its_labels(self):
+        references = {"all": "web@docker", "one": "web@docker-edge-1"}
+        routes = {name: {"rule": f"Host(`{name}`)", "service": service} for name, service in references.items()}
+        engines = self.prepare("eachPeer", routes, deletionGracePeriod="1s")
+        for engine, name in zip(engines, "abc"):
+            engine.run(name, "shop", STREAMS)
+        self.start()
+        for site in ["all", "shop", "tcp", "udp"]:
+            self.serves(site, *"abc")
+        self.serves("one", "b")
+        engines[2].run("unrelated", "blog")
+        self.serves("blog", "unrelated")
+        self.serves("all", *"abc")
+        engines[0].run("guarded", "shop", GUARD)
+        self.serves("shop", 403)
+        self.peers[0].kill()
+        for site in ["shop", "all", "tcp", "udp"]:
+            self.serves(site, *"bc")
+
+    def test_the_owner_checks_its_engine_without_a_quorum(self):
+        engine, *_ = self.prepare("eachPeer")
+        engine.run("a", "shop", STREAMS)
+        self.start()
+        for site in ["shop", "tcp", "udp"]:
+            self.serves(site, "a")
+        for peer in self.peers[1:]:
+            peer.kill()
+        engine.set_fault(Fault.UNREACHABLE)
+        self.stays(lambda: self.visit(self.peers[0], "shop"), "a", 1.5)
+        # Its server still listens, like another container at the same address.
+        engine.remove("a")
+        engine.set_fault(Fault.NONE)
+        self.until(lambda: self.visit(self.peers[0], "shop") in (502, 503))
+        self.assertEqual([self.visit(self.peers[0], site) for site in ["tcp", "udp"]], ["", ""])
+
+
+class Leader(Hosts):
+    def test_an_election_does_not_change_the_engine(self):
+        engines = self.prepare("leader")
+        self.start()
+        first = self.leader()
+        engines[first].run("a", "shop")
+        engines[first].run("shared", "overlay", network="overlay")
+        self.serves("shop", "a")
+        self.serves("overlay", "shared")
+        for number in {0, 1, 2} - {first}:
+            engines[number].run(f"other{number}", "private")
+        self.until(lambda: "eachPeer" in self.problems("different Docker engines").get("docker", ""))
+        self.peers[first].kill()
+        second = self.peers[self.leader()]
+        self.stays(lambda: [self.visit(second, site) for site in ["overlay", "private"]], ["shared", 404], 2)
+        self.assertIn(self.visit(second, "shop"), (502, 503), "only its owner dials a bridge address")
+
+        for peer in self.peers:
+            peer.kill()
+            startup = peer.home / "pontoon.yml"
+            startup.write_text(startup.read_text().replace('"leader"', '"eachPeer"'))
+        for name in ["a", "shared"]:
+            engines[first].remove(name)
+        self.start()
+        self.serves("private", *(f"other{number}" for number in {0, 1, 2} - {first}))
+        self.serves("shop", 404)
+        self.until(self.problems, {})
+
+
+class Mixed(Hosts):
+    def test_the_previous_release_serves_on_without_new_host_local_addresses(self):
+        engines = self.prepare("eachPeer")
+        *new, old = self.peers
+        engines[0].run("a", "shop")
+        engines[0].run("shared", "overlay", network="overlay")
+        engines[0].run("b", "replicated")
+        engines[2].run("c", "replicated")
+        with mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+            self.start(old)
+        self.start(*new)
+        self.serves("overlay", "shared")
+        self.serves("shop", "a", at=new)
+        self.serves("shop", 404, at=[old])
+        self.serves("replicated", "c", at=[old])
+        self.until(lambda: "docker" in self.problems("previous release"))
+        old.kill()
+        self.start(old)
+        self.serves("shop", "a")
+        self.serves("replicated", "b", "c")
+        self.until(self.problems, {})
+
+
+if __name__ == "__main__":
+    unittest.main()
