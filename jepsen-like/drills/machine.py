@@ -35,7 +35,7 @@ def link_of(address: str) -> str:
 
 class Machine:
     def __init__(self, number: int) -> None:
-        self.name = f"edge-{number}"
+        self.name, self._number = f"edge-{number}", number
         self.public, self.private = f"{PUBLIC}.{number}", f"{PRIVATE}.{number}"
         self.environment = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "NO_COLOR": "1"}
         layers = WORK / self.name
@@ -136,6 +136,22 @@ class Machine:
         yield
         for address in addresses:
             self.prepare(f"ip neighbor delete {address} dev {link_of(address)}")
+        say(f"{self.name} is connected again")
+
+    @contextmanager
+    def unplugged(self, link: str) -> Iterator[None]:
+        say(f"the {link} link of {self.name} loses its carrier")
+        shell(f"ip link set {link}{self._number} down")
+        yield
+        shell(f"ip link set {link}{self._number} up")
+        say(f"{self.name} is connected again")
+
+    @contextmanager
+    def out_of_vlan(self, link: str) -> Iterator[None]:
+        say(f"the {link} link of {self.name} has a carrier, but leads nowhere")
+        shell(f"ip link set {link}{self._number} nomaster")
+        yield
+        shell(f"ip link set {link}{self._number} master {link}")
         say(f"{self.name} is connected again")
 
     @contextmanager

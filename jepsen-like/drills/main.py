@@ -77,7 +77,8 @@ def select(options: argparse.Namespace, drills: dict[str, registry.Drill]) -> li
 def describe(outcome: sandbox.Outcome) -> str:
     drills = f"{outcome.drills} drills, " if outcome.drills else ""
     handover = f", edit served after {outcome.handover_seconds:.1f} s" if outcome.handover_seconds else ""
-    return f"{drills}{sum(outcome.complaints.values())} of {outcome.visits} visits failed{handover}"
+    recovery = "".join(f", served through {path} after {it:.1f} s" for path, it in outcome.recovery_seconds.items())
+    return f"{drills}{sum(outcome.complaints.values())} of {outcome.visits} visits failed{handover}{recovery}"
 
 
 def run(job: Job, options: argparse.Namespace, logs: Path) -> bool:

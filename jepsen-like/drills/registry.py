@@ -7,7 +7,7 @@ import pkgutil
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from . import scenarios, setups
+from . import scenarios, setups, steering
 from .host import Host
 from .world import World
 
@@ -27,7 +27,7 @@ class Drill:
 
     @property
     def needs_previous(self) -> bool:
-        return self.setup is setups.previous_release
+        return self.setup in (setups.previous_release, steering.previous_on_segment)
 
 
 _DRILLS: dict[str, Drill] = {}

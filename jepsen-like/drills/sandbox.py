@@ -40,6 +40,7 @@ class Outcome:
     visits: int = 0
     handover_seconds: float = 0
     drills: int = 0
+    recovery_seconds: dict[str, float] = field(default_factory=dict)
 
 
 def run(job: Job, directory: Path) -> Outcome:
@@ -107,6 +108,7 @@ def main(job: Job) -> None:
             say(f"{host.name}: /ready: {host.get('/ready').body}\n{status}{host.problems()}")
     outcome.complaints, outcome.visits = dict(world.visitors.complaints()), world.visitors.visits
     outcome.handover_seconds = world.handover_seconds
+    outcome.recovery_seconds = world.recovery_seconds
     Path("outcome.json").write_text(json.dumps(asdict(outcome)))
     # The kernel ends the other processes. An orderly exit would race with the threads that still use them.
     os._exit(0)

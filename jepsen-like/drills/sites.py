@@ -45,6 +45,7 @@ class Site:
     version: int = 1
     # What visitors may get: two contents while an edit spreads, and anything before the site is announced.
     accepted: frozenset[str] = frozenset()
+    health_check: Document | None = None
 
     @property
     def content(self) -> str:
@@ -64,6 +65,8 @@ def document(sites: Iterable[Site]) -> Document:
         routers[site.name].update(entry)
         middlewares.update(chain)
         services[site.name] = {"loadBalancer": {"servers": [{"url": f"http://{UPSTREAM}"}]}}
+        if site.health_check:
+            services[site.name]["loadBalancer"]["healthCheck"] = site.health_check
     return {"http": {"routers": routers, "middlewares": middlewares, "services": services}} if routers else {}
 
 

@@ -55,7 +55,7 @@ class Visitors:
             if rejection := self.tolerated.get((host, site.name)):
                 accepted |= {rejection}
             seen = self.visit(host, site)
-            if host.process is process and site.accepted:
+            if host.process is process and host.is_visited and site.accepted:
                 self.visits += 1
                 if seen not in accepted | site.accepted:
                     self._complain(f"{host.name} serves {site.name}.test with {seen!r}, not {' or '.join(accepted)}")

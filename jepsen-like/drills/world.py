@@ -35,6 +35,8 @@ class World:
         self.is_cluster = binary != TRAEFIK
         # The longest time that an edit took while one machine had lost its source.
         self.handover_seconds = 0.0
+        # The time from a fault until visitors were served again, by the way in which they find a machine.
+        self.recovery_seconds: dict[str, float] = {}
         self.authority.validate_at(self.hosts[0].public)
         for host in self.machines:
             self.visitors.follow(host)
