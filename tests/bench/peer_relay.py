@@ -89,12 +89,12 @@ def measure(lab: Lab, seconds: int) -> None:
     for path in ["/pooled", "/new"]:
         added = (latency("a", path) - latency("c", path)) / ROUND_TRIP_SECONDS
         print(f"added round trips on a {path[1:]} connection: {added:.2f}")
-    term = status(ADDRESSES["a"])["term"]
+    term = status(ADDRESSES["a"], timeout=60)["term"]
     for name, path in [("100 B", "/b/100"), ("100 kB", "/b/100000"), ("100 B, new connections", "/churn")]:
         rounds = [[cpu_per_request(lab, peers, path, seconds) for peers in ["b", "ab"]] for _ in range(ROUNDS)]
         direct, relayed = map(statistics.median, zip(*rounds, strict=True))
         print(f"{name}: direct {direct:.1f} us, relayed {relayed:.1f} us, ratio {relayed / direct:.2f}")
-    elections = max(status(address)["term"] for address in ADDRESSES.values()) - term
+    elections = max(status(address, timeout=60)["term"] for address in ADDRESSES.values()) - term
     print(f"elections: {elections}")
     sys.exit(elections > 0)
 

@@ -250,13 +250,13 @@ impl Relay {
         if before.via().map(Arc::as_ptr) != verdict.via().map(Arc::as_ptr) {
             match verdict {
                 Verdict::Via(peer) => {
-                    warn!(service = key, peer = %peer.name(), "no server is reachable: relaying through a peer")
+                    warn!(service = key, peer = %peer.name(), "no server is reachable: relaying through a peer");
                 }
                 Verdict::Direct => {
-                    info!(service = key, "relaying has ended: connections are direct again")
+                    info!(service = key, "relaying has ended: connections are direct again");
                 }
                 Verdict::Unreachable => {
-                    warn!(service = key, "relaying has ended: no peer reaches a server")
+                    warn!(service = key, "relaying has ended: no peer reaches a server");
                 }
             }
             if let Some(service) = plan.get(key) {

@@ -206,7 +206,7 @@ impl Link {
                     self.retire_connections();
                 }
                 Ok(Err(Error::Io(error))) if descriptors::is_local(&error) => {
-                    self.silent_ticks.store(0, Relaxed)
+                    self.silent_ticks.store(0, Relaxed);
                 }
                 Ok(Err(error)) => {
                     if error.is_response() {
@@ -244,7 +244,7 @@ impl Link {
             sleep(TICK).await;
             match self.silent_ticks.fetch_add(1, Relaxed) {
                 LOST_TICKS if self.peer.has_sent_within(RECENT_DATA) => {
-                    self.silent_ticks.store(LOST_TICKS / 2, Relaxed)
+                    self.silent_ticks.store(LOST_TICKS / 2, Relaxed);
                 }
                 LOST_TICKS => {
                     self.mark_lost(&Error::Silent);

@@ -126,7 +126,7 @@ impl Stream {
     pub(super) fn hold(&mut self, permit: Permit) {
         match self {
             Self::Plain(_, claim) | Self::Unix(_, claim) | Self::Relayed(_, claim) => {
-                claim.permit = permit
+                claim.permit = permit;
             }
             Self::Tls(stream) => stream.get_mut().0.stream.hold(permit),
             Self::Limited(limited) => limited.stream.hold(permit),

@@ -309,7 +309,7 @@ impl Server {
         let is_pooled_only = matches!(over, ConnectionChoice::Ready);
         outgoing.interruption = None;
         let mut result = self.forward(outgoing, over).await;
-        // Only now, because connecting may have found a detour.
+        // Connecting may have found a detour.
         if let Some(via) = self.via() {
             outgoing.request.exchange().record().via = Some(via);
         }
@@ -338,7 +338,7 @@ impl Server {
     pub(super) fn record_attempt(&self, record: &mut Record, at: Instant) {
         record.server_url = Some(core_local::name(&self.url));
         record.server_address = Some(core_local::name(&self.address));
-        record.via = None;
+        record.via = self.via();
         record.asked = Some(at);
     }
 

@@ -102,7 +102,7 @@ impl Peer {
     pub fn has_sent_within(&self, time: Duration) -> bool {
         let mut has_sent = false;
         self.each_socket(|_, info| {
-            has_sent |= Duration::from_millis(info.tcpi_last_data_recv.into()) < time
+            has_sent |= Duration::from_millis(info.tcpi_last_data_recv.into()) < time;
         });
         has_sent
     }
