@@ -104,6 +104,8 @@ async fn one_peer_can_hold_the_feature_level() {
     peers.put_service(0).await;
     let status = text(&peers.cli(1, &["cluster", "status"]).await);
     assert!(status.contains("feature level 4, held at 4 by edge-2"), "{status}");
+    let refused = peers.call(0, "PUT", "/api/sets/shop").await;
+    assert!(refused.text().contains("sets need feature level 5"), "{}", refused.text());
 
     peers.kill(&[1]).await;
     fs::write(&path, startup).unwrap();
