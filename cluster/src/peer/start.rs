@@ -273,7 +273,7 @@ async fn run_on_system(
         host: Arc::new(System),
         backend: Arc::new(disk),
         incoming,
-        dialer: Arc::new(tls),
+        dialer: Arc::new(tls.clone()),
     };
     let opened = Opened {
         identity,
@@ -287,6 +287,7 @@ async fn run_on_system(
     };
     let mut inner = run(options, platform, opened).await?;
     inner.relay_port = relay_port;
+    inner.succession.tls = Some(tls);
     *inner.acceptor.lock() = Some(acceptor);
     *inner.listener.lock() = Some(duplicate);
     Ok(inner)
@@ -307,8 +308,7 @@ fn timing(options: &Options) -> Timing {
 
 async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
     let Platform { host, backend, dialer, incoming } = platform;
-    let Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop, .. } =
-        opened;
+    let Opened { identity, keyring, counters, refusals, join_endpoint, stop, .. } = opened;
     let timing = Arc::new(timing(&options));
     let config = Arc::new(config(&options, &timing)?);
     let storage = Storage { backend, host, counters };
@@ -326,7 +326,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         restarts: Arc::clone(&restarts),
         host: Arc::clone(&host),
     };
-    if read_only {
+    if opened.read_only {
         log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;
     }
     let clock = RaftClock::new(Arc::clone(&timing), Arc::clone(&host));
@@ -362,17 +362,16 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
         handle.spawn(stop.clone().run_until_cancelled_owned(task));
     }
-    let (listener, succession, runtime, acceptor) = Default::default();
     Ok(Inner {
-        listener,
-        succession,
+        listener: Mutex::default(),
+        succession: Succession::default(),
         core,
         backend,
         keyring,
         join_endpoint,
         relay_port: None,
-        runtime,
-        acceptor,
+        runtime: Mutex::default(),
+        acceptor: Mutex::default(),
         handle,
         stop,
     })

@@ -39,6 +39,8 @@ def listens(host: Host, protocol: str, port: int) -> bool:
 
 def connect(world: World, owner: Host) -> streams.Clients:
     streams.start_upstreams()
+    # For a debug build on a busy machine.
+    reload(world, "upgrade", startTimeout="80s")
     reload(world, "entryPoints", websecure={**SECURE, "http3": {}}, **streams.ENTRY_POINTS)
     # Otherwise it would end the gRPC stream after a minute, as in Traefik.
     reload(world, "entryPoints", web={"address": ":80", "transport": {"respondingTimeouts": {"readTimeout": "0s"}}})

@@ -23,6 +23,7 @@ use pontoon_http::{Response, plain_text};
 use pontoon_presence::{Presence, Service};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info};
 
 pub(crate) use self::incoming::{Inherited, Predecessor, report_failure, start_steering};
@@ -67,6 +68,7 @@ pub(super) struct Handover {
     requests: mpsc::Receiver<oneshot::Sender<Response>>,
     /// Keeps the peer port open while no process runs Raft.
     peer_listener: Option<OwnedFd>,
+    interim_relay: Option<AbortOnDropHandle<()>>,
     has_failed: bool,
 }
 
@@ -78,7 +80,15 @@ impl Handover {
     ) -> Self {
         let executable =
             predecessor.as_ref().map_or_else(process::installed_path, |it| it.executable.clone());
-        Self { role, executable, predecessor, requests, peer_listener: None, has_failed: false }
+        Self {
+            role,
+            executable,
+            predecessor,
+            requests,
+            peer_listener: None,
+            interim_relay: None,
+            has_failed: false,
+        }
     }
 
     /// Handles reloads and upgrades, one at a time, until another process serves. Cancelling it kills a process that is starting.

@@ -15,7 +15,7 @@ use pontoon_startup::Origin;
 use tokio::runtime::Handle;
 use tokio::time::{error::Elapsed, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Handover;
 use super::process::Process;
@@ -64,7 +64,9 @@ impl Handover {
         let (release, mirror) = match self.start(&mut channel, running, attempt).await {
             Ok(started) => started,
             Err(error) => {
-                return Err(match process.kill().await {
+                let status = process.kill().await;
+                self.keep_relaying(running);
+                return Err(match status {
                     _ if error.is::<Elapsed>() => anyhow!(
                         "it was not ready within {} s (`upgrade.startTimeout`)",
                         attempt.limit.as_secs()
@@ -101,6 +103,7 @@ impl Handover {
         timeout(limit, channel.expect(&Message::Prepared)).await??;
 
         replica.release().await;
+        self.keep_relaying(running);
         let state = if replica.cluster().is_some() { Vec::new() } else { replica.export() };
         // It outlives the control plane's tasks, whose last writes it forwards.
         let mirror =
@@ -112,6 +115,20 @@ impl Handover {
         channel.send(&Message::Proceed).await?;
         timeout(limit, channel.expect(&Message::Serving)).await??;
         Ok((release, mirror))
+    }
+
+    /// Accepts the relayed connections of other peers, if Raft has stopped.
+    fn keep_relaying(&mut self, running: &Running<'_>) {
+        let replica = running.components.base.plane.store.replica();
+        if replica.is_released()
+            && self.interim_relay.as_ref().is_none_or(AbortOnDropHandle::is_finished)
+            && let Some((cluster, listener)) = replica.cluster().zip(self.peer_listener.as_ref())
+        {
+            match listener.try_clone().and_then(|it| cluster.relay_until_succeeded(it)) {
+                Ok(task) => self.interim_relay = Some(task),
+                Err(error) => warn!(%error, "relayed connections wait for the next process"),
+            }
+        }
     }
 
     async fn offer(
@@ -170,7 +187,7 @@ impl Handover {
         };
         drop(timeout(limit, exchange).await);
         self.role.tasks.end(CONTROL_GRACE).await;
-        (self.role.steering, self.peer_listener) = (None, None);
+        (self.role.steering, self.peer_listener, self.interim_relay) = (None, None, None);
         registry::release_retained();
         registry::close_unclaimed();
     }

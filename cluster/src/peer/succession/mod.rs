@@ -6,6 +6,7 @@
 //! its own predecessor from its mirror.
 
 mod client;
+mod interim;
 mod messages;
 mod mirror;
 mod server;
@@ -36,6 +37,7 @@ use crate::protocol::snapshot_data::SnapshotData;
 use crate::protocol::status::Status;
 use crate::protocol::types::log_id;
 use crate::storage::state_machine;
+use crate::transport::tls::Tls;
 
 /// How long a release waits for tasks and calls that are in progress.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,6 +58,8 @@ pub(crate) struct Succession {
     /// Closed once calls go to the successor.
     local_calls: TaskTracker,
     queue: client::Queue,
+    /// Of the peer port, unless the network is simulated.
+    pub(super) tls: Option<Tls>,
     /// As of the release, without the members that were removed since.
     pub(super) last_status: Mutex<Option<Status>>,
     /// Why the mirror may be out of date.
