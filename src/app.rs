@@ -160,7 +160,9 @@ async fn serve(
         features: &features,
     };
     let plane = Box::pin(control_plane::start(inputs, &store, readiness, &tasks)).await?;
-    source.iter().for_each(|source| source.watch(&plane, &tasks));
+    if let Some(source) = &source {
+        source.watch(&plane, &tasks);
+    }
     let base = Base { startup: applied, plane, features, observers, log, tasks: tasks.clone() };
     let mut components = Components::new(base)?;
     let ports = start_serving(&mut components, entry_points, shown, cores, predecessor.as_mut());

@@ -153,8 +153,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         streams::compile(&sources, settings, &tls, &memory.streams)
     };
     let mut touched = dirty;
-    touched.extend(made);
-    touched.extend(built.note_users(&routers));
+    touched.extend(made.into_iter().chain(built.note_users(&routers)));
     touched.extend(built.sweep(&touched, &routers.all));
     let input = report::Input {
         sources: &sources,

@@ -83,8 +83,11 @@ mod tests {
         let all = all();
         assert!(all.len() > 400, "{}", all.len());
         for Flag { path, is_switch, .. } in all.iter().skip(1) {
-            let values: &[&str] =
-                if *is_switch { &[""] } else { &["=1", "=keep", "=minimal", "=leader", "=open"] };
+            let values: &[&str] = if *is_switch {
+                &[""]
+            } else {
+                &["=1", "=keep", "=minimal", "=leader", "=open", "=json"]
+            };
             let is_taken = |value: &&str| {
                 let given = flags(&[format!("--{path}{value}")]).unwrap().handmade();
                 document::<Startup>(&given, Root::Strict).is_ok()

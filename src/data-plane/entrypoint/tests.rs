@@ -288,10 +288,16 @@ async fn a_taken_port_is_an_error_that_names_it() {
 fn zero_stands_for_the_default() {
     let http = options::Http { max_header_bytes: 0, ..options::Http::default() };
     let http2 = options::Http2 { max_concurrent_streams: 0, ..options::Http2::default() };
-    let options = Options { http, http2, ..Options::default() };
+    let options = Options {
+        http,
+        http2,
+        http3: Some(options::Http3 { advertised_port: 0 }),
+        ..Options::default()
+    };
+    let entry = Entry::new("web", &options, &Shared::new(plan::Handle::default())).unwrap();
     // Go takes a bit more than it is told.
-    assert_eq!(h1_settings(&options).head_bytes_max, 1_048_576 + 4096);
-    assert_eq!(h2_settings(&options).head_bytes_max, 1_048_576 + 320);
-    assert_eq!(h3_settings(&options).head_bytes_max, 1_048_576);
-    assert_eq!(h2_settings(&options).streams_max, 250);
+    assert_eq!(entry.h1.head_bytes_max, 1_048_576 + 4096);
+    assert_eq!(entry.h2.head_bytes_max, 1_048_576 + 320);
+    assert_eq!(entry.h3.as_ref().unwrap().head_bytes_max, 1_048_576);
+    assert_eq!(entry.h2.streams_max, 250);
 }

@@ -64,7 +64,7 @@ impl AccessLog {
         let sent = options.otlp.as_ref().and_then(|otlp| {
             records("accessLog.otlp", otlp, connect)
                 .map_err(|problem| {
-                    errors.push(format!("accessLog.otlp: cannot be used: {problem}"))
+                    errors.push(format!("accessLog.otlp: cannot be used: {problem}"));
                 })
                 .ok()
         });

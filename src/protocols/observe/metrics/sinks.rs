@@ -64,7 +64,7 @@ impl Sinks {
             match Influx::new(options, connect) {
                 Ok(sink) => sinks.changes(sink, wanted, options.push_interval),
                 Err(problem) => {
-                    sinks.errors.push(format!("metrics.influxDB2: cannot be used: {problem}"))
+                    sinks.errors.push(format!("metrics.influxDB2: cannot be used: {problem}"));
                 }
             }
         }
@@ -90,7 +90,7 @@ impl Sinks {
                     sinks.push(sink, reading, options.push_interval);
                 }
                 Err(problem) => {
-                    sinks.errors.push(format!("metrics.otlp: cannot be used: {problem}"))
+                    sinks.errors.push(format!("metrics.otlp: cannot be used: {problem}"));
                 }
             }
         }
