@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::fitness::drain::is_drained;
 use crate::floating::election::{Sent, Vote};
+use crate::floating::pacing::Pacing;
 use crate::peers::{Report, SILENCE_MAX};
 use crate::{Shared, State};
 
@@ -44,8 +45,9 @@ impl Heartbeats {
         let shared = self.shared.clone();
         TOPIC.serve(&self.cluster, move |peer, report| respond(&shared, peer, report));
         let interval = self.choose_interval();
+        let mut pacing = Pacing::default();
         loop {
-            self.send(&tasks);
+            self.send(&tasks, &mut pacing);
             sleep(INTERVAL_MIN).await;
             let _elapsed =
                 timeout(interval.saturating_sub(INTERVAL_MIN), self.shared.beat.notified()).await;
@@ -64,7 +66,7 @@ impl Heartbeats {
         }
     }
 
-    fn send(&self, tasks: &Group) {
+    fn send(&self, tasks: &Group, pacing: &mut Pacing) {
         let (status, ready) = (self.cluster.status(), (self.is_ready)());
         let ready = self.shared.readiness.lock().resolve(ready, Instant::now());
         let voters = status.peers.iter().filter(|peer| peer.role == Role::Voter);
@@ -76,7 +78,7 @@ impl Heartbeats {
         state.peers.own.fitness.drained = drained;
         state.peers.reaches_majority = status.reaches_majority();
         let older = status.peers.iter().filter(|peer| peer.level < level::DRAINED_PEERS);
-        state.peers.ready_older_peers = older
+        state.peers.older_ready = older
             .filter(|peer| peer.reachable && peer.ready)
             .map(|peer| peer.name.clone())
             .collect();
@@ -94,10 +96,12 @@ impl Heartbeats {
         }
         drop(state);
         for (name, report) in requests {
+            let Some(permit) = pacing.admit(&name, now) else { continue };
             let call = TOPIC.call(&self.cluster, name.clone(), &report);
             let shared = self.shared.clone();
             tasks.spawn(async move {
                 let Some(response) = call.await else { return };
+                drop(permit);
                 if shared.state.lock().receive(&name, sent, response, Instant::now()) {
                     shared.step.notify_one();
                 }

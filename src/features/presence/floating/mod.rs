@@ -10,6 +10,7 @@
 
 mod damping;
 pub(crate) mod election;
+pub(crate) mod pacing;
 mod placement;
 mod promises;
 pub(crate) mod report;
