@@ -191,7 +191,7 @@ impl Watcher {
             Ok(Reply::Stored { .. }) => info!(set, %revision, ?state, reason, "a watch has ended"),
             Ok(Reply::Unchanged | Reply::Conflict { .. }) => {}
             Ok(Reply::Refused { reason, .. }) => {
-                error!(set, %revision, reason, "cannot end a watch")
+                error!(set, %revision, reason, "cannot end a watch");
             }
             Err(error) => warn!(set, %revision, %error, "cannot end a watch yet"),
         }
