@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use pontoon_dynamic::Configuration;
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{
-    Access, Describe, Handler, Partial, Route, WriteProgress, Written, blocking,
+    Access, Describe, Handler, Partial, Responses, Route, WriteProgress, Written, blocking,
 };
 use pontoon_feature::problems::ReportedProblem;
 use pontoon_http::Response;
@@ -280,7 +280,7 @@ static ROWS: &[Row] = &[
         ..row("GET", "/api/requests/watch", READ, |inner, request| {
             Box::pin(async move { inner.watch_requests(request).await })
         })
-        .responds(|it| it.events::<requests::RequestEvent>())
+        .responds(Responses::events::<requests::RequestEvent>)
     },
     row("GET", "/api/resolvers", ANY, |inner, _| {
         let names: Vec<_> = inner

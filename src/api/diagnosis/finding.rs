@@ -224,7 +224,7 @@ mod tests {
             kinds.map(|what| Finding::new(Severity::Bad, "routers", "a", what)).collect();
         assert_eq!(findings.listed[LISTED_MAX].what, "site_failing");
         assert_eq!(
-            Vec::from_iter(findings.omitted()),
+            findings.omitted().collect::<Vec<_>>(),
             [(Severity::Bad, "object_error".to_owned(), 5)]
         );
     }

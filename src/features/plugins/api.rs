@@ -51,5 +51,5 @@ async fn usage(guests: Arc<Guests>, call: Call) -> Outcome {
         sum.instances += more.instances;
         sum.memory_bytes += more.memory_bytes;
     }
-    Ok(gathered_response(Vec::from_iter(sums.into_values()), &all.missing))
+    Ok(gathered_response(sums.into_values().collect::<Vec<_>>(), &all.missing))
 }

@@ -41,7 +41,7 @@ async fn test(_: Arc<Webhooks>, call: Call) -> Outcome {
         ));
     }
     if let Some(wanted) = call.query.get("name") {
-        let known = Vec::from_iter(all.keys().map(String::as_str)).join(", ");
+        let known = all.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         all.retain(|name, _| name == wanted);
         if all.is_empty() {
             return Err(Problem::not_found(format!(

@@ -131,7 +131,7 @@ impl Event {
         };
         let mut text = format!("{label}: {}{sites} [{}]\n", line(title), self.id);
         if is_detailed && self.transition == Transition::Began {
-            let peers = Vec::from_iter(peers.iter().map(String::as_str)).join(", ");
+            let peers = peers.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
             _ = writeln!(
                 text,
                 "  {}\n  {}\n  Reported by {}.\n",

@@ -231,7 +231,7 @@ mod tests {
                 Instant::now() + Duration::from_hours(hours),
                 || subject.clone(),
                 &failure,
-            )
+            );
         };
         (0..3).for_each(fail);
         assert_eq!(count(), Some(3));
