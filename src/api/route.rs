@@ -161,7 +161,7 @@ static ROWS: &[Row] = &[
         ..row("GET", "/api/config/watch", READ, |inner, request| {
             Box::pin(async move { inner.watch(request).await })
         })
-        .responds(pontoon_feature::api::Responses::events::<ChangeSummary>)
+        .responds(Responses::events::<ChangeSummary>)
     },
     row("GET", "/api/config/{section}/{kind}/{name}", SECRETS, |inner, request| {
         Box::pin(async move { inner.read_object(&request.head, &object(&request.values)?).await })
