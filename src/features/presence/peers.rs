@@ -42,7 +42,7 @@ pub(crate) struct Peers {
     /// Raft's view, which includes peers of older releases that send no heartbeats.
     pub(crate) reaches_majority: bool,
     /// The members of older releases that are ready, by their reports to Raft.
-    pub(crate) ready_older_peers: BTreeSet<String>,
+    pub(crate) older_ready: BTreeSet<String>,
     /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
     pub(crate) silence_max: Duration,
     /// The fitness that was sent last, and the first sequence that had it.
@@ -62,7 +62,7 @@ impl Peers {
             name,
             own,
             reaches_majority: true,
-            ready_older_peers: BTreeSet::new(),
+            older_ready: BTreeSet::new(),
             silence_max: SILENCE_MAX,
             sent_fitness: None,
             others: BTreeMap::new(),

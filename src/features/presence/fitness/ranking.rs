@@ -103,8 +103,7 @@ impl Peers {
         }
         // Without addresses, older releases send no heartbeats.
         let mut unheard = self.silent(now).filter(|(_, report)| report.is_none());
-        if self.own.addresses.is_empty()
-            && unheard.any(|(name, _)| self.ready_older_peers.contains(name))
+        if self.own.addresses.is_empty() && unheard.any(|(name, _)| self.older_ready.contains(name))
         {
             return true;
         }
