@@ -288,7 +288,7 @@ mod tests {
             (true, true, true, false),
         ] {
             let timed_out = is_silent.then(Instant::now);
-            let state = State { has_restarted, restarts_containers, timed_out, ..state() };
+            let state = State { timed_out, has_restarted, restarts_containers, ..state() };
             assert_eq!(state.verify(Claim::Address("a"), "172.17.0.2").is_ok(), is_trusted);
         }
     }

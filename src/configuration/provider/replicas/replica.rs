@@ -73,17 +73,19 @@ pub(super) enum Role {
 impl Replica {
     pub(crate) fn new(configuration: &Configuration) -> Self {
         let invalid = configuration.mistaken();
-        let object = |(key, bytes): (String, Vec<u8>)| {
-            let mut shape: Json = serde_json::from_slice(&bytes).unwrap_or_default();
+        let (mut entries, mut objects) = (configuration.entries(), BTreeMap::new());
+        for (key, bytes) in &mut entries {
+            let mut shape: Json = serde_json::from_slice(bytes).unwrap_or_default();
             let servers = take_servers(&mut shape).unwrap_or_default();
+            if !servers.is_empty() {
+                *bytes = shape.to_string().into_bytes();
+            }
             let servers = servers.into_iter().map(Server::new).collect();
-            let is_invalid = invalid.contains(&key);
-            let role = Role::of(&key, &shape, configuration);
-            (key, Object { shape, servers, role, is_invalid })
-        };
-        let objects: BTreeMap<_, _> = configuration.entries().into_iter().map(object).collect();
-        let shapes: Vec<_> = objects.iter().map(|(key, it)| (key, it.shape.to_string())).collect();
-        let version = digest_of(shapes.iter().map(|(key, shape)| (key.as_str(), shape.as_bytes())));
+            let (role, is_invalid) = (Role::of(key, &shape, configuration), invalid.contains(key));
+            objects.insert(key.clone(), Object { shape, servers, role, is_invalid });
+        }
+        let version =
+            digest_of(entries.iter().map(|(key, shape)| (key.as_str(), shape.as_slice())));
         Self { version, objects, ..Self::default() }
     }
 

@@ -9,7 +9,8 @@ use super::route::Route;
 use super::{Conflicts, Context, Host, Replica, Replicas, merge};
 use crate::{Entries, entries_after};
 
-/// With longer chains of related containers, merging all is cheaper than finding them.
+/// With more changes, or longer chains of related containers, merging all is cheaper than finding the affected ones.
+const CHANGES_MAX: usize = 200;
 const SEARCH_ROUNDS_MAX: usize = 8;
 
 #[derive(Default)]
@@ -58,6 +59,7 @@ impl SingleHost {
         }
         self.merges += 1;
         if !self.is_contested
+            && changed.len() <= CHANGES_MAX
             && let Some(affected) = self.affected_by(&changed)
             && let (objects, _, false) = self.merge(&affected, now_seconds)
         {
