@@ -83,6 +83,9 @@ impl Watcher {
         mut evidence: Vec<Evidence>,
     ) -> Option<(WatchReport, Edits)> {
         let has = |assessment| evidence.iter().any(|it| it.assessment == assessment);
+        let works = evidence
+            .iter()
+            .any(|it| it.assessment == Assessment::Working && it.after.successes > 0);
         let mut edits = Edits::new();
         let (state, reason) = if has(Assessment::Failing) {
             match self.rollback(watch, situation).await? {
@@ -102,8 +105,13 @@ impl Watcher {
                 WatchState::Inconclusive,
                 "what was failing before the change cannot be judged".to_owned(),
             )
-        } else if has(Assessment::Working) {
+        } else if works {
             (WatchState::Passed, "no site that the change touches began to fail".to_owned())
+        } else if has(Assessment::Working) {
+            (
+                WatchState::Inconclusive,
+                "too little traffic got past guards or maintenance".to_owned(),
+            )
         } else if evidence.is_empty() {
             (
                 WatchState::Inconclusive,

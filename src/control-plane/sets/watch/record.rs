@@ -172,6 +172,7 @@ impl fmt::Display for Evidence {
             Assessment::Failing => "fails",
             Assessment::FailedBefore => "was failing before the change",
             Assessment::TooLittleTraffic => "had too little traffic to judge",
+            Assessment::Working if self.after.successes == 0 => "rejects its requests",
             Assessment::Working => "works",
         };
         let [before, after] = [self.before, self.after]

@@ -248,6 +248,12 @@ class Watches(Sets):
             "bad": ({"service": WRONG_PORT}, "1m --probe http://bad/", 1, "(?s)rolled back.*probe http://bad/ .*502"),
             "tls": ({"tls": {}}, "5s --probe https://tls/", 0, "(?s)passed.*probe https://tls/ works"),
             "idle": ({"priority": 50}, "1s", 0, "too little traffic to judge"),
+            "locked": (
+                {"service": WRONG_PORT, "middleware": {"basicAuth": {"users": [user("a")]}}},
+                "5s --probe http://locked/",
+                0,
+                "(?s)not judged.*probe http://locked/ rejects its requests",
+            ),
         }
 
         def run(name):
@@ -261,6 +267,7 @@ class Watches(Sets):
         self.assertRegex(
             self.pontoon("config history").stdout, r"watch +set bad, rollback of \d+: changed http.services.bad"
         )
+        self.pontoon("sets show bad", PONTOON_TOKEN=f"{self.token}\r\n")
         self.problem("change_rolled_back")
         self.apply("bad", site("bad"))
         eventually(lambda: b"change_rolled_back" not in self.api("GET", "problems").raw)

@@ -31,7 +31,7 @@ const failures = ({successes, errors, clientErrors, rejections}) =>
 
 /** @param {Evidence} evidence */
 const finding = ({subject, assessment, before, after, example}) => {
-  const [state, text] = ASSESSMENTS[assessment];
+  const [state, text] = assessment === 'working' && after.successes === 0 ? ['gone', 'rejects its requests'] : ASSESSMENTS[assessment];
   return h('li', {}, badge(state, [isolate(subject), ` ${text}: ${failures(after)} failed, before the change ${failures(before)}`]),
     example && assessment !== 'working' && h('p', {class: 'hint'}, 'For example: ', isolate(example)));
 };
