@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use pontoon_api::reload::{ReloadedPeer, Reply};
+use pontoon_compile::impact::disabled_router;
 use pontoon_control::providers::orphaned_documents;
 use pontoon_entrypoint as entrypoint;
 use pontoon_startup::{Startup, not_built};
@@ -82,9 +83,14 @@ impl Running<'_> {
             not_built(&next).iter().map(|line| format!("unsupported option, ignored: {line}")),
         );
         let peer = own_name(&base.plane.store);
+        let before = base.plane.readiness.view.load();
         self.commit(next, prepared, entry_points)
             .await
             .context("the file was applied only in part")?;
+        let after = self.components.base.plane.readiness.view.load();
+        if let Some(name) = disabled_router(&before.compiled, &after.compiled) {
+            warnings.push(format!("the router {name} is now disabled: `pontoon problems` has the reason, and any others"));
+        }
         super::log_startup(&loaded);
         Ok(ReloadedPeer {
             peer,

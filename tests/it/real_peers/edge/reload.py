@@ -139,6 +139,12 @@ class One(Reloads):
         proceed.release()
         read_events(b"ld\n\n")
 
+    def test_a_router_that_loses_its_entry_point_is_named(self):
+        self.assertNotIn("disabled", self.reload(entryPoints={"one": {"address": FIRST}}))
+        self.site({"bound": {**EVERYTHING, "entryPoints": ["one"], "priority": 99}})
+        output = self.reload(entryPoints={"one": None, "two": {"address": FIRST}})
+        self.assertRegex(output, r"the router bound@\w+ is now disabled")
+
     def test_tcp_and_udp_sessions_outlast_their_entry_points(self):
         server, client, other = (self.enterContext(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(3))
         server.bind(pair(SECOND))
