@@ -220,7 +220,7 @@ impl ApiState {
             ));
         }
         let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
-        let (created, by) = (timestamp(clock::now()), head.author.clone());
+        let (created, by) = (timestamp(clock::now()), self.token_author(head));
         let entry = Stored { role, sha256, created, by, expires, limits };
         let rights = TokenRights::from(&entry.token(&name).ok_or_else(interrupted)?);
         let bytes = serde_json::to_vec(&entry).unwrap_or_default();
@@ -281,6 +281,14 @@ impl ApiState {
         Err(Problem::new(StatusCode::CONFLICT, detail))
     }
 
+    fn token_author(&self, head: &RequestHead) -> String {
+        if head.caller == Caller::Owner {
+            format!("local user on {}", self.parts.name)
+        } else {
+            head.author.clone()
+        }
+    }
+
     /// Waits for all peers. `None`: the entry is not as the patch expects it.
     async fn change_tokens(
         &self,
@@ -289,12 +297,7 @@ impl ApiState {
         patch: PatchDocument,
     ) -> Result<Option<Vec<TokenPeer>>, Problem> {
         let patch = PatchDocument { provider: document.to_owned(), ..patch };
-        let is_owner = head.caller == Caller::Owner;
-        let author = if is_owner {
-            format!("local user on {}", self.parts.name)
-        } else {
-            head.author.clone()
-        };
+        let author = self.token_author(head);
         let revision = match self.parts.store.patch(patch, &author).await? {
             Reply::Stored { revision, .. } => revision,
             Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),

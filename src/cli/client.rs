@@ -33,8 +33,8 @@ const API_WANTED: &str = "  `api: {insecure: true}` in its configuration serves 
 elsewhere.
   For another address, use --api URL. On the peer's own machine, root and the peer's user need no port.";
 /// What a call needs that may be made by some only.
-const TOKEN_WANTED: &str = "  Pass a token with --token, --token-file or the variable PONTOON_TOKEN; `pontoon token NAME` generates one for \
-  `api.tokenFile`.";
+const TOKEN_WANTED: &str = "  Pass a token with --token, --token-file or the variable PONTOON_TOKEN.
+  In a cluster, `pontoon token create NAME` on a peer prints one; `pontoon token NAME` generates one for `api.tokenFile`.";
 
 /// Which peer is asked, and as whom.
 #[derive(Args, Clone)]
@@ -156,13 +156,14 @@ impl Api {
 
     fn token(&self) -> anyhow::Result<Option<String>> {
         if let Some(token) = &self.token {
-            return Ok(Some(token.clone()));
+            return Ok(Some(token.trim().to_owned()));
         }
         if let Some(path) = &self.token_file {
             let text = read_text(path).with_context(|| format!("reading {}", path.display()))?;
             return Ok(text.lines().next().map(|line| line.trim().to_owned()));
         }
-        Ok(std::env::var("PONTOON_TOKEN").ok().filter(|token| !token.is_empty()))
+        let variable = std::env::var("PONTOON_TOKEN").ok();
+        Ok(variable.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty()))
     }
 }
 

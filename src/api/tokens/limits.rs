@@ -80,7 +80,11 @@ impl TokenLimits {
             Requirement::AnyToken | Requirement::Set(_) | Requirement::Purge => return Ok(()),
         };
         let detail = format!("token `{token}` is limited to `{self}`, which excludes {denied}");
-        Err(Problem::new(StatusCode::FORBIDDEN, detail))
+        let set = self.sets.first().filter(|_| matches!(requirement, Requirement::Unlimited));
+        let hint = set.map(|set| {
+            format!("It allows `apply --name {set}`, `sets show {set}` and `config rollback REVISION --set {set}`.")
+        });
+        Err(Problem::new(StatusCode::FORBIDDEN, detail).with_hint(hint))
     }
 }
 

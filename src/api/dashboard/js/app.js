@@ -81,7 +81,7 @@ const place = () => {
 };
 
 const refused = error => [h('h1', {}, isolate(title)), error.status === 401
-  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'This page shows more than routes. Use any API token.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
+  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'This page shows more than routes. Use an API token without limits.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
   : h('p', {class: 'notice'}, badge('bad', isolate(error.message)))];
 
 /** The health line and the rail. What was shown last stays, grey, while nothing is heard. */
