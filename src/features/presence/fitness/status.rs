@@ -66,7 +66,11 @@ pub(crate) fn problems(peers: &Peers, now: Instant) -> Vec<Problem> {
         } else {
             "Clients are sent to other peers"
         };
-        let cause = if row.grade == Grade::Recovering { "The fault was" } else { "The reason" };
+        let (cause, hint) = if row.grade == Grade::Recovering {
+            ("The fault was", "Wait: the peer returns by itself if the fault stays away.")
+        } else {
+            ("The reason", hint)
+        };
         found.push(Problem {
             kind: if is_drained { "peer_drained" } else { "peer_unfit" },
             subject: name.clone(),

@@ -51,11 +51,17 @@ const drainButton = (peer, fitness) => {
   return own && h('button', {onclick: () => change(peer), 'aria-label': `${text}: ${peer.name}`}, text);
 };
 
-const state = peer => !peer.reachable ? badge('bad', 'unreachable')
-  : peer.trouble ? badge('bad', isolate(peer.trouble)) : peer.ready === false ? badge('warn', 'not ready yet') : badge('ok', 'ready');
+const GRADE_LEVELS = {fit: 'ok', down: 'bad', failing: 'bad'};
+/** A ready peer may still be drained or unfit. */
+const readyState = (peer, fitness) => {
+  const fault = fitness.find(one => one.peer === peer.name && one.reason && one.reason !== 'readiness');
+  return fault ? badge(GRADE_LEVELS[fault.grade] ?? 'warn', fault.grade) : badge('ok', 'ready');
+};
+const state = (peer, fitness) => !peer.reachable ? badge('bad', 'unreachable')
+  : peer.trouble ? badge('bad', isolate(peer.trouble)) : peer.ready === false ? badge('warn', 'not ready yet') : readyState(peer, fitness);
 const row = (peer, {revision, fitness = []}) => h('tr', {},
-  h('th', {scope: 'row'}, h('b', {}, isolate(peer.name)), peer.leader && h('span', {class: 'tag'}, 'leads')),
-  h('td', {class: 'says'}, state(peer)),
+  h('th', {scope: 'row'}, h('b', {}, isolate(peer.name)), peer.leader && [h('wbr'), h('span', {class: 'tag'}, 'leads')]),
+  h('td', {class: 'says'}, state(peer, fitness)),
   h('td', {'data-title': 'address', class: 'cell'}, h('code', {}, isolate(peer.address))), h('td', {class: 'number', 'data-title': 'vote'}, peer.role === 'voter' ? 'yes' : 'no'),
   h('td', {class: 'number', 'data-title': 'revision'}, number(peer.revision), peer.reachable && peer.revision < revision && ` of ${number(revision)}`),
   h('td', {class: 'number', 'data-title': 'release'}, isolate(peer.release)),
@@ -73,7 +79,6 @@ const presence = ({dns, floatingAddresses = []}) => [
   ...dns ? [h('p', {class: 'part'}, 'DNS zone ', h('code', {}, dns.zone), ' answers with ', h('code', {}, dns.answers.join(', ')))] : [],
   ...floatingAddresses.map(one => h('p', {class: 'part'}, 'Floating address ', h('code', {}, one.address), ' ', holder(one)))];
 
-const GRADE_LEVELS = {fit: 'ok', down: 'bad', failing: 'bad'};
 /** The grade of each address, and of each peer without addresses that is not fit. The table of peers shows readiness. */
 const grades = ({fitness = []}) => fitness.filter(one => one.address ? one.inTraffic || one.reason : one.reason && one.reason !== 'readiness')
   .map(one => h('p', {class: 'part'}, 'Fitness of ', h('b', {}, isolate(one.peer)), one.address && [' at ', h('code', {}, one.address)], ' ',
@@ -98,5 +103,5 @@ export const view = (cluster, {summary}) => {
     ...grades(cluster),
     ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.peer), ' differ from the active configuration. Deploy the same files to all peers, or run ', h('code', {}, 'pontoon cluster publish-files'), ' there.'))),
     level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are permanently lost, recover the cluster from a survivor: ', h('code', {}, 'pontoon cluster recover'))] : []),
-  h('div', {}, more(cluster, summary))];
+  h('div', {class: 'part'}, more(cluster, summary))];
 };
