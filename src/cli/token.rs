@@ -126,7 +126,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let mut body = vec![("name", json!(name)), ("role", json!(role.as_str()))];
             body.extend(restrictions.limits(*role)?.map(|limits| ("limits", json!(limits))));
             body.extend(restrictions.expires.as_ref().map(|expires| ("expires", json!(expires))));
-            let body = Value::from_iter(body);
+            let body: Value = body.into_iter().collect();
             let created = &api.json(&Call::json("POST", "/api/tokens", &body))?;
             output::line(created["token"].as_str().unwrap_or_default());
             report_late_peers(created, "accepts");

@@ -114,8 +114,9 @@ fn no_reference_crosses_the_border_of_a_set() {
     let limits = limits();
     for (kind, path, target) in REFERENCES {
         let naming = |name: &str| {
-            let wrap =
-                |inner, step| if step == "*" { json!([inner]) } else { json!({step: inner}) };
+            let wrap = |inner: Value, step: &str| {
+                if step == "*" { json!([inner]) } else { json!({step: inner}) }
+            };
             path.rsplit('.').fold(json!(name), wrap)
         };
         let (own, other) = (format!("{target}/own"), format!("{kind}/other"));

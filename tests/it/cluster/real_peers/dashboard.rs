@@ -118,7 +118,8 @@ async fn a_route_made_in_the_page_is_served_by_all_peers_and_can_be_taken_back()
     peers.wait_proxied(2, "/mine").await;
     // Back to what was made first.
     page.go("history").await;
-    page.press(".revisions li:nth-child(3) .what bdi", "router shop created, service shop created").await;
+    page.press(".revisions li:nth-child(3) .what bdi", "router shop created, service shop created")
+        .await;
     page.press("main button", "Roll back to this").await;
     page.shows("dialog ins", "/shop").await;
     let button = page.until("document.querySelector('dialog button.main').textContent").await;
