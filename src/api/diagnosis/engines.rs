@@ -30,6 +30,13 @@ pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
         );
         findings.push(Finding { grace_seconds: ENGINES_GRACE_SECONDS, ..finding });
     }
+    if let Some(replicas) = listed(&state.conflicts.invalid.iter().cloned().collect::<Vec<_>>()) {
+        findings.push(new("labels_invalid").with_text(
+            "A replica has a mistake in its Docker labels".to_owned(),
+            format!("{replicas}: a label is invalid, or names a middleware that does not exist."),
+            "Correct the labels before you deploy them to more hosts: the site fails with its last correct replica.".to_owned(),
+        ));
+    }
     let differing = state.conflicts.differing.iter().map(|(object, hosts)| {
         format!("{object} (on {})", hosts.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
     });
@@ -37,7 +44,7 @@ pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
         let finding = new("labels_differ").with_text(
             "Replicas have different Docker labels".to_owned(),
             format!("They disagree about {objects}. The stricter guards apply, and some replicas may get no requests."),
-            "Deploy the same labels on every host. If a host is gone for good, run `pontoon cluster remove NAME`.".to_owned(),
+            "Deploy the same, correct labels on every host. If a host is gone for good, run `pontoon cluster remove NAME`.".to_owned(),
         );
         findings.push(Finding { grace_seconds: LABELS_GRACE_SECONDS, ..finding });
     }

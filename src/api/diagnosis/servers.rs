@@ -97,7 +97,7 @@ fn all_down(kind: Kind, service: Item<'_>) -> Finding {
         (
             "has no server left",
             failure_texts(&statuses) + ". ",
-            "Start one of them, or review the health check.",
+            "Start one of them, and the peer that owns it if there is one, or review the health check.",
         )
     };
     let finding = Finding::new(Severity::Bad, "services", service.name, NO_SERVER);

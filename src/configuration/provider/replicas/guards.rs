@@ -39,6 +39,8 @@ impl Merge<'_> {
         }
         self.differing
             .insert(key.to_owned(), group.iter().map(|it| it.host.name.clone()).collect());
+        let invalid = group.iter().filter(|it| !it.is_valid);
+        self.invalid.extend(invalid.map(|it| format!("{} on {}", it.replica.name, it.host.name)));
         let valid = group.iter().zip(&shapes).filter(|(it, shape)| it.is_valid || *shape == lead);
         let versions: Vec<_> = valid.map(|(_, shape)| (shape, self.guards(key, shape))).collect();
         let needed = self.guards(key, lead).gates;

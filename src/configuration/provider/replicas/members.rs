@@ -48,8 +48,10 @@ impl<'a> Members<'a> {
     pub(super) fn new(hosts: &'a [Host], context: Context<'_>) -> Self {
         let mut members = Self { definitions: BTreeMap::new(), owners: BTreeMap::new() };
         for host in hosts {
-            for object in host.replicas.values().flat_map(|it| it.objects.values()) {
-                members.add_owners(host, object);
+            for (id, replica) in &host.replicas {
+                for object in replica.objects.values() {
+                    members.add_owners(host, id, object);
+                }
             }
         }
         for (rank, (host, replica, is_valid)) in ranked(hosts, context).into_iter().enumerate() {
@@ -60,11 +62,15 @@ impl<'a> Members<'a> {
         members
     }
 
-    fn add_owners(&mut self, host: &'a Host, object: &'a Object) {
+    fn add_owners(&mut self, host: &'a Host, id: &str, object: &'a Object) {
+        let can_check =
+            |peer: &&String| host.disconnected.get(*peer).is_none_or(|known| known.contains(id));
         for server in &object.servers {
             if let Some(container) = &server.container {
                 let owners = self.owners.entry((container.as_str(), server.address())).or_default();
-                owners.extend(host.sharing.iter().chain([&host.name]).map(String::as_str));
+                owners.extend(
+                    host.sharing.iter().filter(can_check).chain([&host.name]).map(String::as_str),
+                );
             }
         }
     }

@@ -43,6 +43,8 @@ pub struct Host {
     pub liveness: Liveness,
     /// Other peers that are known to use this engine.
     pub sharing: BTreeSet<String>,
+    /// Those of them that cannot read the engine, with the IDs that they know. They cannot check newer containers, and so relay.
+    pub disconnected: BTreeMap<String, BTreeSet<String>>,
     pub replicas: Replicas,
 }
 
@@ -79,6 +81,8 @@ pub struct Conflicts {
     pub renamed: BTreeMap<String, BTreeMap<String, String>>,
     /// Objects whose replicas have different labels, with the hosts of those replicas.
     pub differing: BTreeMap<String, BTreeSet<String>>,
+    /// The replicas among those whose labels are ignored because they have a mistake, as `CONTAINER on HOST`.
+    pub invalid: BTreeSet<String>,
 }
 
 impl Conflicts {
@@ -113,6 +117,7 @@ pub fn merge(hosts: &[Host], context: Context<'_>) -> (BTreeMap<String, Vec<u8>>
         objects: BTreeMap::new(),
         roles: BTreeMap::new(),
         differing: BTreeMap::new(),
+        invalid: BTreeSet::new(),
     };
     // Middlewares refer to services, and services to middlewares, so services get their names first.
     let groups = merge.name_services();
@@ -123,7 +128,10 @@ pub fn merge(hosts: &[Host], context: Context<'_>) -> (BTreeMap<String, Vec<u8>>
         merge.objects.extend(definitions.first().map(|it| (key.to_owned(), it.shape().clone())));
     }
     let entries = merge.objects.into_iter().map(|(key, it)| (key, it.to_string().into_bytes()));
-    (entries.collect(), Conflicts { differing: merge.differing, ..merge.names.finish() })
+    (
+        entries.collect(),
+        Conflicts { differing: merge.differing, invalid: merge.invalid, ..merge.names.finish() },
+    )
 }
 
 /// A merge in progress. Its steps are in the modules for each kind of object.
@@ -136,6 +144,7 @@ struct Merge<'a> {
     /// Of middlewares, by final keys.
     roles: BTreeMap<String, Role>,
     differing: BTreeMap<String, BTreeSet<String>>,
+    invalid: BTreeSet<String>,
 }
 
 impl Merge<'_> {

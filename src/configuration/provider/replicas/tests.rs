@@ -190,6 +190,14 @@ fn a_guard_applies_from_its_first_replica_to_its_last() {
 }
 
 #[test]
+fn a_replica_with_a_misspelled_middleware_is_named() {
+    for merged in both(&[&[SHOP], &[SHOP, "http.routers.web.middlewares=mistyped"], &[SHOP]]) {
+        assert_eq!(merged.reached("shop"), "13");
+        assert_eq!(merged.conflicts.invalid.len(), 1);
+    }
+}
+
+#[test]
 fn a_container_gets_no_request_with_the_password_of_another_release() {
     let changed = "http.middlewares.auth.basicauth.users=ann:2";
     for chain in

@@ -11,6 +11,7 @@ mod merger;
 mod publisher;
 mod state;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pontoon_cluster::{Document, Documents};
@@ -55,6 +56,10 @@ impl Inventory {
 
     fn is_empty(&self) -> bool {
         container_ids(&self.document).next().is_none()
+    }
+
+    fn known_containers(&self) -> BTreeSet<String> {
+        container_ids(&self.document).map(str::to_owned).collect()
     }
 
     /// Container IDs are random, so a common one shows a common engine, however each peer connects to it.

@@ -223,6 +223,9 @@ impl Term {
             Some(Host {
                 name: peer.clone(),
                 liveness: (*inputs.liveness.get(peer)?)?,
+                disconnected: (all.iter().filter(|it| is_source && it.engine.is_failing))
+                    .map(|it| (it.peer.clone(), it.known_containers()))
+                    .collect(),
                 sharing: inputs.state.sharing.keys().filter(|_| is_source).cloned().collect(),
                 replicas: self.peers.get_mut(peer)?.decoded.update(document).clone(),
             })
