@@ -35,6 +35,9 @@ pub struct ReloadedPeer {
     /// The options that keep their values until a restart.
     pub need_restart: Vec<String>,
     pub warnings: Vec<String>,
+    /// A router that the reload has disabled, although it has closed no port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broken_router: Option<String>,
 }
 
 /// The error is text for an administrator.
@@ -87,6 +90,12 @@ impl ApiState {
                 None => self.parts.reloader.request().await.or(Err(UNAVAILABLE)),
             };
             match outcome.unwrap_or_else(|reason| Err(reason.to_owned())) {
+                Ok(ReloadedPeer { broken_router: Some(router), .. }) if waiting.len() > 0 => {
+                    let reason = format!(
+                        "reloaded, but that has disabled the router {router}: `pontoon problems` has the reason"
+                    );
+                    return Err(failure(&name, &reason, &reloaded, waiting.as_slice()));
+                }
                 Ok(peer) => reloaded.push(peer),
                 Err(reason) => return Err(failure(&name, &reason, &reloaded, waiting.as_slice())),
             }

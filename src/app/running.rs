@@ -83,12 +83,15 @@ impl Running<'_> {
             not_built(&next).iter().map(|line| format!("unsupported option, ignored: {line}")),
         );
         let peer = own_name(&base.plane.store);
+        let closes_port = (self.components.startup().entry_points.values())
+            .any(|old| !next.entry_points.values().any(|new| new.address == old.address));
         let before = base.plane.readiness.view.load();
         self.commit(next, prepared, entry_points)
             .await
             .context("the file was applied only in part")?;
         let after = self.components.base.plane.readiness.view.load();
-        if let Some(name) = disabled_router(&before.compiled, &after.compiled) {
+        let disabled = disabled_router(&before.compiled, &after.compiled);
+        if let Some(name) = &disabled {
             warnings.push(format!("the router {name} is now disabled: `pontoon problems` has the reason, and any others"));
         }
         super::log_startup(&loaded);
@@ -98,6 +101,7 @@ impl Running<'_> {
             applied: changes.live,
             need_restart: changes.need_restart,
             warnings,
+            broken_router: disabled.filter(|_| !closes_port).map(|name| name.to_string()),
         })
     }
 

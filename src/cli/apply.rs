@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::call::Call;
 use super::check::Installation;
-use super::client::{Api, IDEMPOTENCY_KEY, escape};
+use super::client::{Api, IDEMPOTENCY_KEY, Unauthorized, escape};
 use super::config::diff;
 use super::{output, sets};
 
@@ -149,7 +149,7 @@ impl Arguments {
                 }
                 Err(error) => error,
             };
-            if started.elapsed() > duration + GRACE {
+            if error.is::<Unauthorized>() || started.elapsed() > duration + GRACE {
                 return Err(error).context(format!(
                     "the verdict is unknown (`pontoon sets show {}` has it on any peer)",
                     self.name

@@ -54,9 +54,29 @@ pub(super) struct Api {
     /// PEM file with CA certificates to trust in addition to the system's
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
+    #[arg(skip)]
+    ignores_variable: bool,
+}
+
+/// The peer has rejected the token, so a repetition cannot succeed.
+#[derive(Debug)]
+pub(super) struct Unauthorized(String);
+
+impl std::fmt::Display for Unauthorized {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}\n{TOKEN_WANTED}", self.0)
+    }
 }
 
 impl Api {
+    /// Calls the only local peer as its owner, without `PONTOON_TOKEN`, unless a flag names a peer or a token.
+    pub(super) fn as_owner(&self) -> Self {
+        let is_default =
+            self.address.is_none() && self.token.is_none() && self.token_file.is_none();
+        let ignores_variable = is_default && Socket::all().len() == 1;
+        Self { ignores_variable, ..self.clone() }
+    }
+
     /// Makes the call; an answer that is an error becomes one.
     pub(super) fn call(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
         let client = self.client()?;
@@ -82,7 +102,7 @@ impl Api {
             Err(_) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         };
         match status {
-            401 => bail!("{told}\n{TOKEN_WANTED}"),
+            401 => bail!(Unauthorized(told)),
             _ => bail!("{told}"),
         }
     }
@@ -162,7 +182,7 @@ impl Api {
             let text = read_text(path).with_context(|| format!("reading {}", path.display()))?;
             return Ok(text.lines().next().map(|line| line.trim().to_owned()));
         }
-        let variable = std::env::var("PONTOON_TOKEN").ok();
+        let variable = std::env::var("PONTOON_TOKEN").ok().filter(|_| !self.ignores_variable);
         Ok(variable.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty()))
     }
 }

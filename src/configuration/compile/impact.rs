@@ -119,7 +119,10 @@ pub fn disabled_router(before: &Compiled, after: &Compiled) -> Option<Arc<str>> 
     };
     let (old, new) = (&before.report, &after.report);
     let http = new.faulty.iter().filter_map(|(name, router)| {
-        breaks(old.routers.get(name).map(|it| it.status), router.status).then_some(name)
+        // A router is renamed when an entry point begins to copy it.
+        let uncopied = || old.routers.get(after.memory.routers.get(name)?.origin());
+        let status = old.routers.get(name).or_else(uncopied).map(|it| it.status);
+        breaks(status, router.status).then_some(name)
     });
     let tcp = new.streams.tcp.routers.iter().filter_map(|(name, router)| {
         let old = old.streams.tcp.routers.get(&**name).map(|it| it.report.status);

@@ -410,6 +410,13 @@ class Three(Reloads):
         self.assertRegex(self.run_reload("--all", status=1), "no response.*\nedge-1: reloaded")
         self.assertNotEqual(request(self.peer.api, "/ping").body, b"OK")
 
+    def test_all_stops_after_a_peer_whose_routers_break(self):
+        for peer in range(3):
+            self.edit(peer, entryPoints={"web": {"http": {"middlewares": ["mistyped@file"]}}})
+        printed = self.run_reload("--all", status=1)
+        self.assertRegex(printed, "edge-1: .* has disabled the router .*\nedge-2: skipped")
+        self.assertEqual(request(self.peers[1].web, "/").status, 200)
+
     def test_route_files_move_go_and_return(self):
         def reload_all(file):
             for peer in range(3):
