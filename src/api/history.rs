@@ -117,6 +117,7 @@ impl ApiState {
         let entries = self.changes(head).filter(is_listed).map(|change| HistoryEntry::of(&change));
         // The first document of a provider may be empty, and the end of a watch changes no object.
         let entries = entries.filter(|entry| !entry.summary.objects.is_empty());
+        let entries = entries.filter(|entry| head.may_see(entry.summary.set.as_deref()));
         Ok(json_response(
             StatusCode::OK,
             &entries.take(limit.unwrap_or(LIMIT_DEFAULT)).collect::<Vec<_>>(),

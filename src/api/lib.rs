@@ -43,6 +43,7 @@ mod response_schemas;
 pub mod rest;
 mod route;
 mod secrets;
+mod selection;
 mod servers;
 mod sets;
 mod summary;

@@ -192,6 +192,11 @@ pub(super) enum Caller {
 }
 
 impl RequestHead {
+    /// A limited token sees only what belongs to one of its sets.
+    pub(super) fn may_see(&self, set: Option<&str>) -> bool {
+        self.limits.as_ref().is_none_or(|limits| limits.sets.iter().any(|it| Some(&**it) == set))
+    }
+
     /// `value` as this caller may see it.
     pub(super) fn visible(&self, value: impl Serialize) -> Value {
         let mut value = json!(value);

@@ -179,8 +179,10 @@ static ROWS: &[Row] = &[
         })
     })
     .responds(|it| it.json::<WriteResult>(200).empty(204)),
-    row("GET", "/api/sets", READ, |inner, _| Box::pin(blocking(move || Ok(inner.list_sets()))))
-        .returns::<Vec<NamedSet>>(),
+    row("GET", "/api/sets", READ, |inner, request| {
+        Box::pin(blocking(move || Ok(inner.list_sets(&request.head))))
+    })
+    .returns::<Vec<NamedSet>>(),
     row("GET", "/api/sets/{name}", READ, |inner, request| {
         Box::pin(blocking(move || inner.read_set(&request.values.text(0))))
     })
@@ -462,7 +464,7 @@ impl Row {
     ) -> Requirement {
         match (self.path, query.get("set")) {
             _ if self.is_purge => Requirement::Purge,
-            ("/api/tokens/self", _) => Requirement::AnyToken,
+            ("/api/tokens/self" | "/api/sets" | "/api/config/history", _) => Requirement::AnyToken,
             ("/api/config/rollback", Some(set)) => Requirement::Set(set.to_owned()),
             (path, _) if path.starts_with("/api/sets/{name}") => Requirement::Set(values.text(0)),
             _ => Requirement::Unlimited,

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::document::{Stored, path_of};
 use super::history::timestamp;
 use super::json_response;
-use super::parts::{ApiState, PathValues};
+use super::parts::{ApiState, PathValues, RequestHead};
 
 /// The objects that one `pontoon apply` manages.
 #[derive(Serialize, JsonSchema)]
@@ -48,11 +48,12 @@ impl NamedSet {
 
 /// These read this peer's copy, so they work without a quorum. They block.
 impl ApiState {
-    pub(super) fn list_sets(&self) -> Response {
+    pub(super) fn list_sets(&self, head: &RequestHead) -> Response {
         let document = self.replica().document(PEOPLE).unwrap_or_default();
         let (stored, watches) = (&document.entries, reports(&document.entries));
-        let sets =
-            pontoon_sets::all(stored).filter_map(|name| NamedSet::read(stored, name, &watches));
+        let sets = pontoon_sets::all(stored)
+            .filter(|name| head.may_see(Some(name)))
+            .filter_map(|name| NamedSet::read(stored, name, &watches));
         json_response(StatusCode::OK, &sets.collect::<Vec<_>>())
     }
 

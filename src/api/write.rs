@@ -1,5 +1,6 @@
 //! Endpoints that change the document: precondition, validation, proposal, response.
 
+mod owners;
 mod permission;
 mod response;
 mod rollback;
@@ -435,6 +436,9 @@ impl ApiState {
             }
         }
         verdict.warnings.extend(templates);
+        if let Some(cluster) = self.parts.store.cluster() {
+            verdict.warnings.extend(owners::unknown_owners(cluster, &difference.set));
+        }
         Ok(verdict.warnings)
     }
 

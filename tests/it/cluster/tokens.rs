@@ -124,6 +124,11 @@ async fn a_limited_token_changes_only_its_own_sets_and_hosts() {
     ] {
         assert_eq!(status_of(&peers, token, request, body).await, 403, "{request} {body}");
     }
+    for path in ["/api/sets", "/api/config/history"] {
+        let call = Call { method: "GET", path, token: Some(token), ..Call::default() };
+        let list = peers.send(1, &call).await;
+        assert!(list.text().contains("routers.shop") && !list.text().contains("bank"), "{path}");
+    }
     // The bank's router now names a service that does not exist.
     assert_eq!(peers.call(1, "DELETE", "/api/config/http/services/bank").await.status / 100, 2);
     let capture = json!({"http": {"services": {"bank": {"respond": {}}}}});

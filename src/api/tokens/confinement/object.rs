@@ -8,7 +8,7 @@ use pontoon_tls::certificate::names_of;
 use serde_json::Value;
 
 use super::Violation;
-use super::references::{select, texts};
+use crate::selection::{select, texts};
 use crate::tokens::TokenLimits;
 
 /// Without `files` and `ai`, which use the peer's files and its cloud identity.

@@ -4,7 +4,9 @@ use pontoon_cluster::PEOPLE;
 use pontoon_config::entry_key::entry_key;
 use serde_json::Value;
 
-/// The kind of object, the path of the option, and the kind that it names. `*` stands for every item or member.
+use crate::selection::texts;
+
+/// The kind of object, the path of the option, and the kind that it names.
 pub(super) const REFERENCES: &[(&str, &str, &str)] = &[
     ("http/routers", "service", "http/services"),
     ("http/routers", "middlewares.*", "http/middlewares"),
@@ -51,21 +53,4 @@ pub(super) fn references<'a>(kind: &str, object: &'a Value) -> Vec<Reference<'a>
     options
         .flat_map(|&(_, path, kind)| texts(object, path).map(move |name| Reference { kind, name }))
         .collect()
-}
-
-/// The values at a path.
-pub(super) fn select<'a>(object: &'a Value, path: &str) -> Vec<&'a Value> {
-    path.split('.').fold(vec![object], |values, step| {
-        let children = |value: &'a Value| match (step, value) {
-            ("*", Value::Array(items)) => items.iter().collect(),
-            ("*", Value::Object(members)) => members.values().collect(),
-            _ => Vec::from_iter(value.get(step).filter(|child| !child.is_null())),
-        };
-        values.into_iter().flat_map(children).collect()
-    })
-}
-
-/// The strings at a path that are not empty.
-pub(super) fn texts<'a>(object: &'a Value, path: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    select(object, path).into_iter().filter_map(Value::as_str).filter(|text| !text.is_empty())
 }

@@ -144,7 +144,7 @@ fn a_router_cannot_have_the_name_of_a_copy() {
 
 fn collect_paths(root: &Value, schema: &Value, path: &str, paths: &mut Vec<String>) {
     let target = schema["$ref"].as_str().and_then(|it| root.pointer(it.strip_prefix('#')?));
-    for same in references::select(schema, "anyOf.*").into_iter().chain(target) {
+    for same in crate::selection::select(schema, "anyOf.*").into_iter().chain(target) {
         collect_paths(root, same, path, paths);
     }
     for item in ["items", "additionalProperties"].iter().filter_map(|it| schema.get(it)) {

@@ -1,0 +1,26 @@
+//! Warns about servers whose `owner` names a peer that the cluster does not have.
+
+use pontoon_cluster::Cluster;
+use serde_json::Value;
+
+use crate::document::{Desired, path_of};
+use crate::selection::texts;
+
+/// Not an error, because the peer may join later.
+pub(super) fn unknown_owners(cluster: &Cluster, objects: &Desired) -> Vec<String> {
+    let has_owner = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(r#""owner""#);
+    let mut warnings = Vec::new();
+    for (key, bytes) in objects.iter().filter(|(_, bytes)| has_owner(bytes)) {
+        let object: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let peers = cluster.status().peers;
+        let unknown = texts(&object, "loadBalancer.servers.*.owner.peers.*")
+            .find(|name| !peers.iter().any(|peer| peer.name == *name));
+        warnings.extend(unknown.map(|name| {
+            format!(
+                "{}: the owner `{name}` is not a peer: see `pontoon cluster status`",
+                path_of(key)
+            )
+        }));
+    }
+    warnings
+}
