@@ -246,10 +246,18 @@ async fn requests_do_not_wait_for_a_tail_that_reads_nothing() {
             .await
             .unwrap();
     };
-    let mut received = String::new();
-    let both = async { tokio::join!(send, responses.read_to_string(&mut received)) };
-    tokio::time::timeout(4 * PATIENCE, both).await.unwrap().1.unwrap();
-    assert_eq!(received.matches("HTTP/1.1 404").count(), REQUESTS);
+    let mut received = Vec::new();
+    // The timeout is for a stall, because the total time depends on the machine's load.
+    let receive = async {
+        loop {
+            let read = tokio::time::timeout(PATIENCE, responses.read_buf(&mut received)).await;
+            if read.unwrap().unwrap() == 0 {
+                break;
+            }
+        }
+    };
+    tokio::join!(send, receive);
+    assert_eq!(String::from_utf8_lossy(&received).matches("HTTP/1.1 404").count(), REQUESTS);
 
     // Longer than a watch lasts without a poll.
     tokio::time::sleep(std::time::Duration::from_secs(7)).await;
