@@ -26,13 +26,15 @@ const GRACE: Duration = Duration::from_secs(30);
 const EXAMPLES: &str = "Examples:
   pontoon apply --name shop shop.yml             add or update one site
   pontoon apply --name sites sites/ --dry-run    show what would change
-  pontoon apply --name sites sites/ --watch 60s --probe https://shop.example.com/
+  pontoon apply --name sites sites/ --watch 60s --probe https://shop.example/
 
 Objects of the set that the files no longer have are deleted. Nothing else is.
 
 Exit status:
-  0  applied, even if there was too little traffic to judge; with --dry-run: nothing would change
-  1  the watch has found failures, or was superseded; with --dry-run: something would change
+  0  applied, even if there was too little traffic to judge;
+     with --dry-run: nothing would change
+  1  the watch has found failures, or was superseded;
+     with --dry-run: something would change
   2  an error";
 
 #[derive(Args)]

@@ -20,12 +20,12 @@ use super::output;
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
   pontoon config get http/routers/shop            one object
-  pontoon config put routes.yaml                  replace the whole document, sets included
+  pontoon config put routes.yaml                  replace all, sets included
   pontoon config put shop.yaml http/routers/shop  write one object
   pontoon config diff routes.yaml                 what `put` would change
   pontoon config patch change.yaml                merge patch: null deletes
   pontoon config history                          who changed what, and when
-  pontoon config rollback 42                      restore what revision 42 belongs to
+  pontoon config rollback 42                      go back to revision 42
 
 To add a site, or to use templates and several files, see `pontoon apply`.
 Pass a token with --token, --token-file or PONTOON_TOKEN; `pontoon token NAME` generates one.";

@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     /// The relay's share of the peer port. A simulated peer has none.
-    pub fn relay_port(&self) -> Option<Arc<crate::RelayPort>> {
+    pub fn relay_port(&self) -> Option<Arc<crate::transport::relay::RelayPort>> {
         self.0.relay_port.clone()
     }
 

@@ -80,11 +80,14 @@ impl TokenLimits {
             Requirement::AnyToken | Requirement::Set(_) | Requirement::Purge => return Ok(()),
         };
         let detail = format!("token `{token}` is limited to `{self}`, which excludes {denied}");
-        let set = self.sets.first().filter(|_| matches!(requirement, Requirement::Unlimited));
-        let hint = set.map(|set| {
-            format!("It allows `apply --name {set}`, `sets show {set}` and `config rollback REVISION --set {set}`.")
-        });
-        Err(Problem::new(StatusCode::FORBIDDEN, detail).with_hint(hint))
+        let problem = Problem::new(StatusCode::FORBIDDEN, detail);
+        let (Some(set), Requirement::Unlimited) = (self.sets.first(), requirement) else {
+            return Err(problem);
+        };
+        let hint = format!(
+            "It allows `apply --name {set}`, `sets show {set}` and `config rollback REVISION --set {set}`."
+        );
+        Err(problem.with("hint", hint.into()))
     }
 }
 

@@ -1,3 +1,5 @@
+//! Tests over all kinds of rules, objects and references.
+
 use pontoon_router::{Rule, Syntax, Target};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;

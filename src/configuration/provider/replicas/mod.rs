@@ -30,6 +30,7 @@ use members::{Definition, Members};
 use names::{Claim, Names};
 pub use replica::Replica;
 use replica::Role;
+#[cfg(any(test, feature = "docker"))]
 pub(crate) use single_host::SingleHost;
 
 /// The containers of one engine that define objects, by their IDs.
