@@ -15,7 +15,9 @@ SIMULATION = ROOT / "tests/simulation"
 BUILD = ["cargo", "test", "--no-run", "--message-format=json-render-diagnostics"]
 ONE_PASSED = r"test result: ok\. 1 passed"
 # Tests with one of these in their name run one at a time, because each starts many or large programs.
-LOCKS = ["real_peers::presence::", "real_peers::dashboard::"]
+LOCKS = ["real_peers::dashboard::"]
+# These run alone, because the leases of floating addresses lapse when an unoptimized peer lacks CPU time.
+LEASES = "real_peers::presence::"
 
 
 class Workspace:
@@ -99,7 +101,7 @@ def tests_in(artifact: Any, package: str) -> Iterator[Test]:
             environment,
             evidence=ONE_PASSED,
             needs=needs.get(name, ""),
-            scheduling=Scheduling.EXCLUSIVE if stage == "faults" else Scheduling.SHARED,
+            scheduling=Scheduling.EXCLUSIVE if stage == "faults" or LEASES in name else Scheduling.SHARED,
             lock=next((lock for lock in LOCKS if lock in name), ""),
         )
 
