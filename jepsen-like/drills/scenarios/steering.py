@@ -126,7 +126,7 @@ def late_cloud_call(world: World, victim: Host) -> None:
 
 @drill(setup=in_cloud)
 def planned_moves_in_cloud(world: World, victim: Host) -> None:
-    """A restart, and a drain while the cloud's API is down. A move only breaks the visit that is under way."""
+    """A restart, and a drain while the cloud's API is down. A move only breaks the visit that is in flight."""
     steering = Steering(world, ROUTED)
     for host in world.hosts:
         write_hook(host, "sleep 5")

@@ -80,7 +80,7 @@ pub(super) struct Offer {
     pub(super) fallback: Option<Fallback>,
 }
 
-/// The startup configuration in force. Its file may be the reason why the upgrade has failed.
+/// The active startup configuration. Its file may be the reason why the upgrade has failed.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Fallback {
     pub(super) startup: String,

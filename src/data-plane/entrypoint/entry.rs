@@ -166,7 +166,7 @@ impl Entry {
         Some(self.replaced_in.get()?.upgrade()?.entry.load_full())
     }
 
-    /// What handshakes of connections to `local` go by, in the plan in force.
+    /// What handshakes of connections to `local` go by, in the active plan.
     pub(super) fn tls(&self, local: IpAddr) -> Arc<tls::Tables> {
         let plan = self.plan.load();
         let found = plan.near(&self.name, local).or_else(|| plan.entry_points.get(&self.name));

@@ -132,7 +132,7 @@ impl Serving {
         Ok(())
     }
 
-    /// Closes a TCP port. Its connections end between two requests, with no time limit.
+    /// Closes a TCP port. Its connections end between two requests, with no timeout.
     pub(super) async fn retire(&self) {
         self.quic.iter().for_each(quic::Listener::send_goaway);
         if self.udp.is_empty() {
@@ -175,7 +175,7 @@ impl Serving {
     }
 
     /// Tells clients that their connections end, and goes on accepting others for `requestAcceptGraceTimeout` (`ping` must
-    /// say that we end before this is called). Then it stops and gives requests under way `graceTimeOut`. False if some
+    /// say that we end before this is called). Then it stops and gives requests in flight `graceTimeOut`. False if some
     /// connections were still open then: they end with their cores.
     ///
     /// Differs: what is open after an entry point's `graceTimeOut` ends together with the process, once all entry points

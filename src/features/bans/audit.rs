@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 /// Addresses that one entry lists.
 const LISTED_MAX: usize = 100;
 
-/// `action` is `added` or `lifted`. The ban is already in force, so a failure is only logged.
+/// `action` is `added` or `lifted`. The ban is already active, so a failure is only logged.
 pub(crate) async fn record(call: &Call, action: &str, addresses: &[String], reason: Option<&str>) {
     let is_supported = call.replica().cluster().is_none_or(|it| it.level() >= level::AUDIT);
     let Some((first, rest)) = addresses.split_first().filter(|_| is_supported) else { return };

@@ -103,7 +103,7 @@ impl Listing {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Marks its clones as removed, and starts anew.
+    /// Marks its clones as removed, and starts again.
     pub(crate) fn renew(&mut self) {
         std::mem::take(self).set_removed(true);
     }

@@ -47,7 +47,7 @@ impl Promises {
         Saved { is_silent: now < self.silent_until, given }
     }
 
-    /// Each period begins anew, which errs on the safe side.
+    /// Each period begins again, which errs on the safe side.
     pub(super) fn take_over(saved: Saved, now: Instant) -> Self {
         let until = now + PROMISE;
         let given = saved

@@ -120,7 +120,7 @@ impl Peer {
         self.each_socket(|socket, _| abort(socket));
     }
 
-    /// Takes the lock for each socket anew, so that the cores wait for one system call at most.
+    /// Takes the lock for each socket again, so that the cores wait for one system call at most.
     fn each_socket(&self, mut visit: impl FnMut(RawFd, &libc::tcp_info)) {
         let is_own =
             |remote: &Remote| matches!(remote, Remote::Peer(peer) if peer.name == self.name);
