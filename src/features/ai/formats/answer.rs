@@ -9,6 +9,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::json::{self, Members};
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
+use crate::usage::Reported;
 use crate::writer::Writer;
 use crate::{chat, gemini, messages, responses, sse, translate};
 
@@ -16,6 +17,7 @@ use crate::{chat, gemini, messages, responses, sse, translate};
 pub struct Answer {
     pub progress: Progress,
     blocks: Vec<Delta>,
+    loss: Option<Failure>,
 }
 
 fn foreign() -> Failure {
@@ -29,7 +31,7 @@ impl Answer {
         reader.identify(&"pontoon".into(), &Value::Null);
         reader.say(Kind::Text, &text.into());
         reader.progress.stop = Some(stop);
-        Self { progress: reader.progress, blocks: reader.deltas }
+        Self { progress: reader.progress, blocks: reader.deltas, loss: None }
     }
 
     /// Reads a whole answer to `call`, or all events of a stream.
@@ -40,7 +42,7 @@ impl Answer {
         for delta in reader.deltas {
             delta.append_to(&mut blocks);
         }
-        Ok(Self { progress: reader.progress, blocks })
+        Ok(Self { progress: reader.progress, blocks, loss: reader.loss })
     }
 
     /// How far a response has come that cannot be used: the provider may have charged for it.
@@ -73,7 +75,7 @@ impl Answer {
             return Err(foreign());
         }
         reader.finish();
-        Ok(())
+        reader.progress.failure.clone().map_or(Ok(()), Err)
     }
 
     /// What an answer in the format of `call` has used; by its size where it cannot be read.
@@ -81,8 +83,16 @@ impl Answer {
         let read = Self::measure(body, call)
             .or_else(|_stream| Self::read(call.format, body, call).map(|answer| answer.progress));
         read.unwrap_or_else(|_foreign| {
-            let mut progress = Reader::new(call).progress;
-            progress.count(body.len());
+            // A failed response may have a count, and so has the array that Gemini streams without `alt=sse`.
+            let (mut reader, value) = (Reader::new(call), json::parse(body).unwrap_or_default());
+            for event in value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice) {
+                translate::read(call.format, &mut reader, event);
+            }
+            let mut progress = reader.progress;
+            if progress.reported.total() == 0 {
+                progress = Reader::new(call).progress;
+                progress.count(body.len());
+            }
             progress.is_done = true;
             progress
         })
@@ -91,20 +101,15 @@ impl Answer {
     /// Model and usage of an answer that is not translated. Its content is read only where that tells more.
     fn measure(body: &Bytes, call: &Call) -> Result<Progress, Failure> {
         let members = Members::parse(body).map_err(|_syntax| foreign())?;
-        let usage = members.get("usage").or_else(|| members.get("usageMetadata"));
+        let usage: Option<Reported> = members.get("usage").or_else(|| members.get("usageMetadata"));
         let is_refused = || match call.format {
             Format::Messages => members.raw("stop_reason") == Some("\"refusal\""),
             // Its reasons are too many to search for.
             Format::Gemini => true,
             _ => memmem::find(body, b"\"content_filter\"").is_some(),
         };
-        let has_searched = || {
-            call.format == Format::Responses && memmem::find(body, b"\"web_search_call\"").is_some()
-        };
         let has_text = !matches!(call.format, Format::Embeddings | Format::Custom);
-        if members.raw("error").is_some()
-            || (has_text && (usage.is_none() || is_refused() || has_searched()))
-        {
+        if members.raw("error").is_some() || (has_text && (usage.is_none() || is_refused())) {
             return Self::read(call.format, body, call).map(|answer| answer.progress);
         }
         let mut progress = Reader::new(call).progress;
@@ -113,7 +118,8 @@ impl Answer {
         }
         progress.id = members.get("id").unwrap_or_default();
         progress.is_done = true;
-        match usage {
+        progress.tally.skim(call.format, &members);
+        match &usage {
             Some(usage) => progress.report(usage),
             None if call.format == Format::Custom => progress.count(text_bytes(body)),
             None => {}
@@ -129,21 +135,28 @@ impl Answer {
         now: u64,
     ) -> Result<(Bytes, Progress), Failure> {
         let body = match (from, call.format) {
-            (Format::Gemini, Format::Embeddings) => {
-                gemini::embeddings::answer(&body, call).ok_or_else(foreign)?
+            (_, Format::Embeddings) if call.translation.is_some() => {
+                let (body, usage) = gemini::embeddings::answer(&body, call).ok_or_else(foreign)?;
+                return Self::measure(&usage, call).map(|progress| (body, progress));
             }
             (from, to) if from == to && !call.streams && json::may_be_object(&body) => body,
             _ => {
                 let answer = Self::read(from, &body, call)?;
+                answer.check_rewrite()?;
                 return Ok((answer.write(call, now), answer.progress));
             }
         };
         Self::measure(&body, call).map(|progress| (body, progress))
     }
 
+    /// Fails if [`Self::write`] would lose content or the reason of an abnormal stop.
+    fn check_rewrite(&self) -> Result<(), Failure> {
+        self.loss.clone().map_or(Ok(()), Err)
+    }
+
     /// In the format of `call`, as a stream where it has asked for one. `now` is in seconds since the Unix epoch.
     pub fn write(&self, call: &Call, now: u64) -> Bytes {
-        let Self { progress, blocks } = self;
+        let Self { progress, blocks, .. } = self;
         if call.streams {
             let mut writer = Writer::new(call, now);
             for block in blocks {

@@ -12,6 +12,9 @@ pub struct Model {
     /// The provider's name for it.
     #[serde(skip)]
     pub name: String,
+    /// The maker's name for it, from `baseModel` if that is set. Only this one says what kind of model it is.
+    #[serde(skip)]
+    pub base_name: String,
     /// Identifies the account that serves it: stored responses and encrypted reasoning are valid only there.
     #[serde(skip)]
     pub account: String,
@@ -23,6 +26,8 @@ pub struct Model {
     pub efforts: Vec<Effort>,
     pub sampling: Sampling,
     pub max_output_tokens: Option<u64>,
+    /// It rejects a request whose prompt and output limit together exceed this.
+    pub max_total_tokens: Option<u64>,
     /// Chat completions must name their limit `max_completion_tokens`.
     pub max_completion_tokens: bool,
     pub chat_tools: ChatTools,
@@ -37,6 +42,9 @@ pub struct Model {
     pub late_system_messages: bool,
     /// Chat completions and Converse accept markers for the prompt cache.
     pub cache_markers: bool,
+    pub converse: crate::ConverseRules,
+    /// It caches only marked prompts, so translated requests get markers.
+    pub prompt_caching: bool,
 }
 
 /// How a request asks for reasoning.

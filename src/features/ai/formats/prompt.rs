@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
-use crate::json::{self, items, text};
+use crate::json::{self, text};
 use crate::model::{Samples, Thinking};
 use crate::seal::{self, Seal, Signer};
-use crate::tool::{ToolChoice, Tools};
+use crate::tool::{ToolChoice, Tools, is_web_tool, unsupported_tool};
 
 #[derive(Default)]
 pub(crate) struct Prompt<'a> {
@@ -24,6 +24,8 @@ pub(crate) struct Prompt<'a> {
     pub(crate) stop: Vec<&'a str>,
     pub(crate) user: Option<&'a str>,
     pub(crate) cache_key: Option<&'a str>,
+    /// The `cache_control` of the whole request, which leaves the place of markers to the provider.
+    pub(crate) cache_control: Option<&'a Value>,
     pub(crate) thinking: Option<Thinking>,
     pub(crate) output: Output<'a>,
     pub(crate) streams: bool,
@@ -88,7 +90,14 @@ impl<'a> Prompt<'a> {
         };
         let unknown = body.as_object().into_iter().flatten().filter(|(name, _)| !is_known(name));
         let mut tools = Tools::default();
-        tools.read(&body["tools"], None);
+        tools.read(&body["tools"])?;
+        let chosen = body.pointer("/tool_choice/name");
+        let is_hosted =
+            |tool: &&Value| tool.get("name") == chosen && is_web_tool(text(&tool["type"]));
+        if let Some(tool) = chosen.and_then(|_| json::items(&body["tools"]).iter().find(is_hosted))
+        {
+            return Err(unsupported_tool(text(&tool["type"])));
+        }
         Ok(Self {
             tools,
             tool_choice: ToolChoice::read(&body["tool_choice"])?,
@@ -112,8 +121,10 @@ impl<'a> Prompt<'a> {
             ("system" | "developer", None) => self.system.extend(parts),
             ("system" | "developer", Some(_)) => {
                 let text = Some(joined(&parts)).filter(|text| !text.is_empty());
-                let marker = parts.into_iter().rfind(|part| matches!(part, Part::CacheMarker(_)));
-                self.add("user", text.map(Part::System).into_iter().chain(marker).collect())?;
+                let (media, others): (Vec<_>, Vec<_>) = parts.into_iter().partition(Part::is_media);
+                let marker = others.into_iter().rfind(|part| matches!(part, Part::CacheMarker(_)));
+                let parts = text.map(Part::System).into_iter().chain(media).chain(marker);
+                self.add("user", parts.collect())?;
             }
             ("user" | "assistant", _) if parts.is_empty() => {}
             ("user" | "assistant", Some(last)) if last.is_model == is_model => {
@@ -187,21 +198,6 @@ pub(crate) fn joined(parts: &[Part<'_>]) -> String {
 }
 
 impl<'a> Part<'a> {
-    /// `content` in any format of clients: their types of parts do not collide.
-    pub(crate) fn read(content: &'a Value) -> Result<Vec<Self>, Failure> {
-        let parts = if content.is_array() || content.is_null() {
-            items(content)
-        } else {
-            std::slice::from_ref(content)
-        };
-        let mut read = Vec::new();
-        for part in parts {
-            read.extend(Self::one(part)?);
-            Self::mark(&mut read, part);
-        }
-        Ok(read)
-    }
-
     /// Adds the `cache_control` of `owner` to the last of `parts`.
     pub(crate) fn mark(parts: &mut Vec<Self>, owner: &'a Value) {
         if owner["cache_control"].is_object() && !parts.is_empty() {
@@ -220,89 +216,22 @@ impl<'a> Part<'a> {
         Self::Result { id: seal::bare(text(id)).into(), parts, is_error }
     }
 
-    fn one(part: &'a Value) -> Result<Option<Self>, Failure> {
-        let said = |value: &'a Value| {
-            Some(text(value)).filter(|text| !text.is_empty()).map(|text| Self::Text(text.into()))
-        };
-        let (kind, source) = (text(&part["type"]), &part["source"]);
-        let found = match kind {
-            _ if part.is_string() => return Ok(said(part)),
-            "text" | "input_text" | "output_text" => return Ok(said(&part["text"])),
-            "refusal" => return Ok(said(&part["refusal"])),
-            "thinking" => Some(Self::thought(
-                text(&part["thinking"]).into(),
-                text(&part["signature"]),
-                Signer::Anthropic,
-            )),
-            "redacted_thinking" => {
-                Some(Self::thought("".into(), text(&part["data"]), Signer::AnthropicRedacted))
-            }
-            // A translated request offers all tools from the start, so the name is enough.
-            "tool_reference" => Some(Self::Text(
-                format!("The tool `{}` is available.", text(&part["tool_name"])).into(),
-            )),
-            "image_url" | "input_image" => {
-                let image = &part["image_url"];
-                Self::at(image.get("url").unwrap_or(image), true)
-            }
-            "file" | "input_file" => {
-                let file = part.get("file").unwrap_or(part);
-                Self::at(&file["file_data"], false).or_else(|| Self::at(&file["file_url"], false))
-            }
-            "input_audio" => {
-                let audio = &part["input_audio"];
-                let media_type = if audio["format"] == "mp3" { "audio/mp3" } else { "audio/wav" };
-                Some(Self::Data { media_type, data: text(&audio["data"]).into() })
-            }
-            "image" | "document" => match text(&source["type"]) {
-                "base64" => Some(Self::Data {
-                    media_type: text(&source["media_type"]),
-                    data: text(&source["data"]).into(),
-                }),
-                "text" => return Ok(said(&source["data"])),
-                _ => Self::at(&source["url"], kind == "image"),
-            },
-            "tool_use" => Some(Self::Call {
-                id: seal::bare(text(&part["id"])).into(),
-                name: text(&part["name"]).into(),
-                arguments: Cow::Borrowed(&part["input"]),
-            }),
-            "tool_result" => Some(Self::result(
-                &part["tool_use_id"],
-                Self::read(&part["content"])?,
-                part["is_error"] == true,
-            )),
-            _ => None,
-        };
-        found
-            .map(Some)
-            .ok_or_else(|| Failure::untranslatable(&format!("this content of type `{kind}`")))
-    }
-
-    fn at(url: &'a Value, is_image: bool) -> Option<Self> {
-        let url = url.as_str()?;
-        let Some(inline) = url.strip_prefix("data:") else {
-            return Some(Self::Link { url, is_image });
-        };
-        let (media_type, data) = inline.split_once(";base64,")?;
-        Some(Self::Data { media_type: media_type.split(';').next()?, data: data.into() })
-    }
-
     pub(crate) fn is_media(&self) -> bool {
         matches!(self, Self::Data { .. } | Self::Link { .. })
     }
 }
 
 impl<'a> Output<'a> {
-    pub(crate) fn read(format: &'a Value) -> Self {
+    pub(crate) fn read(format: &'a Value) -> Result<Self, Failure> {
         let described = format.get("json_schema").unwrap_or(format);
-        match text(&format["type"]) {
+        Ok(match text(&format["type"]) {
             "json_schema" => Self::Schema {
                 schema: Cow::Borrowed(&described["schema"]),
                 strict: described["strict"].as_bool(),
             },
             "json_object" => Self::Json,
-            _ => Self::Text,
-        }
+            "" | "text" => Self::Text,
+            other => return Err(Failure::untranslatable(&format!("the output format `{other}`"))),
+        })
     }
 }

@@ -1,36 +1,25 @@
 //! What is read of an answer, in any format: its deltas in order, and how far it has come.
 
+use std::sync::Arc;
+
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::call::Call;
-use crate::failure::Failure;
-use crate::json::{printed, text};
+use crate::consumption::Consumption;
+use crate::failure::{ABNORMAL_STOP, Failure, UNSUPPORTED_OUTPUT};
+use crate::format::Format;
+use crate::json::{self, printed, text};
 use crate::seal::{Seal, Signer};
+use crate::stop::Reason;
+pub use crate::stop::Stop;
+use crate::tally::{Source, Tally};
+use crate::tool::Form;
+use crate::translate::Context;
 use crate::usage::{Reported, Usage, estimate};
 
 /// Text and arguments of one answer: some four million tokens.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
-    End,
-    Length,
-    ToolUse,
-    Refusal,
-}
-
-impl Stop {
-    /// `finish_reason`
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::End => "stop",
-            Self::Length => "length",
-            Self::ToolUse => "tool_calls",
-            Self::Refusal => "content_filter",
-        }
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -74,6 +63,7 @@ pub struct Progress {
     /// Its last event was read.
     pub is_done: bool,
     pub(crate) reported: Usage,
+    pub(crate) tally: Tally,
     pub(crate) input_estimate: u64,
     /// Output since the provider last told how much there is.
     untold_deltas: u64,
@@ -97,12 +87,24 @@ impl Progress {
     }
 
     /// What the provider has charged for, also if the response has failed.
-    pub fn billed(&self) -> Option<Usage> {
+    pub fn billed(&self) -> Option<Consumption> {
         let has_run = self.failure.is_none()
             || self.has_output()
             || self.reported.output > 0
-            || self.has_usage_at_end;
-        has_run.then(|| self.usage())
+            || self.has_usage_at_end
+            || self.tally.has_tool_calls();
+        has_run.then(|| self.tally.consumption(&self.model, self.usage(), self.source()))
+    }
+
+    fn source(&self) -> Source {
+        let has_ended = self.stop.is_some() || (self.is_done && self.failure.is_none());
+        if self.reported.total() == 0 {
+            Source::Estimate
+        } else if self.untold_bytes == 0 && (has_ended || self.has_usage_at_end) {
+            Source::Provider
+        } else {
+            Source::Mixed
+        }
     }
 
     pub fn has_output(&self) -> bool {
@@ -121,7 +123,8 @@ impl Progress {
         self.largest_delta = self.largest_delta.max(bytes);
     }
 
-    pub(crate) fn report(&mut self, reported: Reported) {
+    pub(crate) fn report(&mut self, reported: &Reported) {
+        self.tally.report(reported);
         let before = self.reported;
         self.reported = reported.over(before);
         self.has_usage_at_end |= self.failure.is_some();
@@ -142,7 +145,15 @@ pub(crate) struct Reader {
     /// The call that arguments belong to.
     pub(crate) call: Option<Kind>,
     pub(crate) call_index: u64,
-    lacks_arguments: bool,
+    pub(crate) lacks_arguments: bool,
+    /// The arguments of that call, if the client's format can carry only a JSON object.
+    object_arguments: Option<String>,
+    has_malformed_call: bool,
+    /// OpenAI's formats mark a refusal by the type of its text, and report a normal stop.
+    pub(crate) has_refused: bool,
+    /// Why the deltas and the stop do not represent the whole response.
+    pub(crate) loss: Option<Failure>,
+    context: Option<Arc<Context>>,
     calls: usize,
     sealed_bytes: usize,
     /// For a response to which the provider gives no id.
@@ -158,10 +169,15 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(call: &Call) -> Self {
         let (model, input_estimate) = (call.model.clone(), call.input_estimate);
-        let progress = Progress { model, input_estimate, ..Progress::default() };
+        let progress =
+            Progress { model, input_estimate, tally: Tally::new(call), ..Progress::default() };
         let unsigned = call.translation.as_ref().map(|it| (it.account.clone(), String::new()));
         let mut reader = Self { progress, unsigned, ..Self::default() };
         reader.spare_id = call.translation.as_ref().map(|it| it.id.clone()).unwrap_or_default();
+        reader.context.clone_from(&call.translation);
+        let needs_objects =
+            call.format == Format::Gemini || (call.format == Format::Messages && !call.streams);
+        reader.object_arguments = (needs_objects && reader.is_translating()).then(String::new);
         reader
     }
 
@@ -208,61 +224,59 @@ impl Reader {
         if usage.is_object()
             && let Ok(reported) = Reported::deserialize(usage)
         {
-            self.progress.report(reported);
+            self.progress.report(&reported);
         }
     }
 
-    /// The words of the three families do not collide.
     pub(crate) fn stop(&mut self, reason: &Value) {
-        let stop = Some(match text(reason) {
-            reason @ ("error"
-            | "abort"
-            | "insufficient_system_resource"
-            | "failed"
-            | "cancelled"
-            | "network_error"
-            | "malformed_model_output"
-            | "malformed_tool_use"
-            | "MALFORMED_FUNCTION_CALL"
-            | "MALFORMED_RESPONSE"
-            | "UNEXPECTED_TOOL_CALL"
-            | "MISSING_THOUGHT_SIGNATURE"
-            | "TOO_MANY_TOOL_CALLS") => {
+        let word = text(reason);
+        let abnormal = || {
+            let message = format!("the model stopped abnormally, with the reason `{word:.64}`");
+            Failure::new(502, ABNORMAL_STOP, message)
+        };
+        let stop = match Reason::of(word) {
+            Reason::Absent => return,
+            Reason::Error => {
                 return self
-                    .fail(Failure::broken(format!("the provider reported an error: {reason}")));
+                    .fail(Failure::broken(format!("the provider reported an error: {word}")));
             }
-            "" | "FINISH_REASON_UNSPECIFIED" => return,
-            "length"
-            | "model_length"
-            | "max_tokens"
-            | "max_output_tokens"
-            | "model_context_window_exceeded"
-            | "MAX_TOKENS" => Stop::Length,
-            "content_filter"
-            | "refusal"
-            | "content_filtered"
-            | "guardrail_intervened"
-            | "SAFETY"
-            | "RECITATION"
-            | "LANGUAGE"
-            | "BLOCKLIST"
-            | "PROHIBITED_CONTENT"
-            | "SPII"
-            | "IMAGE_SAFETY"
-            | "IMAGE_PROHIBITED_CONTENT"
-            | "IMAGE_RECITATION" => Stop::Refusal,
-            "tool_calls" | "function_call" | "tool_use" => Stop::ToolUse,
-            "stop" | "STOP" | "end_turn" | "stop_sequence" | "pause_turn" | "compaction"
-            | "completed" | "queued" | "in_progress" => Stop::End,
-            _ if self.progress.has_output() => Stop::End,
-            reason => {
-                return self.fail(Failure::broken(format!(
-                    "the provider returned no output, with the reason `{reason:.64}`"
-                )));
+            Reason::Unknown if !self.progress.has_output() && self.loss.is_none() => {
+                return self.fail(abnormal());
             }
-        });
+            Reason::Unknown => Stop::Other,
+            Reason::Known(Stop::End) if self.has_refused && self.is_translating() => Stop::Refusal,
+            Reason::Known(stop) => stop,
+        };
+        if stop == Stop::Other {
+            self.lose(abnormal());
+        }
         self.open_choices = self.open_choices.saturating_sub(1);
-        self.progress.stop = stop.filter(|_| self.open_choices == 0);
+        self.progress.stop = (self.open_choices == 0).then_some(stop);
+    }
+
+    /// The response has content of this type, which no delta can carry.
+    pub(crate) fn unsupported(&mut self, kind: &str) {
+        if self.loss.is_none() {
+            let message = format!(
+                "the model returned `{kind:.64}`, which cannot be translated; use the provider's own format"
+            );
+            self.lose(Failure::new(502, UNSUPPORTED_OUTPUT, message));
+        }
+    }
+
+    /// Only a translation fails: otherwise the client gets the provider's own bytes.
+    fn lose(&mut self, failure: Failure) {
+        if self.is_translating() {
+            self.fail(failure.clone());
+        }
+        self.loss.get_or_insert(failure);
+    }
+
+    /// The client's name for the function that the provider knows as `name`.
+    pub(crate) fn client_name(&self, name: String) -> String {
+        let mut aliases = self.context.iter().flat_map(|context| &context.aliases);
+        let alias = aliases.find(|alias| alias.form == Form::Renamed && alias.function == name);
+        alias.map_or(name, |alias| alias.name.clone())
     }
 
     pub(crate) fn fail(&mut self, failure: Failure) {
@@ -299,7 +313,8 @@ impl Reader {
             "" => format!("call_{:.30}_{}", self.progress.id, self.calls),
             id => id.to_owned(),
         };
-        Kind::Call { id, name: self.counted(name) }
+        let name = self.counted(name);
+        Kind::Call { id, name: self.client_name(name) }
     }
 
     pub(crate) fn begin_call(&mut self, id: &Value, name: &Value) {
@@ -318,12 +333,19 @@ impl Reader {
             self.end_call();
             self.call = matches!(delta.kind, Kind::Call { .. }).then(|| delta.kind.clone());
         }
+        if let Some(arguments) = self.object_arguments.as_mut().filter(|_| self.call.is_some()) {
+            arguments.push_str(&delta.text);
+        }
         self.lacks_arguments = delta.text.is_empty();
         self.deltas.push(delta);
     }
 
     /// Clients parse arguments, so a call without any gets an empty object.
     pub(crate) fn end_call(&mut self) {
+        if let Some(arguments) = self.object_arguments.as_mut().map(std::mem::take) {
+            self.has_malformed_call |= !matches!(arguments.trim(), "" | "null")
+                && !json::parse(arguments.as_bytes()).is_ok_and(|value| value.is_object());
+        }
         if let Some(kind) = self.call.take().filter(|_| self.lacks_arguments) {
             self.deltas.push(Delta::new(kind, "{}".to_owned()));
         }
@@ -345,6 +367,10 @@ impl Reader {
         self.end_call();
         if matches!(self.progress.stop, None | Some(Stop::End)) {
             self.progress.stop = Some(if self.calls > 0 { Stop::ToolUse } else { Stop::End });
+        }
+        if self.has_malformed_call && self.progress.stop == Some(Stop::ToolUse) {
+            let message = "the model called a tool with arguments that are not a JSON object";
+            self.fail(Failure::new(502, UNSUPPORTED_OUTPUT, message));
         }
         self.progress.is_done = true;
     }

@@ -25,6 +25,8 @@ pub(crate) struct Writer {
     pub(crate) blocks: Vec<Delta>,
     /// Those that wait for the next call, in formats without a block for them.
     pub(crate) seals: String,
+    /// The events that complete calls, and the items after them. They wait for the stop reason, since agents run a complete call at once.
+    pub(crate) held: Vec<Value>,
     pub(crate) context: Option<Arc<Context>>,
     pub(crate) out: Vec<u8>,
 }
@@ -41,6 +43,7 @@ impl Writer {
             count: 0,
             blocks: Vec::new(),
             seals: String::new(),
+            held: Vec::new(),
             context: call.translation.clone(),
             out: Vec::new(),
         }

@@ -21,20 +21,48 @@ pub(crate) fn read(reader: &mut Reader, chunk: &Value) {
             .find(|value| value.is_string());
         say(reader, Kind::Reasoning, reasoning.unwrap_or(&Value::Null));
         for part in items(&said["content"]) {
-            for thought in items(&part["thinking"]) {
-                say(reader, Kind::Reasoning, &thought["text"]);
-            }
-            say(reader, Kind::Text, &part["text"]);
+            read_part(reader, part);
         }
+        for member in ["audio", "images"] {
+            if said.get(member).is_some_and(|it| it.is_object() || !items(it).is_empty()) {
+                reader.unsupported(member);
+            }
+        }
+        reader.has_refused |= !text(&said["refusal"]).is_empty();
         for value in [&said["content"], &said["refusal"], &choice["text"]] {
             say(reader, Kind::Text, value);
         }
         for (place, call) in (0..).zip(items(&said["tool_calls"])) {
             read_call(reader, call["index"].as_u64().unwrap_or(place), call);
         }
+        // Some servers repeat a call in this older member, or send it empty.
+        let legacy = &said["function_call"];
+        if items(&said["tool_calls"]).is_empty()
+            && !(text(&legacy["name"]).is_empty() && text(&legacy["arguments"]).is_empty())
+        {
+            if !reader.is_translating() {
+                reader.unsupported("function_call");
+            }
+            read_call(reader, 0, &json!({"function": legacy}));
+        }
         reader.stop(&choice["finish_reason"]);
     }
     reader.usage(chunk.pointer("/x_groq/usage").unwrap_or(&chunk["usage"]));
+}
+
+fn read_part(reader: &mut Reader, part: &Value) {
+    match text(&part["type"]) {
+        "" | "text" | "output_text" | "thinking" => {}
+        // A citation of Mistral.
+        "reference" => {}
+        other => reader.unsupported(other),
+    }
+    // Guards and budgets must see the text of any type of part.
+    say(reader, Kind::Reasoning, &part["thinking"]);
+    for thought in items(&part["thinking"]) {
+        say(reader, Kind::Reasoning, &thought["text"]);
+    }
+    say(reader, Kind::Text, part.get("text").unwrap_or(part));
 }
 
 fn say(reader: &mut Reader, kind: Kind, value: &Value) {
@@ -56,6 +84,12 @@ fn say(reader: &mut Reader, kind: Kind, value: &Value) {
 fn read_call(reader: &mut Reader, index: u64, call: &Value) {
     let (id, function) = (&call["id"], &call["function"]);
     let (name, arguments) = (&function["name"], &function["arguments"]);
+    if !matches!(text(&call["type"]), "" | "function") {
+        reader.unsupported(text(&call["type"]));
+        if reader.is_translating() {
+            return;
+        }
+    }
     let goes_on = |kind: &Kind| {
         text(id).is_empty() || matches!(kind, Kind::Call { id: known, .. } if id == known)
     };
@@ -64,13 +98,13 @@ fn read_call(reader: &mut Reader, index: u64, call: &Value) {
         .iter()
         .rposition(|(known, delta)| *known == Some(index) && goes_on(&delta.kind))
     {
-        let more = reader.counted(arguments);
+        let (more, name) = (reader.counted(arguments), reader.client_name(text(name).to_owned()));
         if let Some((_, Delta { kind: Kind::Call { name: known, .. }, text: so_far, .. })) =
             reader.deferred.get_mut(place)
         {
             so_far.push_str(&more);
             if known.is_empty() {
-                text(name).clone_into(known);
+                *known = name;
             }
         }
     } else if reader.call_index == index && reader.call.as_ref().is_some_and(goes_on) {

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
+use crate::content::{PDF, unsupported};
 use crate::failure::Failure;
 use crate::json::{compact, items, printed, set, text};
 use crate::model::{Effort, Model, Thinking};
 use crate::prompt::{Output, Part, Prompt, Turn, joined, refuse, system_as_text};
 use crate::seal;
-use crate::tool::{ToolChoice, digest};
+use crate::tool::{FREE_FORM_INPUT, ToolChoice, digest};
 
 /// The members of chat completions, beside those that all formats have.
 pub(crate) const MEMBERS: &str = "messages audio frequency_penalty function_call functions logit_bias logprobs max_completion_tokens max_tokens \
@@ -37,7 +38,7 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
             .filter_map(Value::as_str)
             .collect(),
         thinking: Thinking::named(&body["reasoning_effort"]),
-        output: Output::read(&body["response_format"]),
+        output: Output::read(&body["response_format"])?,
         ..Prompt::new(body, MEMBERS)?
     };
     for message in items(&body["messages"]) {
@@ -52,6 +53,7 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
 }
 
 fn read_parts(message: &Value) -> Result<Vec<Part<'_>>, Failure> {
+    refuse(message, &["audio", "function_call"])?;
     let calls = items(&message["tool_calls"]);
     let seals = calls.iter().flat_map(|call| seal::attached(text(&call["id"])));
     let mut parts: Vec<_> = seals
@@ -61,13 +63,16 @@ fn read_parts(message: &Value) -> Result<Vec<Part<'_>>, Failure> {
         parts.push(Part::Thought { text: reasoning.into(), seal: None });
     }
     parts.extend(Part::read(&message["content"])?);
+    parts.extend(Part::read(&message["refusal"])?);
     for call in calls {
-        let function = &call["function"];
-        parts.push(Part::Call {
-            id: seal::bare(text(&call["id"])).into(),
-            name: text(&function["name"]).into(),
-            arguments: Cow::Borrowed(&function["arguments"]),
-        });
+        let (function, custom) = (&call["function"], &call["custom"]);
+        let (name, arguments) = match text(&call["type"]) {
+            "" | "function" => (&function["name"], Cow::Borrowed(&function["arguments"])),
+            "custom" => (&custom["name"], Cow::Owned(json!({FREE_FORM_INPUT: custom["input"]}))),
+            other => return Err(unsupported(other)),
+        };
+        let id = seal::bare(text(&call["id"])).into();
+        parts.push(Part::Call { id, name: text(name).into(), arguments });
         Part::mark(&mut parts, call);
     }
     Ok(parts)
@@ -140,7 +145,8 @@ pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Result<Value, Failure
 fn write_turn(turn: &Turn<'_>, model: &Model, messages: &mut Vec<Value>) -> Result<(), Failure> {
     let (mut said, mut calls, mut reasoning) = (Vec::new(), Vec::new(), String::new());
     let mut system = Vec::new();
-    for (place, part) in turn.parts.iter().enumerate() {
+    let mut remaining = turn.parts.iter().peekable();
+    while let Some(part) = remaining.next() {
         match part {
             Part::Call { id, name, arguments } => {
                 calls.push(json!({"id": call_id(id, model), "type": "function", "function": {"name": name, "arguments": printed(arguments)}}));
@@ -148,8 +154,7 @@ fn write_turn(turn: &Turn<'_>, model: &Model, messages: &mut Vec<Value>) -> Resu
             Part::Result { id, parts, is_error } => {
                 let text = format!("{}{}", if *is_error { "Error: " } else { "" }, joined(parts));
                 let text = Part::Text(text.into());
-                let marker =
-                    turn.parts.get(place + 1).filter(|it| matches!(it, Part::CacheMarker(_)));
+                let marker = remaining.next_if(|it| matches!(it, Part::CacheMarker(_)));
                 let content =
                     content(&[&text].into_iter().chain(marker).collect::<Vec<_>>(), model)?;
                 messages.push(
@@ -218,8 +223,11 @@ fn write_part(part: &Part<'_>) -> Result<Value, Failure> {
             match media_type.split_once('/') {
                 Some(("image", _)) => json!({"type": "image_url", "image_url": {"url": url}}),
                 Some(("audio", format)) => {
+                    let format =
+                        if format == "mpeg" { "mp3" } else { format.trim_start_matches("x-") };
                     json!({"type": "input_audio", "input_audio": {"data": data, "format": format}})
                 }
+                _ if *media_type != PDF => return Err(unsupported(media_type)),
                 _ => {
                     json!({"type": "file", "file": {"filename": "document.pdf", "file_data": url}})
                 }

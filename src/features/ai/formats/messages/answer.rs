@@ -48,7 +48,18 @@ fn read_block(reader: &mut Reader, block: &Value) {
                 reader.arguments(&block["input"]);
             }
         }
-        _ => {}
+        // The provider has run these tools, and the text that follows uses their results.
+        "server_tool_use"
+        | "web_search_tool_result"
+        | "web_fetch_tool_result"
+        | "advisor_tool_result"
+        | "tool_search_tool_result"
+        | "mcp_tool_use"
+        | "mcp_tool_result"
+        | "mcp_tool_listing" => {}
+        // The text is complete without these, and the client keeps the history that a compaction summarizes.
+        "citations_delta" | "fallback" | "compaction" | "compaction_delta" => {}
+        other => reader.unsupported(other),
     }
 }
 
@@ -67,6 +78,7 @@ fn reason(stop: Stop) -> &'static str {
         Stop::Length => "max_tokens",
         Stop::ToolUse => "tool_use",
         Stop::Refusal => "refusal",
+        Stop::Other => stop.name(),
     }
 }
 

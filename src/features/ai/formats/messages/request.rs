@@ -1,23 +1,28 @@
 //! Requests for messages.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::schema::reduced;
+use crate::content::{PDF, changed_tool, unsupported};
 use crate::failure::Failure;
+use crate::fit::SAFE_OUTPUT_TOKENS;
 use crate::json::{compact, items, set, text};
 use crate::model::{Effort, Model, Reasoning, Samples, THINKING_TOKENS_MIN, Thinking};
 use crate::prompt::{Output, Part, Prompt, object_of, refuse, system_as_text};
 use crate::seal::Signer;
-use crate::tool::ToolChoice;
+use crate::tool::{ToolChoice, Tools};
 
 /// The members of the format, beside those that all formats have.
 pub(crate) const MEMBERS: &str = "messages max_tokens system stop_sequences thinking output_config output_format cache_control container \
     context_management diagnostics inference_geo mcp_servers speed";
-/// `max_tokens` is required; this is what a client gets that names none, beside its thinking.
-const OUTPUT_TOKENS: u64 = 4096;
 
 pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
-    refuse(body, &["container", "mcp_servers"])?;
+    refuse(body, &["compaction", "container", "mcp_servers"])?;
+    if body.pointer("/thread/previous_message_id").is_some() {
+        return Err(Failure::untranslatable("a stored `thread`"));
+    }
     let config = &body["output_config"];
     let mut prompt = Prompt {
         system: Part::read(&body["system"])?,
@@ -27,13 +32,43 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
             .pointer("/tool_choice/disable_parallel_tool_use")
             .map(|disabled| disabled != true),
         thinking: read_thinking(&body["thinking"], config),
-        output: Output::read(config.get("format").unwrap_or(&body["output_format"])),
+        output: Output::read(config.get("format").unwrap_or(&body["output_format"]))?,
+        cache_control: body.get("cache_control").filter(|marker| marker.is_object()),
         ..Prompt::new(body, MEMBERS)?
     };
-    for message in items(&body["messages"]) {
+    let messages = items(&body["messages"]);
+    let last_of_user = messages.iter().rposition(|message| message["role"] == "user");
+    for (place, message) in messages.iter().enumerate() {
+        if let Some(effort) = message.pointer("/output_config/effort").and_then(Thinking::named)
+            && prompt.thinking.is_none_or(Thinking::is_on)
+        {
+            prompt.thinking = Some(effort);
+        }
+        if message["clear_at"] == "next_user_message" && Some(place) < last_of_user {
+            continue;
+        }
         prompt.add(text(&message["role"]), Part::read(&message["content"])?)?;
     }
+    apply_tool_changes(&mut prompt.tools, messages)?;
     Ok(prompt)
+}
+
+/// Other formats have one list of tools, which becomes that at the end of the conversation.
+fn apply_tool_changes<'a>(tools: &mut Tools<'a>, messages: &'a [Value]) -> Result<(), Failure> {
+    let mut removed = HashSet::new();
+    for block in messages.iter().flat_map(|message| items(&message["content"])) {
+        let Some(name) = changed_tool(block) else { continue };
+        if block["type"] == "tool_removal" {
+            removed.insert(name);
+        } else if block["type"] == "tool_addition" {
+            removed.remove(name);
+            if let Some(definition) = block.pointer("/tool/definition") {
+                tools.add(definition, None, None)?;
+            }
+        }
+    }
+    tools.functions.retain(|tool| !removed.contains(&*tool.name));
+    Ok(())
 }
 
 pub(crate) fn read_thinking(thinking: &Value, output_config: &Value) -> Option<Thinking> {
@@ -81,7 +116,9 @@ pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Result<Value, Failure
             format = json!({"type": "json_schema", "schema": reduced(schema)});
         }
     }
-    let usual = OUTPUT_TOKENS.saturating_add(prompt.thinking.map_or(0, |thinking| thinking.tokens));
+    // The limit is required, also for a model that the table lacks.
+    let usual =
+        SAFE_OUTPUT_TOKENS.saturating_add(prompt.thinking.map_or(0, |thinking| thinking.tokens));
     let output_max = model.output_max(prompt.output_max.unwrap_or(usual));
     let thinking =
         write_thinking(prompt.thinking.filter(|_| may_think(prompt, model)), model, output_max);
@@ -183,8 +220,10 @@ fn blocks(parts: &[Part<'_>]) -> Result<Vec<Value>, Failure> {
                 }
                 continue;
             }
-            Part::Data { media_type, .. } if media_type.starts_with("audio/") => {
-                return Err(Failure::untranslatable("audio"));
+            Part::Data { media_type, .. }
+                if !media_type.starts_with("image/") && *media_type != PDF =>
+            {
+                return Err(unsupported(media_type));
             }
             Part::Data { media_type, data } => {
                 json!({"type": kind(media_type.starts_with("image/")), "source": {"type": "base64", "media_type": media_type, "data": data}})

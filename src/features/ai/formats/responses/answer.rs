@@ -8,7 +8,7 @@ use crate::json::{compact, items, set, text};
 use crate::prompt::object_of;
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
 use crate::seal::Signer;
-use crate::tool::{Alias, FREE_FORM_INPUT};
+use crate::tool::{Alias, FREE_FORM_INPUT, Form};
 use crate::translate::Context;
 use crate::writer::Writer;
 
@@ -18,17 +18,25 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
     let response = event.get("response").unwrap_or(event);
     reader.identify(&response["id"], &response["model"]);
     match kind {
-        "output_text.delta" | "refusal.delta" => reader.say(Kind::Text, &event["delta"]),
+        "output_text.delta" | "refusal.delta" => {
+            reader.has_refused |= kind == "refusal.delta";
+            reader.say(Kind::Text, &event["delta"]);
+        }
+        "audio.delta" | "audio.transcript.delta" => reader.unsupported("audio"),
+        "content_part.added" => check_part(reader, &event["part"]),
         "reasoning_text.delta" | "reasoning_summary_text.delta" => {
             reader.say(Kind::Reasoning, &event["delta"]);
         }
         "function_call_arguments.delta" | "custom_tool_call_input.delta" => {
             reader.arguments(&event["delta"]);
         }
-        "output_item.added" if item["call_id"].is_string() => {
-            reader.begin_call(&item["call_id"], &item["name"]);
+        "output_item.added" => {
+            check_item(reader, item);
+            if is_call(reader, item) {
+                reader.begin_call(&item["call_id"], &item["name"]);
+            }
         }
-        "output_item.done" => reader.sign(Signer::OpenAi, text(&item["encrypted_content"])),
+        "output_item.done" => end_item(reader, item),
         "failed" => {
             reader.fail(Failure::within(response));
             reader.usage(&response["usage"]);
@@ -36,13 +44,13 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
         "" if response.get("output").is_none() => {}
         "" | "completed" | "incomplete" => {
             let output = items(&response["output"]);
-            if !reader.progress.has_output() {
-                for item in output {
+            let was_streamed = reader.progress.has_output();
+            for item in output {
+                check_item(reader, item);
+                if !was_streamed {
                     read_item(reader, item);
                 }
             }
-            let searches = output.iter().filter(|item| item["type"] == "web_search_call");
-            reader.progress.reported.searches = searches.count() as u64;
             reader.stop(
                 response.pointer("/incomplete_details/reason").unwrap_or(&response["status"]),
             );
@@ -53,8 +61,58 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
     }
 }
 
+fn check_item(reader: &mut Reader, item: &Value) {
+    match text(&item["type"]) {
+        "message" | "reasoning" => {
+            for part in items(&item["summary"]).iter().chain(items(&item["content"])) {
+                check_part(reader, part);
+            }
+        }
+        // A translated request has no namespaces.
+        "function_call" if !reader.is_translating() && item["namespace"].is_string() => {
+            reader.unsupported("namespace")
+        }
+        "function_call" => {}
+        // The provider has run these tools, and the text that follows uses their results.
+        "web_search_call" | "file_search_call" | "mcp_call" | "mcp_list_tools" | "clock_call"
+        | "clock_call_output" => {}
+        // Notes for the model. The client keeps the history that a compaction summarizes.
+        "compaction" | "current_time_reminder" | "reasoning_deadline" => {}
+        other => reader.unsupported(other),
+    }
+}
+
+fn check_part(reader: &mut Reader, part: &Value) {
+    match text(&part["type"]) {
+        "output_text" | "summary_text" | "reasoning_text" | "text" => {}
+        "refusal" => reader.has_refused = true,
+        other => reader.unsupported(other),
+    }
+}
+
+/// Calls of other tools than functions are read only to be counted.
+fn is_call(reader: &Reader, item: &Value) -> bool {
+    item["type"] == "function_call" || (item["call_id"].is_string() && !reader.is_translating())
+}
+
+fn end_item(reader: &mut Reader, item: &Value) {
+    check_item(reader, item);
+    // Some servers send no deltas of arguments.
+    let is_open = matches!(&reader.call, Some(Kind::Call { id, .. }) if item["call_id"] == *id);
+    if is_open && reader.lacks_arguments && reader.is_translating() {
+        reader.arguments(&item["arguments"]);
+    }
+    sign(reader, item);
+}
+
+fn sign(reader: &mut Reader, item: &Value) {
+    if item["type"] == "reasoning" {
+        reader.sign(Signer::OpenAi, text(&item["encrypted_content"]));
+    }
+}
+
 fn read_item(reader: &mut Reader, item: &Value) {
-    if item["call_id"].is_string() {
+    if is_call(reader, item) {
         reader.begin_call(&item["call_id"], &item["name"]);
         reader.arguments(item.get("arguments").unwrap_or(&item["input"]));
     }
@@ -62,7 +120,7 @@ fn read_item(reader: &mut Reader, item: &Value) {
         let kind = if item["type"] == "reasoning" { Kind::Reasoning } else { Kind::Text };
         reader.say(kind, part.get("text").unwrap_or(&part["refusal"]));
     }
-    reader.sign(Signer::OpenAi, text(&item["encrypted_content"]));
+    sign(reader, item);
 }
 
 /// What the items of one response are written with.
@@ -77,7 +135,8 @@ impl<'a> Items<'a> {
         let prefix = match kind {
             Kind::Text => "msg",
             Kind::Reasoning => "rs",
-            Kind::Call { .. } if self.is_free_form(kind) => "ctc",
+            Kind::Call { .. } if self.form(kind) == Form::FreeForm => "ctc",
+            Kind::Call { .. } if self.form(kind) == Form::Search => "tsc",
             Kind::Call { .. } => "fc",
         };
         format!("{prefix}_{}_{index}", self.context.map_or(&self.progress.id, |it| &it.id))
@@ -88,14 +147,20 @@ impl<'a> Items<'a> {
         self.context?.aliases.iter().find(|alias| alias.function == *name)
     }
 
-    fn is_free_form(self, kind: &Kind) -> bool {
-        self.alias(kind).is_some_and(|alias| alias.is_free_form)
+    fn form(self, kind: &Kind) -> Form {
+        self.alias(kind).map_or(Form::Function, |alias| alias.form)
     }
 
-    fn item(self, block: &Delta, index: usize, is_done: bool) -> Value {
+    /// The status of an item that gets no more deltas.
+    fn status(self, is_last: bool) -> &'static str {
+        let is_cut =
+            is_last && !matches!(self.progress.stop, None | Some(Stop::End | Stop::ToolUse));
+        if is_cut || self.progress.failure.is_some() { "incomplete" } else { "completed" }
+    }
+
+    fn item(self, block: &Delta, index: usize, status: &str) -> Value {
         let Delta { kind, text, seal } = block;
-        let (id, status) =
-            (self.id(kind, index), if is_done { "completed" } else { "in_progress" });
+        let id = self.id(kind, index);
         let parts = || (!text.is_empty()).then(|| part(kind, text)).into_iter().collect::<Value>();
         match kind {
             Kind::Text => {
@@ -112,7 +177,9 @@ impl<'a> Items<'a> {
                 let alias = self.alias(kind);
                 let (name, namespace) =
                     alias.map_or((name, None), |it| (&it.name, it.namespace.as_ref()));
-                compact(if self.is_free_form(kind) {
+                compact(if self.form(kind) == Form::Search {
+                    json!({"id": id, "type": "tool_search_call", "status": status, "call_id": call, "execution": "client", "arguments": object_of(&text.as_str().into())})
+                } else if self.form(kind) == Form::FreeForm {
                     json!({"id": id, "type": "custom_tool_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "input": free_form_input(text)})
                 } else {
                     json!({"id": id, "type": "function_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "arguments": text})
@@ -149,12 +216,14 @@ pub(crate) fn whole(
         _ if progress.failure.is_some() => ("failed", None),
         Some(Stop::Length) => ("incomplete", Some("max_output_tokens")),
         Some(Stop::Refusal) => ("incomplete", Some("content_filter")),
+        Some(Stop::Other) => ("incomplete", None),
         Some(Stop::End | Stop::ToolUse) | None => ("completed", None),
     };
+    let items = Items { progress, context };
     let output = blocks
         .iter()
         .enumerate()
-        .map(|(index, block)| Items { progress, context }.item(block, index, true));
+        .map(|(index, block)| items.item(block, index, items.status(index + 1 == blocks.len())));
     let usage = progress.usage();
     json!({
         "id": progress.id,
@@ -219,7 +288,7 @@ fn emit_inside(writer: &mut Writer, progress: &Progress, name: &str, mut event: 
 }
 
 /// Begins the response, or ends its open block.
-fn between_blocks(writer: &mut Writer, progress: &Progress) {
+fn between_blocks(writer: &mut Writer, progress: &Progress, is_last: bool) {
     if writer.begins() {
         let mut response = whole(progress, &[], writer.created, None);
         set(&mut response, "status", "in_progress");
@@ -235,11 +304,11 @@ fn between_blocks(writer: &mut Writer, progress: &Progress) {
     let (Delta { kind, text, .. }, context) = (&block, writer.context.clone());
     let (items, (of_text, of_part)) =
         (Items { progress, context: context.as_deref() }, names(kind));
-    if items.is_free_form(kind) {
+    if items.form(kind) == Form::FreeForm {
         let input = free_form_input(text);
         emit_inside(writer, progress, "custom_tool_call_input.delta", json!({"delta": input}));
         emit_inside(writer, progress, "custom_tool_call_input.done", json!({"input": input}));
-    } else if let Kind::Call { name, .. } = kind {
+    } else if let (Kind::Call { name, .. }, Form::Function) = (kind, items.form(kind)) {
         let name = items.alias(kind).map_or(name, |alias| &alias.name);
         emit_inside(
             writer,
@@ -252,11 +321,13 @@ fn between_blocks(writer: &mut Writer, progress: &Progress) {
         emit_inside(writer, progress, &format!("{name}.done"), json!({"part": part(kind, text)}));
     }
     let index = writer.blocks.len() - 1;
-    emit(
-        writer,
-        "output_item.done",
-        json!({"output_index": index, "item": items.item(&block, index, true)}),
-    );
+    let done =
+        json!({"output_index": index, "item": items.item(&block, index, items.status(is_last))});
+    if matches!(kind, Kind::Call { .. }) || !writer.held.is_empty() {
+        writer.held.push(done);
+    } else {
+        emit(writer, "output_item.done", done);
+    }
 }
 
 pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta) {
@@ -264,12 +335,12 @@ pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta
         (&delta.kind, names(&delta.kind), writer.context.clone());
     let items = Items { progress, context: context.as_deref() };
     if writer.open.as_ref() != Some(kind) {
-        between_blocks(writer, progress);
+        between_blocks(writer, progress, false);
         let (index, block) = (writer.blocks.len(), Delta::new(kind.clone(), String::new()));
         emit(
             writer,
             "output_item.added",
-            json!({"output_index": index, "item": items.item(&block, index, false)}),
+            json!({"output_index": index, "item": items.item(&block, index, "in_progress")}),
         );
         writer.open = Some(kind.clone());
         writer.blocks.push(block);
@@ -282,14 +353,14 @@ pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta
             );
         }
     }
-    // The input of a free-form tool is inside a JSON string, and known only at its end.
-    if !delta.text.is_empty() && !items.is_free_form(kind) {
+    // The input of a free-form tool is inside a JSON string, and known only at its end. A search has no deltas.
+    if !delta.text.is_empty() && items.form(kind) == Form::Function {
         emit_inside(writer, progress, &format!("{of_text}.delta"), json!({"delta": delta.text}));
     }
     let is_sealed = !delta.seal.is_empty();
     delta.append_to(&mut writer.blocks);
     if is_sealed {
-        between_blocks(writer, progress);
+        between_blocks(writer, progress, false);
     }
 }
 
@@ -302,7 +373,10 @@ pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
         set(&mut event, "param", Value::Null);
         emit(writer, "error", event);
     } else {
-        between_blocks(writer, progress);
+        between_blocks(writer, progress, true);
+        for done in std::mem::take(&mut writer.held) {
+            emit(writer, "output_item.done", done);
+        }
     }
     let response = &whole(progress, &writer.blocks, writer.created, writer.context.as_deref());
     emit(writer, text(&response["status"]), json!({"response": response}));

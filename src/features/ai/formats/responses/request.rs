@@ -5,12 +5,13 @@ use std::borrow::Cow;
 use serde_json::{Value, json};
 
 use crate::chat::request::user_id;
+use crate::content::{PDF, available, unsupported};
 use crate::failure::Failure;
 use crate::json::{compact, items, printed, text};
 use crate::model::{Effort, Model, Reasoning, Thinking};
 use crate::prompt::{Output, Part, Prompt, Turn, joined, refuse};
 use crate::seal::{self, Signer};
-use crate::tool::{FREE_FORM_INPUT, ToolChoice, digest, function_name};
+use crate::tool::{FREE_FORM_INPUT, TOOL_SEARCH, ToolChoice, digest, function_name};
 
 /// The members of the format, beside those that all formats have.
 pub(crate) const MEMBERS: &str = "input instructions access_programs background background_options client_metadata context_management conversation \
@@ -25,7 +26,7 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
     let mut prompt = Prompt {
         system: Part::read(&body["instructions"])?,
         thinking: body.pointer("/reasoning/effort").and_then(Thinking::named),
-        output: body.pointer("/text/format").map(Output::read).unwrap_or_default(),
+        output: body.pointer("/text/format").map(Output::read).transpose()?.unwrap_or_default(),
         ..Prompt::new(body, MEMBERS)?
     };
     if body["input"].is_string() {
@@ -58,14 +59,39 @@ fn read_item<'a>(prompt: &mut Prompt<'a>, item: &'a Value) -> Result<(), Failure
                 Part::thought(reasoning.into(), text(&item["encrypted_content"]), Signer::OpenAi);
             prompt.add("assistant", vec![thought])
         }
-        "additional_tools" => {
-            prompt.tools.read(&item["tools"], None);
-            Ok(())
+        "additional_tools" => prompt.tools.read(&item["tools"]).map(drop),
+        "tool_search_call" | "tool_search_output" => read_search(prompt, item),
+        "agent_message" => {
+            let heading = format!("Message from the agent `{}`:", text(&item["author"]));
+            prompt.add("user", vec![Part::Text(heading.into())])?;
+            prompt.add("user", Part::read(&item["content"])?)
+        }
+        "current_time_reminder" => {
+            let reminder = format!("The current time is {}.", text(&item["current_time"]));
+            prompt.add("user", vec![Part::System(reminder)])
         }
         // What a hosted tool has found is in the message that follows it.
         "web_search_call" | "file_search_call" => Ok(()),
         other => Err(Failure::untranslatable(&format!("an item of type `{other}`"))),
     }
+}
+
+/// The tools that a search has found are offered with the others. The client's own search is a call of a function.
+fn read_search<'a>(prompt: &mut Prompt<'a>, item: &'a Value) -> Result<(), Failure> {
+    let (found, id) = (prompt.tools.read(&item["tools"])?, &item["call_id"]);
+    if item["execution"] == "server" || !id.is_string() {
+        return Ok(());
+    }
+    if item["type"] == "tool_search_call" {
+        let (id, arguments) = (seal::bare(text(id)).into(), Cow::Borrowed(&item["arguments"]));
+        return prompt
+            .add("assistant", vec![Part::Call { id, name: TOOL_SEARCH.into(), arguments }]);
+    }
+    let mut parts: Vec<Part<'a>> = found.iter().map(|name| available(name)).collect();
+    if parts.is_empty() {
+        parts.push(Part::Text("No tools were found.".into()));
+    }
+    prompt.add("user", vec![Part::result(id, parts, false)])
 }
 
 /// The client holds the conversation, so the provider stores nothing, and returns its reasoning encrypted.
@@ -133,8 +159,10 @@ fn write_turn(turn: &Turn<'_>, model: &Model, input: &mut Vec<Value>) -> Result<
             }
             Part::Result { id, parts, is_error } => {
                 let output: Value = if parts.iter().any(Part::is_media) {
-                    parts
+                    let error = is_error.then(|| Part::Text("Error:".into()));
+                    error
                         .iter()
+                        .chain(parts)
                         .filter_map(|part| content(part).transpose())
                         .collect::<Result<_, _>>()?
                 } else {
@@ -167,7 +195,7 @@ fn content(part: &Part<'_>) -> Result<Option<Value>, Failure> {
             let url = format!("data:{media_type};base64,{data}");
             match media_type.split('/').next() {
                 Some("image") => json!({"type": "input_image", "image_url": url, "detail": "auto"}),
-                Some("audio") => return Err(Failure::untranslatable("audio")),
+                _ if *media_type != PDF => return Err(unsupported(media_type)),
                 _ => json!({"type": "input_file", "filename": "document.pdf", "file_data": url}),
             }
         }
