@@ -29,9 +29,17 @@ class Requirements:
 
 # The tests of later stages, by the beginning of their names. All others need only the binary and mocks.
 WITH_PROGRAMS = {
+    "ai::client_keys::Lists::the_sdks_": Requirements(),
+    "ai::clouds::": Requirements(libraries=("frameworks",)),
+    "ai::cache_checks::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "ai::frameworks::": Requirements(libraries=("frameworks",)),
+    "ai::objects::Alone::": Requirements(),  # each imports two SDKs, which takes seconds
+    "ai::objects::Cluster::ids_and_lists": Requirements(),
+    "ai::objects::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "ai::real_model::": Requirements("PONTOON_TEST_MODEL"),
     "ai::telemetry::": Requirements(),  # promtool
+    "ai::charges::Sdks::": Requirements(libraries=("frameworks",)),
+    "ai::translation::Sdks::": Requirements(),  # loads all types of two SDKs
     "edge::adapter_options::Behavior::appsec_before": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_passes_grpc_and_rejects": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_rejects_grpc": Requirements(),  # nghttp

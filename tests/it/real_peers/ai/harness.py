@@ -32,7 +32,7 @@ def call(*request):
     events = [json.loads(data) for data in re.findall(rb"^data: (\{.*)$", raw, re.M)]
     whole = json.loads(raw) if raw[:1] in (b"{", b"[") else {}
     choices = [choice for part in [whole, *events] if "choices" in part for choice in part["choices"]]
-    text = "".join(choice.get("message", choice.get("delta")).get("content") or "" for choice in choices)
+    text = "".join(str(choice.get("message", choice.get("delta")).get("content") or "") for choice in choices)
     return SimpleNamespace(status=response.status, headers=response.headers, raw=raw, json=whole, events=events, text=text)
 
 
