@@ -27,16 +27,30 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
 }
 
 fn read_block(reader: &mut Reader, block: &Value) {
-    let (reasoning, call) = (&block["reasoningContent"], &block["toolUse"]);
-    let thought = reasoning.get("reasoningText").unwrap_or(reasoning);
-    reader.say(Kind::Reasoning, &thought["text"]);
-    reader.sign(Signer::Converse, text(&thought["signature"]));
-    reader.sign(Signer::ConverseRedacted, text(&reasoning["redactedContent"]));
-    reader.say(Kind::Text, &block["text"]);
-    if call["name"].is_string() {
-        reader.begin_call(&call["toolUseId"], &call["name"]);
-    }
-    if call.is_object() {
-        reader.arguments(&call["input"]);
+    for (kind, value) in block.as_object().into_iter().flatten().filter(|(_, it)| !it.is_null()) {
+        match kind.as_str() {
+            "text" => reader.say(Kind::Text, value),
+            "citationsContent" => {
+                for cited in items(&value["content"]) {
+                    reader.say(Kind::Text, &cited["text"]);
+                }
+            }
+            "reasoningContent" => {
+                let thought = value.get("reasoningText").unwrap_or(value);
+                reader.say(Kind::Reasoning, &thought["text"]);
+                reader.sign(Signer::Converse, text(&thought["signature"]));
+                reader.sign(Signer::ConverseRedacted, text(&value["redactedContent"]));
+            }
+            // Bedrock runs this call itself. Its arguments must not be added to the client's call before it.
+            "toolUse" if value["type"] == "server_tool_use" => reader.end_call(),
+            "toolUse" => {
+                if value["name"].is_string() {
+                    reader.begin_call(&value["toolUseId"], &value["name"]);
+                }
+                reader.arguments(&value["input"]);
+            }
+            "toolResult" | "searchResult" | "citation" | "cachePoint" => {}
+            other => reader.unsupported(other),
+        }
     }
 }

@@ -1,45 +1,25 @@
 //! Requests to Converse.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
+use super::content;
+use super::rules::EffortField;
 use crate::failure::Failure;
-use crate::json::compact;
-use crate::messages::request::plain_id;
-use crate::model::Model;
-use crate::prompt::{Output, Part, Prompt, object_of, system_as_text};
-use crate::seal::Signer;
-use crate::tool::{ToolChoice, digest};
+use crate::json::{compact, set};
+use crate::model::{Effort, Model};
+use crate::prompt::{Output, Part, Prompt};
+use crate::tool::ToolChoice;
 
 /// The members of the format.
 pub(crate) const MEMBERS: &str = "messages system inferenceConfig toolConfig guardrailConfig additionalModelRequestFields outputConfig \
     performanceConfig requestMetadata serviceTier";
-const ID_BYTES_MAX: usize = 64;
 
 pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Result<Value, Failure> {
-    let mut messages = Vec::new();
-    for turn in &prompt.turns {
-        let mut content = blocks(&turn.parts, model)?;
-        content.sort_by_key(|block| block.get("toolResult").is_none());
-        if !content.is_empty() {
-            messages.push(json!({"role": if turn.is_model { "assistant" } else { "user" }, "content": content}));
-        }
-    }
-    let tools = prompt.tools.functions.iter().map(|tool| {
-        let description = tool.description.as_ref().filter(|text| !text.is_empty());
-        json!({"toolSpec": compact(json!({"name": tool.name, "description": description, "inputSchema": {"json": tool.schema}}))})
-    });
-    let mut system = blocks(&prompt.system, model)?;
-    let choice = match prompt.choice() {
-        None | Some(ToolChoice::Auto) => Value::Null,
-        Some(ToolChoice::Any) => json!({"any": {}}),
-        Some(ToolChoice::Named(name)) => json!({"tool": {"name": name}}),
-        // The format has no such choice, and needs the tools for a history with calls.
-        Some(ToolChoice::None) => {
-            system.push(json!({"text": "Do not call any tool now."}));
-            Value::Null
-        }
-    };
-    let mut output = Value::Null;
+    let (mut system, messages) = content::write(prompt, model)?;
+    let tools = tool_config(prompt, model, &mut system);
+    let mut output = json!({});
     match &prompt.output {
         Output::Text => {}
         Output::Json => {
@@ -51,55 +31,66 @@ pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Result<Value, Failure
                 json!({"textFormat": {"type": "json_schema", "structure": {"jsonSchema": schema}}});
         }
     }
-    let samples = model.samples(prompt.samples, false);
+    let effort = model.effort(prompt.thinking);
+    let additional = effort.map(|effort| match model.converse.effort {
+        EffortField::OutputConfig | EffortField::Nova if effort == Effort::None => Value::Null,
+        EffortField::OutputConfig => {
+            set(&mut output, "effort", json!(effort.max(Effort::Low)));
+            Value::Null
+        }
+        EffortField::Chat => json!({"reasoning_effort": effort}),
+        EffortField::Responses => json!({"reasoning": {"effort": effort}}),
+        EffortField::Nova => {
+            json!({"reasoningConfig": {"type": "enabled", "maxReasoningEffort": effort}})
+        }
+        EffortField::Qwen => json!({"reasoning_config": effort}),
+    });
+    let samples = model.samples(prompt.samples, effort > Some(Effort::None));
     Ok(json!({
         "system": system,
         "messages": messages,
-        "toolConfig": prompt.has_tools().then(|| compact(json!({"tools": tools.collect::<Value>(), "toolChoice": choice}))),
-        "outputConfig": output,
+        "toolConfig": tools,
+        "outputConfig": (output != json!({})).then_some(output),
+        "additionalModelRequestFields": additional,
         "inferenceConfig": compact(json!({
             "maxTokens": prompt.output_max.map(|tokens| model.output_max(tokens)),
             "temperature": samples.temperature.map(|temperature| temperature.min(1.0)),
             "topP": samples.top_p,
-            "stopSequences": prompt.stop,
+            "stopSequences": prompt.stop.iter().filter(|stop| !stop.is_empty()).collect::<Vec<_>>(),
         })),
     }))
 }
 
-fn blocks(parts: &[Part<'_>], model: &Model) -> Result<Vec<Value>, Failure> {
-    let call_id = |id: &str| if id.len() > ID_BYTES_MAX { digest(id) } else { plain_id(id) };
-    let mut all = Vec::new();
-    for part in parts {
-        all.push(match part {
-            Part::Text(text) => json!({"text": text}),
-            Part::System(text) => json!({"text": system_as_text(text)}),
-            Part::Thought { seal: Some(seal), .. } if seal.signer == Signer::Converse => {
-                json!({"reasoningContent": {"reasoningText": {"text": seal.text, "signature": seal.signature}}})
-            }
-            Part::Thought { seal: Some(seal), .. } if seal.signer == Signer::ConverseRedacted => {
-                json!({"reasoningContent": {"redactedContent": seal.signature}})
-            }
-            Part::CacheMarker(_) if model.cache_markers => json!({"cachePoint": {"type": "default"}}),
-            Part::Thought { .. } | Part::CacheMarker(_) => continue,
-            Part::Data { media_type, data } => match media_type.split_once('/') {
-                Some(("image", format)) => json!({"image": {"format": format, "source": {"bytes": data}}}),
-                // Names must differ within a request.
-                Some((_, "pdf")) => json!({"document": {"format": "pdf", "name": digest(data), "source": {"bytes": data}}}),
-                _ => return Err(Failure::untranslatable(&format!("content of type `{media_type}`"))),
-            },
-            Part::Link { .. } => return Err(Failure::untranslatable("content given by URL")),
-            Part::Call { id, name, arguments } => {
-                json!({"toolUse": {"toolUseId": call_id(id), "name": name, "input": object_of(arguments)}})
-            }
-            Part::Result { id, parts, is_error } => {
-                let mut content = blocks(parts, model)?;
-                content.retain(|block| block.get("cachePoint").is_none());
-                if *is_error {
-                    content.insert(0, json!({"text": "Error:"}));
-                }
-                json!({"toolResult": {"toolUseId": call_id(id), "content": content}})
-            }
+/// The format requires tools for a history with calls, and has no choice that forbids them: then `system` does.
+fn tool_config(prompt: &Prompt<'_>, model: &Model, system: &mut Vec<Value>) -> Option<Value> {
+    let choice = match prompt.choice() {
+        None | Some(ToolChoice::Auto) => prompt.has_tools().then_some(Value::Null),
+        Some(ToolChoice::Any) => Some(json!({"any": {}})),
+        Some(ToolChoice::Named(name)) => Some(json!({"tool": {"name": name}})),
+        Some(ToolChoice::None) => None,
+    };
+    if let Some(choice) = choice {
+        let tools = prompt.tools.functions.iter().map(|tool| {
+            json!({"toolSpec": compact(json!({
+                "name": tool.name,
+                "description": tool.description.as_ref().filter(|text| !text.is_empty()),
+                "inputSchema": {"json": tool.schema},
+                "strict": tool.strict.filter(|strict| *strict && model.converse.strict_tools),
+            }))})
         });
+        return Some(compact(json!({"tools": tools.collect::<Value>(), "toolChoice": choice})));
     }
-    Ok(all)
+    let parts = prompt.turns.iter().flat_map(|turn| &turn.parts);
+    let called: BTreeSet<_> = parts
+        .filter_map(|part| if let Part::Call { name, .. } = part { Some(name) } else { None })
+        .collect();
+    if called.is_empty() {
+        return None;
+    }
+    system.push(json!({"text": "Do not call any tool now."}));
+    let tools = called.into_iter().map(|name| {
+        let schema = json!({"type": "object", "properties": {}});
+        json!({"toolSpec": {"name": name, "description": "Not available now.", "inputSchema": {"json": schema}}})
+    });
+    Some(json!({"tools": tools.collect::<Value>()}))
 }
