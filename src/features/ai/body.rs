@@ -14,7 +14,7 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{self, Members};
-use pontoon_ai_formats::{Call, Failure, Format, gemini_call};
+use pontoon_ai_formats::{Call, Failure, Format, GeminiMethod, gemini_call};
 use pontoon_http::held::{self, Buffer, Exhausted, Lease, Purpose};
 use pontoon_http::{Body, BodyError, ProxyError, Reason, Request, Response};
 use pontoon_observe::Protocol;
@@ -125,7 +125,9 @@ struct Parsed(Call);
 
 pub(crate) fn remember(request: &mut Request, call: &Call) {
     // The others take their model from the path or from a form.
-    if !matches!(call.format, Format::Gemini | Format::Custom) {
+    if !matches!(call.format, Format::Gemini | Format::Custom)
+        && (call.format != Format::Embeddings || gemini_address(request).is_none())
+    {
         request.extensions_mut().insert(Parsed(call.clone()));
     }
 }
@@ -135,17 +137,19 @@ fn parse(request: &Request, format: Format, bytes: Bytes) -> Result<Call, Failur
         let model = Form::parse(request.headers(), bytes.clone())?.model();
         return Call::opaque(bytes).addressed(&model, false);
     }
-    let call = Call::parse(format, bytes)?;
-    match (format == Format::Gemini).then(|| gemini_address(request)).flatten() {
-        Some((model, streams)) => call.addressed(&model, streams && wants_events(request)),
-        None => Ok(call),
+    let Some((model, streams)) = gemini_address(request) else { return Call::parse(format, bytes) };
+    // The member `input` tells OpenAI's embeddings from Gemini's.
+    if format == Format::Embeddings && Members::parse(&bytes)?.raw("input").is_some() {
+        return Err(Failure::invalid("this endpoint takes `content` or `requests`, not `input`"));
     }
+    let call = Call { format, ..Call::parse(Format::Gemini, bytes)? };
+    call.addressed(&model, streams && wants_events(request))
 }
 
 /// The model that a path of Gemini's format names, and whether it asks for a stream.
 pub(crate) fn gemini_address(request: &Request) -> Option<(String, bool)> {
-    gemini_call(path(request).trim_end_matches('/'))
-        .map(|(model, streams)| (model.to_owned(), streams))
+    gemini_call(&path(request))
+        .map(|(model, method)| (model.to_owned(), method == GeminiMethod::Stream))
 }
 
 /// Otherwise Gemini streams one JSON array.
@@ -261,6 +265,7 @@ pub fn format(request: &Request) -> Format {
 /// The format in which a client expects errors.
 pub(crate) fn dialect(request: &Request) -> Format {
     match format(request) {
+        _ if gemini_address(request).is_some() => Format::Gemini,
         Format::Custom if request.headers().contains_key("anthropic-version") => Format::Messages,
         format => format,
     }

@@ -50,6 +50,10 @@ pub(crate) fn server_format(provider: Provider, client: Format) -> Format {
     }
 }
 
+fn invalid_model() -> Failure {
+    Failure::invalid("the model name is not valid in the provider's URL")
+}
+
 /// The API of one provider, with our credentials.
 pub(crate) struct Endpoint {
     pub provider: Provider,
@@ -117,7 +121,6 @@ impl Endpoint {
         body: Bytes,
     ) -> Result<::http::Request<Bytes>, Failure> {
         let Self { path, query, .. } = self;
-        let unfit = || Failure::invalid("the model name is not valid in the provider's URL");
         let target = if self.provider == Provider::Bedrock {
             let action = match (operation.server, operation.streams) {
                 (Format::Messages, false) => "invoke",
@@ -126,7 +129,7 @@ impl Endpoint {
                 (_, true) => "converse-stream",
             };
             if operation.model.bytes().all(|byte| byte == b'.') {
-                return Err(unfit());
+                return Err(invalid_model());
             }
             format!(
                 "{path}/model/{}/{action}",
@@ -135,30 +138,48 @@ impl Endpoint {
         } else if self.provider == Provider::Vertex && operation.server == Format::Chat {
             format!("{path}/endpoints/openapi/chat/completions{query}")
         } else if self.provider == Provider::Vertex || operation.server == Format::Gemini {
-            let model = operation.model;
-            if !model.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._@".contains(&byte)) {
-                return Err(unfit());
-            }
-            let is_vertex = self.provider == Provider::Vertex;
-            let publisher = match operation.server {
-                Format::Messages => "/publishers/anthropic",
-                _ if is_vertex => "/publishers/google",
-                _ => "",
-            };
-            let action = match (operation.client, operation.server, operation.streams) {
+            let method = match (operation.client, operation.server, operation.streams) {
                 (_, Format::Messages, false) => "rawPredict",
                 (_, Format::Messages, true) => "streamRawPredict",
-                (Format::Embeddings, ..) if is_vertex => "predict",
                 (Format::Embeddings, ..) => "batchEmbedContents",
                 (.., true) => "streamGenerateContent?alt=sse",
                 (.., false) => "generateContent",
             };
-            let query = if action.contains('?') { &query.replacen('?', "&", 1) } else { query };
-            format!("{path}{publisher}/models/{model}:{action}{query}")
+            let publisher =
+                if operation.server == Format::Messages { "anthropic" } else { "google" };
+            return self.published(publisher, operation.model, method, body);
         } else {
             [path, operation.server.path(), query].concat()
         };
-        self.addressed(Method::POST, target, body).ok_or_else(unfit)
+        self.addressed(Method::POST, target, body).ok_or_else(invalid_model)
+    }
+
+    /// A request for a `method` of one of Google's models.
+    pub(crate) fn google(
+        &self,
+        model: &str,
+        method: &str,
+        body: Bytes,
+    ) -> Result<::http::Request<Bytes>, Failure> {
+        self.published("google", model, method, body)
+    }
+
+    fn published(
+        &self,
+        publisher: &str,
+        model: &str,
+        method: &str,
+        body: Bytes,
+    ) -> Result<::http::Request<Bytes>, Failure> {
+        if !model.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._@".contains(&byte)) {
+            return Err(invalid_model());
+        }
+        let below = if self.provider == Provider::Vertex {
+            format!("/publishers/{publisher}/models/{model}:{method}")
+        } else {
+            format!("/models/{model}:{method}")
+        };
+        self.other(Method::POST, &below, body)
     }
 
     /// A request for `below` the base URL, which may have a query.

@@ -8,12 +8,10 @@ use crate::call::Call;
 use crate::chat::request::{NO_REASONING, call_id};
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::gemini::client_request::seals;
-use crate::gemini::request::UNSIGNED;
 use crate::json::{self, Members, compact, set, text};
 use crate::messages::request::{read_thinking, write_effort, write_thinking};
 use crate::model::{ChatTools, Effort, Model, Reasoning, Samples, Thinking};
-use crate::{ids, seal};
+use crate::{gemini, ids, seal};
 
 type Changes = Vec<(&'static str, Value)>;
 
@@ -47,6 +45,13 @@ pub fn adapt(call: &Call, model: &Model, has_own_limit: bool) -> Result<Bytes, F
                 changes.extend(output_limit(call, members, model, has_own_limit));
             }
         }
+        if is_alias && model.is_listed && call.format == Format::Gemini {
+            changes.extend(["generationConfig", "generation_config"].into_iter().filter_map(
+                |name| {
+                    Some((name, gemini::adapt::generation_config(&member(members, name), model)?))
+                },
+            ));
+        }
         if is_alias && call.format != Format::Gemini {
             changes.push(("model", model.name.as_str().into()));
         }
@@ -77,7 +82,7 @@ fn output_limit(call: &Call, members: &Members<'_>, model: &Model, is_own: bool)
     if is_renamed {
         vec![("max_completion_tokens", tokens.into()), ("max_tokens", Value::Null)]
     } else if tokens < wanted {
-        call.limiting(members, &model.name, tokens)
+        call.limiting(members, &model.base_name, tokens)
     } else {
         Vec::new()
     }
@@ -154,6 +159,7 @@ fn thinking(call: &Call, members: &Members<'_>, model: &Model, changes: &mut Cha
 /// The conversation without what other providers have left in it, if it may have any of that.
 fn history(call: &Call, model: &Model) -> Result<Option<(&'static str, Value)>, Failure> {
     let has = |text: &str| memmem::find(&call.bytes, text.as_bytes()).is_some();
+    let is_alias = model.is_listed && model.name != call.model;
     let has_marks = || ids::may_have_any(&call.bytes);
     let name = match call.format {
         Format::Chat
@@ -170,7 +176,7 @@ fn history(call: &Call, model: &Model) -> Result<Option<(&'static str, Value)>, 
         }
         Format::Responses if has_marks() => "input",
         // `_pontoons`, which begins a list of seals, in Base64.
-        Format::Gemini if has("X3BvbnRvb25z") => "contents",
+        Format::Gemini if has("X3BvbnRvb25z") || (is_alias && has("\"function")) => "contents",
         _ => return Ok(None),
     };
     let mut body = json::parse(&call.bytes)?;
@@ -192,7 +198,10 @@ fn history(call: &Call, model: &Model) -> Result<Option<(&'static str, Value)>, 
         items.retain_mut(|item| match call.format {
             Format::Chat => chat_message(item, model),
             Format::Messages => message(item),
-            Format::Gemini => gemini_content(item),
+            Format::Gemini => {
+                gemini::adapt::content(item, model, is_alias);
+                true
+            }
             _ => response_item(item, &is_foreign),
         });
     }
@@ -226,15 +235,6 @@ fn message(message: &mut Value) -> bool {
         block["signature"].as_str().is_none_or(|it| !it.is_empty() && !seal::is_seal(it))
     });
     !blocks.is_empty()
-}
-
-fn gemini_content(content: &mut Value) -> bool {
-    let Some(Value::Array(parts)) = content.get_mut("parts") else { return true };
-    for part in parts.iter_mut().filter(|part| !seals(part).is_empty()) {
-        part.as_object_mut().map(|part| part.shift_remove("thought_signature"));
-        set(part, "thoughtSignature", UNSIGNED);
-    }
-    true
 }
 
 fn response_item(item: &mut Value, is_foreign: &dyn Fn(&Value) -> bool) -> bool {

@@ -8,6 +8,9 @@ use crate::format::Format;
 use crate::json::{self, text};
 
 const MESSAGE_CHARS_MAX: usize = 2000;
+/// The codes of [`Cause::Output`].
+pub(crate) const UNSUPPORTED_OUTPUT: &str = "unsupported_output";
+pub(crate) const ABNORMAL_STOP: &str = "abnormal_stop";
 
 /// Types of errors, by status.
 const TYPES: [(u16, &str); 9] = [
@@ -42,6 +45,8 @@ pub enum Cause {
     NotFound,
     /// The gateway's key or account is refused.
     Credentials,
+    /// The provider works, but this response cannot be given to the client.
+    Output,
     Timeout,
     /// Overloaded, limited or broken.
     Unavailable,
@@ -115,6 +120,9 @@ impl Failure {
         let said = format!("{} {}", self.code, self.message).to_ascii_lowercase().replace('_', " ");
         let says = |phrases: &[&str]| phrases.iter().any(|phrase| said.contains(phrase));
         match self.status {
+            502 if [UNSUPPORTED_OUTPUT, ABNORMAL_STOP].contains(&self.code.as_str()) => {
+                Cause::Output
+            }
             408 | 504 => Cause::Timeout,
             409 | 429 => Cause::Unavailable,
             413 => Cause::ContextLength,

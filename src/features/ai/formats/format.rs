@@ -8,7 +8,7 @@ pub enum Format {
     Responses,
     /// `/v1/messages`
     Messages,
-    /// `/v1/embeddings`
+    /// `/v1/embeddings`, and Gemini's `embedContent` and `batchEmbedContents`.
     Embeddings,
     /// `generateContent`, and towards servers also `batchEmbedContents`.
     Gemini,
@@ -22,8 +22,12 @@ impl Format {
     /// By the end of a path, so that a gateway may stand below any prefix.
     pub fn of_path(path: &str) -> Self {
         let path = path.trim_end_matches('/');
-        if gemini_call(path).is_some() {
-            return Self::Gemini;
+        if let Some((_, method)) = gemini_call(path) {
+            return match method {
+                GeminiMethod::Generate | GeminiMethod::Stream => Self::Gemini,
+                GeminiMethod::Embed => Self::Embeddings,
+                GeminiMethod::CountTokens => Self::Custom,
+            };
         }
         let known = [Self::Chat, Self::Responses, Self::Messages, Self::Embeddings];
         known.into_iter().find(|format| path.ends_with(format.path())).unwrap_or(Self::Custom)
@@ -71,12 +75,23 @@ impl Format {
     }
 }
 
-/// The model that a path of Gemini's format names, and whether it asks for a stream.
-pub fn gemini_call(path: &str) -> Option<(&str, bool)> {
-    let start = path.strip_suffix("enerateContent")?;
-    let (start, streams) = start
-        .strip_suffix(":g")
-        .map(|it| (it, false))
-        .or_else(|| Some((start.strip_suffix(":streamG")?, true)))?;
-    Some((start.split_once("/models/")?.1, streams))
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GeminiMethod {
+    Generate,
+    Stream,
+    Embed,
+    CountTokens,
+}
+
+/// The model and the method that a path of Gemini's API names.
+pub fn gemini_call(path: &str) -> Option<(&str, GeminiMethod)> {
+    let (start, method) = path.trim_end_matches('/').rsplit_once(':')?;
+    let method = match method {
+        "generateContent" => GeminiMethod::Generate,
+        "streamGenerateContent" => GeminiMethod::Stream,
+        "embedContent" | "batchEmbedContents" => GeminiMethod::Embed,
+        "countTokens" => GeminiMethod::CountTokens,
+        _ => return None,
+    };
+    Some((start.split_once("/models/")?.1, method))
 }

@@ -116,6 +116,15 @@ impl Relay {
         };
         translate::read(self.from, &mut self.reader, value);
         if self.passes() {
+            if self.from == Format::Gemini && value["error"].is_object() {
+                // Google's SDKs recognize an error by its numeric code.
+                let error = if value.pointer("/error/code").is_some_and(serde_json::Value::is_u64) {
+                    serde_json::json!({"error": value["error"]})
+                } else {
+                    Failure::within(value).body(Format::Gemini)
+                };
+                return self.forward(sse::bare_error(&error));
+            }
             let progress = &mut self.reader.progress;
             if self.from == Format::Custom
                 && progress.output() == before

@@ -87,8 +87,22 @@ fn lines(event: &[u8]) -> impl Iterator<Item = &[u8]> {
     json::without_mark(event).split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end)
 }
 
+/// An error in a stream of Gemini's, which has no `data:`. With it, Google's JavaScript SDK takes it for an empty response.
+pub(crate) fn bare_error(error: &Value) -> Bytes {
+    format!("{error}\n\n").into()
+}
+
+fn is_bare_error(event: &[u8]) -> bool {
+    // A `data:` line is what other clients would read, so it must not be hidden from guards.
+    event.strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\"error\""))
+        && !lines(event).any(|line| line.starts_with(b"data:"))
+}
+
 /// The data of an event; empty for a comment.
 pub fn data(event: &[u8]) -> Cow<'_, [u8]> {
+    if is_bare_error(event) {
+        return event.trim_ascii_end().into();
+    }
     let mut lines =
         lines(event).filter_map(|line| Some(line.strip_prefix(b"data:")?.trim_ascii_start()));
     let mut data = Cow::Borrowed(lines.next().unwrap_or_default());
@@ -101,6 +115,9 @@ pub fn data(event: &[u8]) -> Cow<'_, [u8]> {
 
 /// The event with other data; its name and its id stay.
 pub fn with_data(event: &[u8], data: &Value) -> Bytes {
+    if is_bare_error(event) {
+        return bare_error(data);
+    }
     let mut out = Vec::with_capacity(event.len());
     for line in lines(event).filter(|line| !line.is_empty() && !line.starts_with(b"data:")) {
         out.extend_from_slice(line);

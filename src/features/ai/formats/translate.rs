@@ -8,15 +8,16 @@ use serde_json::Value;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::gemini::embeddings::EmbeddingApi;
 use crate::model::Model;
 use crate::prompt::Prompt;
 use crate::reader::{Delta, Progress, Reader};
 use crate::tool::Alias;
 use crate::writer::Writer;
-use crate::{chat, converse, gemini, ids, json, messages, responses};
+use crate::{chat, converse, gemini, ids, json, messages, responses, sse};
 
 /// What the translation of a response needs to know of its request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Context {
     /// Part of the ids that the gateway gives to the response's items.
     pub id: String,
@@ -29,6 +30,12 @@ pub struct Translation {
     pub bodies: Vec<Bytes>,
     /// The call to read the response with.
     pub call: Call,
+}
+
+impl Translation {
+    pub(crate) fn of_embeddings(bodies: Vec<Bytes>, call: &Call) -> Self {
+        Self { bodies, call: Call { translation: Some(Arc::default()), ..call.clone() } }
+    }
 }
 
 /// Asks `model`, at a server of another format, what `call` asks. `nonce` is random.
@@ -45,16 +52,16 @@ pub fn translate(
         (Format::Messages, _) => messages::request::read(&body)?,
         (Format::Gemini, _) => gemini::client_request::read(&body)?,
         (Format::Embeddings, Format::Gemini) => {
-            let batches = gemini::embeddings::requests(&body, &model.name)?;
-            let bodies = batches.iter().map(|batch| batch.to_string().into()).collect();
-            return Ok(Translation { bodies, call: call.clone() });
+            return Ok(EmbeddingApi::Gemini.translate(call, model)?.0);
         }
-        (Format::Embeddings | Format::Converse | Format::Custom, _) => {
+        (Format::Embeddings, _) => return Err(Failure::untranslatable("a request for embeddings")),
+        (Format::Converse | Format::Custom, _) => {
             return Err(Failure::untranslatable("this call"));
         }
     };
     prompt.tools.check()?;
     let mut prompt = Prompt { streams: call.streams, output_max: call.output_max, ..prompt };
+    prompt.fit(call, to, model);
     let (request, accepted) = match to {
         Format::Messages => {
             (messages::request::write(&prompt, model)?, Some(messages::request::MEMBERS))
@@ -82,8 +89,13 @@ pub fn translate(
 
 /// Reads one event of a stream, or a whole answer.
 pub(crate) fn read(format: Format, reader: &mut Reader, value: &Value) {
+    reader.progress.tally.read(value);
     if !value["error"].is_null() || value["type"] == "error" {
-        return reader.fail(Failure::within(value));
+        reader.fail(Failure::within(value));
+        if value.pointer("/usage/total_tokens").and_then(Value::as_u64) > Some(0) {
+            reader.usage(&value["usage"]);
+        }
+        return;
     }
     match format {
         Format::Messages => messages::answer::read(reader, value),
@@ -109,6 +121,9 @@ pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta
 pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
     match (writer.format, &progress.failure) {
         (Format::Responses, _) => responses::answer::write_end(writer, progress),
+        (Format::Gemini, Some(failure)) => {
+            writer.out.extend_from_slice(&sse::bare_error(&failure.body(Format::Gemini)))
+        }
         (format, Some(failure)) => writer.event(&failure.body(format)),
         (Format::Messages, None) => messages::answer::write_end(writer, progress),
         (Format::Gemini, None) => gemini::answer::write_end(writer, progress),

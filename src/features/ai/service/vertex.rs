@@ -7,11 +7,11 @@ use ::http::header::AUTHORIZATION;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pontoon_ai_formats::Failure;
-use pontoon_ai_formats::json::{self, Members};
+use pontoon_ai_formats::json::Members;
 use pontoon_base::log_throttle;
 use pontoon_google::Identity;
 use pontoon_service::ai;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::error;
 
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,20 +98,6 @@ impl Login {
 pub(super) fn envelope(bytes: &Bytes) -> Result<Bytes, Failure> {
     let changes = [("model", Value::Null), ("anthropic_version", VERSION.into())];
     Ok(Members::parse(bytes)?.with(&changes).into())
-}
-
-/// A request of `batchEmbedContents` as `predict` takes it.
-pub(super) fn embedding_request(bytes: &Bytes) -> Result<Bytes, Failure> {
-    let body = json::parse(bytes)?;
-    let at = |pointer: &str| body.pointer(pointer).unwrap_or(&Value::Null);
-    let instances = json::items(at("/requests"))
-        .iter()
-        .map(|one| json!({"content": one.pointer("/content/parts/0/text")}));
-    let parameters =
-        json::compact(json!({"outputDimensionality": at("/requests/0/outputDimensionality")}));
-    Ok(json!({"instances": instances.collect::<Value>(), "parameters": parameters})
-        .to_string()
-        .into())
 }
 
 #[cfg(test)]

@@ -4,9 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
-use crate::json::{compact, items, set, text};
-use crate::prompt::object_of;
+use crate::json::{self, compact, items, set, text};
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
 use crate::seal::{self, Signer};
 use crate::writer::Writer;
@@ -15,22 +13,7 @@ pub(crate) fn read(reader: &mut Reader, answer: &Value) {
     reader.identify(&answer["responseId"], &answer["modelVersion"]);
     if let Some(candidate) = items(&answer["candidates"]).first() {
         for part in candidate.pointer("/content/parts").map(items).unwrap_or_default() {
-            reader.say(
-                if part["thought"] == true { Kind::Reasoning } else { Kind::Text },
-                &part["text"],
-            );
-            if let Some(call) = part.get("functionCall") {
-                reader.sign(Signer::Gemini, text(&part["thoughtSignature"]));
-                reader.begin_call(&call["id"], &call["name"]);
-                reader.arguments(&call["args"]);
-            }
-            if part.get("inlineData").is_some() && reader.is_translating() {
-                reader.fail(Failure::new(
-                    400,
-                    "unsupported_output",
-                    "the model returned an image or audio, which only Gemini's format can carry",
-                ));
-            }
+            read_part(reader, part);
         }
         reader.stop(&candidate["finishReason"]);
     }
@@ -40,14 +23,41 @@ pub(crate) fn read(reader: &mut Reader, answer: &Value) {
     reader.usage(answer.get("usageMetadata").unwrap_or(&answer["usage"]));
 }
 
+fn read_part(reader: &mut Reader, part: &Value) {
+    for (kind, value) in part.as_object().into_iter().flatten().filter(|(_, it)| !it.is_null()) {
+        match kind.as_str() {
+            "text" if part["thought"] == true => reader.say(Kind::Reasoning, value),
+            "text" => reader.say(Kind::Text, value),
+            "functionCall" => {
+                reader.sign(Signer::Gemini, text(&part["thoughtSignature"]));
+                reader.begin_call(&value["id"], &value["name"]);
+                reader.arguments(&value["args"]);
+            }
+            // Attributes of a part, and the steps of tools that Google has run: the text has their outcome.
+            "thought"
+            | "thoughtSignature"
+            | "partMetadata"
+            | "executableCode"
+            | "codeExecutionResult"
+            | "toolCall"
+            | "toolResponse" => {}
+            other => reader.unsupported(other),
+        }
+    }
+}
+
 /// `seals` collects the signatures that go with the next call.
 fn part(block: &Delta, seals: &mut String) -> Option<Value> {
     seal::append(seals, &block.seal);
     match &block.kind {
         Kind::Call { id, name } => {
+            // A call that the output limit has cut is omitted: the client would run it without arguments.
+            let arguments = match block.text.trim() {
+                "" | "null" => json!({}),
+                given => json::parse(given.as_bytes()).ok().filter(Value::is_object)?,
+            };
             let signature = (!seals.is_empty()).then(|| STANDARD.encode(std::mem::take(seals)));
-            let call =
-                json!({"id": id, "name": name, "args": object_of(&block.text.as_str().into())});
+            let call = json!({"id": id, "name": name, "args": arguments});
             Some(compact(json!({"functionCall": call, "thoughtSignature": signature})))
         }
         Kind::Text | Kind::Reasoning if block.text.is_empty() => None,
@@ -61,6 +71,7 @@ fn response(progress: &Progress, parts: &[Value], is_last: bool) -> Value {
         Stop::End | Stop::ToolUse => "STOP",
         Stop::Length => "MAX_TOKENS",
         Stop::Refusal => "SAFETY",
+        Stop::Other => "OTHER",
     });
     let candidate =
         json!({"index": 0, "content": {"role": "model", "parts": parts}, "finishReason": reason});

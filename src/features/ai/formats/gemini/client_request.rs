@@ -13,20 +13,58 @@ use crate::prompt::{Output, Part, Prompt};
 use crate::seal;
 use crate::tool::{Tool, ToolChoice};
 
-/// A member by its name in camel case; Google's APIs also accept snake case.
+/// The members of a part that are translated, or that do not change what the model is asked.
+const PART_MEMBERS: [&str; 10] = [
+    "text",
+    "thought",
+    "thoughtSignature",
+    "functionCall",
+    "functionResponse",
+    "inlineData",
+    "fileData",
+    "partMetadata",
+    "mediaResolution",
+    "mediaProcessing",
+];
+const WEB_TOOLS: [&str; 6] = [
+    "googleSearch",
+    "googleSearchRetrieval",
+    "enterpriseWebSearch",
+    "parallelAiSearch",
+    "exaAiSearch",
+    "urlContext",
+];
+/// Members of `generationConfig` that ask for what other formats cannot return.
+const UNSUPPORTED_SETTINGS: [&str; 4] =
+    ["responseLogprobs", "responseFormat", "translationConfig", "audioTranscriptionConfig"];
+/// Keywords of a schema whose numbers Google's dialect may write as strings.
+const BOUNDS: [&str; 6] =
+    ["minItems", "maxItems", "minLength", "maxLength", "minProperties", "maxProperties"];
+
+/// `name` is in camel case; Google's APIs also accept snake case.
+pub(crate) fn is_named(given: &str, name: &str) -> bool {
+    let letters = given.bytes().filter(|byte| *byte != b'_');
+    letters
+        .map(|byte| byte.to_ascii_lowercase())
+        .eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
+}
+
+/// A member in any of its spellings.
 pub(crate) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
-    let is_named = |given: &str| {
-        let letters = given.bytes().filter(|byte| *byte != b'_');
-        letters
-            .map(|byte| byte.to_ascii_lowercase())
-            .eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
-    };
     let mut members = object.as_object().into_iter().flatten();
-    members.find(|(given, _)| is_named(given)).map_or(&Value::Null, |(_, value)| value)
+    members.find(|(given, _)| is_named(given, name)).map_or(&Value::Null, |(_, value)| value)
+}
+
+/// The names of the members that are set, and not among `known`.
+fn others<'a>(object: &'a Value, known: &'a [&str]) -> impl Iterator<Item = &'a str> {
+    let members = object.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    members
+        .map(|(given, _)| given.as_str())
+        .filter(move |given| !known.iter().any(|name| is_named(given, name)))
 }
 
 /// Google's APIs accept one object in place of a list.
-fn list(value: &Value) -> &[Value] {
+pub(crate) fn list(value: &Value) -> &[Value] {
     if value.is_object() { std::slice::from_ref(value) } else { items(value) }
 }
 
@@ -59,6 +97,11 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
     {
         return Err(Failure::untranslatable("output other than text"));
     }
+    let is_set = |name: &&str| !matches!(field(config, name), Value::Null | Value::Bool(false));
+    if let Some(name) = UNSUPPORTED_SETTINGS.into_iter().find(is_set) {
+        return Err(Failure::untranslatable(&format!("`{name}`")));
+    }
+    let calling = field(field(body, "toolConfig"), "functionCallingConfig");
     let mut prompt = Prompt {
         samples: Samples {
             temperature: config["temperature"].as_f64(),
@@ -68,11 +111,15 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
         seed: config["seed"].as_i64(),
         stop: items(field(config, "stopSequences")).iter().map(text).collect(),
         thinking: thinking(field(config, "thinkingConfig")),
-        output: output(config),
-        tool_choice: choice(field(field(body, "toolConfig"), "functionCallingConfig")),
+        output: output(config)?,
+        tool_choice: choice(calling),
         ..Prompt::default()
     };
-    read_tools(&mut prompt, &body["tools"]);
+    read_tools(&mut prompt, &body["tools"])?;
+    let allowed: Vec<_> = items(field(calling, "allowedFunctionNames")).iter().map(text).collect();
+    if !allowed.is_empty() && !matches!(prompt.tool_choice, Some(ToolChoice::Named(_))) {
+        prompt.tools.restrict(&allowed);
+    }
     let mut calls = Calls::default();
     prompt.system = calls.parts(field(body, "systemInstruction"))?;
     for content in list(&body["contents"]) {
@@ -92,12 +139,16 @@ fn thinking(config: &Value) -> Option<Thinking> {
         .or(is_dynamic.then(|| Thinking::of_effort(Effort::Medium)))
 }
 
-fn output(config: &Value) -> Output<'_> {
-    match schema(config, "responseJsonSchema", "responseSchema") {
-        Some(schema) => Output::Schema { schema, strict: None },
-        None if field(config, "responseMimeType") == "application/json" => Output::Json,
-        None => Output::Text,
+fn output(config: &Value) -> Result<Output<'_>, Failure> {
+    let media_type = text(field(config, "responseMimeType"));
+    if !matches!(media_type, "" | "text/plain" | "application/json") {
+        return Err(Failure::untranslatable(&format!("output of type `{media_type}`")));
     }
+    Ok(match schema(config, "responseJsonSchema", "responseSchema") {
+        Some(schema) => Output::Schema { schema, strict: None },
+        None if media_type == "application/json" => Output::Json,
+        None => Output::Text,
+    })
 }
 
 fn choice(config: &Value) -> Option<ToolChoice<'_>> {
@@ -114,15 +165,15 @@ fn choice(config: &Value) -> Option<ToolChoice<'_>> {
     )
 }
 
-fn read_tools<'a>(prompt: &mut Prompt<'a>, tools: &'a Value) {
+fn read_tools<'a>(prompt: &mut Prompt<'a>, tools: &'a Value) -> Result<(), Failure> {
     for tool in list(tools) {
-        let functions = list(field(tool, "functionDeclarations"));
-        if let Some(kind) =
-            tool.as_object().and_then(|it| it.keys().next()).filter(|_| functions.is_empty())
-        {
+        for kind in others(tool, &["functionDeclarations"]) {
+            if !WEB_TOOLS.iter().any(|name| is_named(kind, name)) {
+                return Err(Failure::untranslatable(&format!("a tool of type `{kind}`")));
+            }
             prompt.tools.add_hosted(kind);
         }
-        for function in functions {
+        for function in list(field(tool, "functionDeclarations")) {
             let mut schema = schema(function, "parametersJsonSchema", "parameters")
                 .map_or_else(|| json!({"properties": {}}), Cow::into_owned);
             set(&mut schema, "type", "object");
@@ -135,6 +186,7 @@ fn read_tools<'a>(prompt: &mut Prompt<'a>, tools: &'a Value) {
             });
         }
     }
+    Ok(())
 }
 
 /// The member `plain`, which is a JSON schema, or else `own`, which is in Google's dialect.
@@ -156,11 +208,20 @@ fn json_schema(schema: &Value) -> Value {
             ("anyOf" | "any_of", Value::Array(inner)) => {
                 ("anyOf", inner.iter().map(json_schema).collect())
             }
-            ("properties", Value::Object(inner)) => (
-                "properties",
+            ("additionalProperties" | "additional_properties", _) => {
+                ("additionalProperties", json_schema(value))
+            }
+            ("ref" | "$ref", Value::String(place)) => {
+                ("$ref", place.replace("#/defs/", "#/$defs/").into())
+            }
+            ("properties" | "defs" | "$defs", Value::Object(inner)) => (
+                if name == "properties" { "properties" } else { "$defs" },
                 inner.iter().map(|(name, it)| (name.clone(), json_schema(it))).collect(),
             ),
-            (name, _) => (name, value.clone()),
+            (name, _) => match BOUNDS.into_iter().find(|bound| is_named(name, bound)) {
+                Some(bound) => (bound, printed(value).parse::<u64>().ok()?.into()),
+                None => (name, value.clone()),
+            },
         })
     });
     converted.collect()
@@ -189,9 +250,8 @@ impl<'a> Calls<'a> {
     }
 
     fn part(&mut self, part: &'a Value) -> Result<Option<Part<'a>>, Failure> {
-        let [call, result, data, file] =
-            ["functionCall", "functionResponse", "inlineData", "fileData"]
-                .map(|name| field(part, name));
+        let [call, result] = ["functionCall", "functionResponse"].map(|name| field(part, name));
+        check_members(part)?;
         Ok(Some(if call.is_object() {
             self.count += 1;
             let id = call["id"]
@@ -209,28 +269,50 @@ impl<'a> Calls<'a> {
             let place = place.ok_or_else(|| {
                 Failure::invalid("a `functionResponse` has no `functionCall` before it")
             })?;
-            let parts = vec![Part::Text(printed(&result["response"]))];
-            Part::Result { id: self.open.remove(place).1, parts, is_error: false }
-        } else if data.is_object() {
-            Part::Data {
-                media_type: text(field(data, "mimeType")),
-                data: standard_base64(text(&data["data"])),
+            let response = &result["response"];
+            let said = Some(printed(response)).filter(|said| !said.is_empty());
+            let mut parts: Vec<_> = said.map(Part::Text).into_iter().collect();
+            for inner in list(&result["parts"]) {
+                check_members(inner)?;
+                parts.extend(text_or_media(inner)?);
             }
-        } else if file.is_object() {
-            Part::Link {
-                url: text(field(file, "fileUri")),
-                is_image: text(field(file, "mimeType")).starts_with("image/"),
-            }
+            let is_error = !text(&response["error"]).is_empty() || response["error"].is_object();
+            Part::Result { id: self.open.remove(place).1, parts, is_error }
         } else {
-            match part["text"].as_str() {
-                Some("") => return Ok(None),
-                Some(text) if part["thought"] == true => {
-                    Part::Thought { text: text.into(), seal: None }
-                }
-                Some(text) => Part::Text(text.into()),
-                None if field(part, "thoughtSignature").is_string() => return Ok(None),
-                None => return Err(Failure::untranslatable("this kind of part")),
-            }
+            return text_or_media(part);
         }))
     }
+}
+
+fn check_members(part: &Value) -> Result<(), Failure> {
+    if !part.is_object() {
+        return Err(Failure::invalid("each of `parts` must be an object"));
+    }
+    let unknown = others(part, &PART_MEMBERS).next();
+    unknown.map_or(Ok(()), |name| Err(Failure::untranslatable(&format!("a part with `{name}`"))))
+}
+
+fn text_or_media(part: &Value) -> Result<Option<Part<'_>>, Failure> {
+    let (data, file) = (field(part, "inlineData"), field(part, "fileData"));
+    Ok(Some(match text(&part["text"]) {
+        _ if data.is_object() => {
+            Part::data(text(field(data, "mimeType")), standard_base64(text(&data["data"])))
+        }
+        _ if file.is_object() => link(file)?,
+        "" => return Ok(None),
+        said if part["thought"] == true => Part::Thought { text: said.into(), seal: None },
+        said => Part::Text(said.into()),
+    }))
+}
+
+fn link(file: &Value) -> Result<Part<'_>, Failure> {
+    let (url, media_type) = (text(field(file, "fileUri")), text(field(file, "mimeType")));
+    if !url.starts_with("http") || url.starts_with("https://generativelanguage.googleapis.com/") {
+        return Err(Failure::untranslatable("`fileData` that is stored at Google"));
+    }
+    let is_image = media_type.starts_with("image/");
+    if !is_image && !matches!(media_type, "" | "application/pdf") {
+        return Err(Failure::untranslatable(&format!("`fileData` of type `{media_type}`")));
+    }
+    Ok(Part::Link { url, is_image })
 }

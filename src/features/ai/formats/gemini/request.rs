@@ -17,7 +17,7 @@ pub(crate) const UNSIGNED: &str = "skip_thought_signature_validator";
 
 pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Value {
     let mut history = History { names: HashMap::new(), signature: None };
-    let needs_signatures = !["gemini-1", "gemini-2"].iter().any(|old| model.name.starts_with(old));
+    let needs_signatures = !is_before_gemini_3(model);
     let contents = prompt.turns.iter().filter_map(|turn| {
         // Of parallel calls, only the first is signed.
         history.signature = needs_signatures.then_some(UNSIGNED);
@@ -55,19 +55,31 @@ pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Value {
             "stopSequences": prompt.stop,
             "responseMimeType": media_type,
             "responseJsonSchema": schema,
-            "thinkingConfig": thinking(prompt, model),
+            "thinkingConfig": prompt.thinking.and_then(|wanted| thinking_config(wanted, model)),
         })),
     })
 }
 
-fn thinking(prompt: &Prompt<'_>, model: &Model) -> Option<Value> {
-    let (effort, tokens) = (model.effort(prompt.thinking)?, prompt.thinking?.tokens);
-    Some(if model.reasoning == Reasoning::Effort && effort != Effort::None {
-        json!({"thinkingLevel": effort, "includeThoughts": true})
-    } else {
-        let most = Thinking::of_effort(Effort::Max).tokens;
-        json!({"thinkingBudget": tokens.min(most), "includeThoughts": tokens > 0})
-    })
+/// Gemini 3 has introduced required signatures, and media within function results.
+pub(super) fn is_before_gemini_3(model: &Model) -> bool {
+    ["gemini-1", "gemini-2"].iter().any(|old| model.base_name.starts_with(old))
+}
+
+pub(super) fn thinking_config(wanted: Thinking, model: &Model) -> Option<Value> {
+    let effort = model.effort(Some(wanted))?;
+    if model.reasoning == Reasoning::Effort && effort != Effort::None {
+        return Some(json!({"thinkingLevel": effort, "includeThoughts": true}));
+    }
+    // The ranges that the models of Gemini 2.5 accept.
+    let (least, most) = match model.base_name.as_str() {
+        _ if !wanted.is_on() => (0, 0),
+        name if name.contains("-pro") => (128, 32_768),
+        name if name.contains("-lite") => (512, 24_576),
+        _ => (1, 24_576),
+    };
+    Some(
+        json!({"thinkingBudget": wanted.tokens.clamp(least, most), "includeThoughts": wanted.is_on()}),
+    )
 }
 
 struct History<'a> {
