@@ -15,6 +15,7 @@ use pontoon_service::ai;
 use serde_json::{Value, json};
 use tracing::error;
 
+use super::betas;
 use crate::body;
 
 const VERSION: &str = "bedrock-2023-05-31";
@@ -33,6 +34,15 @@ pub(super) fn base_url(options: &ai::Target, signs: bool, service: &str) -> Resu
         }
         url => Ok(url.to_owned()),
     }
+}
+
+/// For a target whose ARN hides its model.
+pub(super) fn warning(options: &ai::Target) -> Option<String> {
+    let kinds = [":application-inference-profile/", ":provisioned-model/"];
+    let is_opaque = kinds.iter().any(|kind| options.provider_model.contains(kind));
+    (is_opaque && options.provider == ai::Provider::Bedrock && options.base_model.is_empty()).then(|| {
+        format!("target `{}` may lose reasoning and prompt caching, because its ARN does not name the model; set `baseModel`", options.name)
+    })
 }
 
 /// Signs with the credentials that AWS's own clients would find on this machine.
@@ -78,13 +88,15 @@ impl Signer {
 }
 
 /// A request of Anthropic's format as `InvokeModel` takes it: the path has the model, and the body the versions.
-pub(super) fn envelope(bytes: &Bytes, betas: &[String]) -> Result<Bytes, Failure> {
-    let betas = (!betas.is_empty()).then(|| json!(betas)).into();
+pub(super) fn envelope(bytes: &Bytes, headers: &mut HeaderMap) -> Result<Bytes, Failure> {
+    let flags: Vec<_> = betas::of(headers).collect();
+    let flags = (!flags.is_empty()).then(|| json!(flags)).into();
+    headers.remove(betas::HEADER);
     let changes = [
         ("model", Value::Null),
         ("stream", Value::Null),
         ("anthropic_version", VERSION.into()),
-        ("anthropic_beta", betas),
+        (betas::PARAMETER, flags),
     ];
     Ok(Members::parse(bytes)?.with(&changes).into())
 }

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,17 +11,15 @@ use http_body::{Body as HttpBody, Frame};
 use pontoon_ai_formats::{Call, Failure, Relay};
 use pontoon_base::clock;
 use pontoon_base::timer::Timer;
-use pontoon_http::{Body, BodyError, Exchange, Response};
+use pontoon_http::{Body, BodyError, Response};
 
 use crate::body;
-use crate::budget::Charges;
 use crate::meter::Served;
 
 /// The response of `asking`. If that takes longer than `interval`, a stream begins without it, and fallback goes on behind it.
 pub(super) async fn respond(
     mut asking: BoxFuture<'static, Response>,
     call: Call,
-    exchange: Arc<Exchange>,
     interval: Duration,
 ) -> Response {
     let mut timer = Timer::default();
@@ -50,18 +47,15 @@ pub(super) async fn respond(
     // The timer has expired, so the first keep-alive goes out with the header.
     stream.timer.set_after(Some(Duration::ZERO));
     stream.is_waiting = true;
-    stream.asking = Some(Box::pin(async move { late_body(asking.await, &call, &exchange).await }));
+    stream.asking = Some(Box::pin(async move { late_body(asking.await, &call).await }));
     let mut response = body::answer(body::EVENTS, Body::stream(stream));
-    response.extensions_mut().insert(Served::Target(None));
+    response.extensions_mut().insert(Served::Target);
     response
 }
 
 /// The header has been sent, so a failure becomes the format's error event.
-async fn late_body(mut response: Response, call: &Call, exchange: &Exchange) -> Body {
+async fn late_body(mut response: Response, call: &Call) -> Body {
     if response.status().is_success() {
-        if let Some(Served::Target(price)) = response.extensions().get() {
-            exchange.record().notes.get_or_insert_default::<Charges>().late_price = *price;
-        }
         return response.into_body();
     }
     let whole = body::of_response(&mut response).await.unwrap_or_default();

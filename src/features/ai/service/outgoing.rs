@@ -2,19 +2,19 @@
 
 use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::Members;
 use pontoon_ai_formats::{
-    Call, Failure, Format, Model, Reasoning, adapt, needs_responses, translate,
+    Call, EmbeddingApi, Failure, Format, Model, Reasoning, adapt, gemini_call, needs_responses,
+    translate,
 };
 use pontoon_service::ai::{Native, Provider};
 use serde_json::Value;
 
 use super::target::Target;
-use super::{bedrock, parameters, vertex};
+use super::{bedrock, betas, parameters, vertex};
 use crate::provider::{self, ANTHROPIC_VERSION, Operation};
 use crate::telemetry::Origin;
-
-const BETA: &str = "anthropic-beta";
 
 pub(super) struct Outgoing {
     pub(super) format: Format,
@@ -27,33 +27,21 @@ pub(super) struct Outgoing {
 
 /// Of the client's headers only those go on that choose a version of the format: neither its key nor its address.
 pub(super) fn pass_versions(client: &HeaderMap, own: &mut HeaderMap) {
+    pass_stable_versions(client, own);
+    betas::add(own, betas::of(client));
+}
+
+fn pass_stable_versions(client: &HeaderMap, own: &mut HeaderMap) {
     for name in ["anthropic-version", "openai-beta"] {
         if let Some(value) = client.get(name) {
             own.entry(name).or_insert(value.clone());
         }
-    }
-    let mut all = betas(own);
-    let more: Vec<_> = betas(client).into_iter().filter(|beta| !all.contains(beta)).collect();
-    all.extend(more);
-    if let Some(value) = HeaderValue::try_from(all.join(",")).ok().filter(|value| !value.is_empty())
-    {
-        own.insert(BETA, value);
     }
 }
 
 /// Anthropic rejects a request that names no version.
 pub(super) fn default_version(headers: &mut HeaderMap) {
     headers.entry("anthropic-version").or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
-}
-
-fn betas(headers: &HeaderMap) -> Vec<String> {
-    let lists = headers.get_all(BETA).iter().filter_map(|value| value.to_str().ok());
-    lists
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
-        .filter(|it| !it.is_empty())
-        .map(str::to_owned)
-        .collect()
 }
 
 impl Target {
@@ -64,13 +52,17 @@ impl Target {
                 == Format::Responses
     }
 
-    fn format(&self, call: &Call, model: &Model) -> Format {
+    pub(super) fn format(&self, call: &Call, model: &Model) -> Format {
         let (provider, natives) = (self.options.provider, &self.options.native_formats);
         let is_cloud = matches!(provider, Provider::Bedrock | Provider::Vertex);
         match call.format {
             Format::Responses if self.stores_responses() => Format::Responses,
             Format::Messages if natives.contains(&Native::Messages) => Format::Messages,
-            _ if is_cloud && model.name.contains("claude") => Format::Messages,
+            _ if is_cloud
+                && [&model.base_name, &model.name].iter().any(|it| it.contains("claude")) =>
+            {
+                Format::Messages
+            }
             // Vertex AI names the open models after their publishers.
             _ if provider == Provider::Vertex && model.name.contains('/') => Format::Chat,
             Format::Chat if self.stores_responses() && needs_responses(call, model) => {
@@ -104,13 +96,15 @@ impl Target {
             });
         }
         let format = self.format(call, model);
-        let (first, more, translated) = if format == call.format {
+        if let Some(api) = self.embedding_api(origin, call, format, model) {
+            return self.embeddings(api, call, model);
+        }
+        let (mut body, translated) = if format == call.format {
             let has_own_limit = !origin.had_no_limit || call.output_max.is_none();
-            (adapt(call, model, has_own_limit)?, Vec::new(), None)
+            (adapt(call, model, has_own_limit)?, None)
         } else {
-            let translation = translate(call, format, model, rand::random())?;
-            let mut bodies = translation.bodies.into_iter();
-            (bodies.next().unwrap_or_default(), bodies.collect(), Some(translation.call))
+            let mut translation = translate(call, format, model, rand::random())?;
+            (translation.bodies.pop().unwrap_or_default(), Some(translation.call))
         };
         let operation = Operation {
             client: call.format,
@@ -118,22 +112,68 @@ impl Target {
             model: &model.name,
             streams: call.streams,
         };
-        let mut request = self.endpoint.request(&operation, self.finished(first, call)?)?;
+        let mut request = self.endpoint.request(&operation, Bytes::new())?;
+        let headers = request.headers_mut();
         if format == call.format {
-            pass_versions(origin.headers, request.headers_mut());
+            pass_stable_versions(origin.headers, headers);
+            let flags = betas::of(origin.headers);
+            betas::add(headers, flags.filter_map(|flag| betas::accepted(flag, &self.options)));
         }
-        if format == Format::Messages && self.options.provider == Provider::Bedrock {
-            *request.body_mut() = bedrock::envelope(request.body(), &betas(request.headers()))?;
-            request.headers_mut().remove(BETA);
-        } else if format == Format::Messages && self.options.provider == Provider::Vertex {
-            *request.body_mut() = vertex::envelope(request.body())?;
-            request.headers_mut().remove("anthropic-version");
-        } else if format == Format::Messages {
-            default_version(request.headers_mut());
+        if format == Format::Messages {
+            body = betas::without_cache_scope(body, origin.headers, headers)?;
+            match self.options.provider {
+                Provider::Bedrock => body = bedrock::envelope(&body, headers)?,
+                Provider::Vertex => {
+                    body = vertex::envelope(&body)?;
+                    headers.remove("anthropic-version");
+                }
+                _ => default_version(headers),
+            }
         }
-        let more =
-            more.into_iter().map(|body| self.finished(body, call)).collect::<Result<_, _>>()?;
-        Ok(Outgoing { format, request, more, translated })
+        *request.body_mut() = self.finished(body, call)?;
+        Ok(Outgoing { format, request, more: Vec::new(), translated })
+    }
+
+    /// For embeddings whose client or provider has one of Google's formats.
+    fn embedding_api(
+        &self,
+        origin: &Origin<'_>,
+        call: &Call,
+        format: Format,
+        model: &Model,
+    ) -> Option<EmbeddingApi> {
+        match format {
+            _ if call.format != Format::Embeddings => None,
+            Format::Gemini if self.options.provider != Provider::Vertex => {
+                Some(EmbeddingApi::Gemini)
+            }
+            Format::Gemini if model.base_name.contains("gemini") => Some(EmbeddingApi::Vertex),
+            Format::Gemini => Some(EmbeddingApi::Predict),
+            Format::Embeddings => gemini_call(&percent_decode_str(origin.path).decode_utf8_lossy())
+                .map(|_| EmbeddingApi::OpenAi),
+            Format::Chat
+            | Format::Responses
+            | Format::Messages
+            | Format::Converse
+            | Format::Custom => None,
+        }
+    }
+
+    fn embeddings(
+        &self,
+        api: EmbeddingApi,
+        call: &Call,
+        model: &Model,
+    ) -> Result<Outgoing, Failure> {
+        let (translation, method) = api.translate(call, model)?;
+        let mut bodies = translation.bodies.into_iter().map(|body| self.finished(body, call));
+        let first = bodies.next().transpose()?.unwrap_or_default();
+        let (format, request) = match method {
+            Some(method) => (Format::Gemini, self.endpoint.google(&model.name, method, first)?),
+            None => (call.format, self.endpoint.other(Method::POST, call.format.path(), first)?),
+        };
+        let more = bodies.collect::<Result<_, _>>()?;
+        Ok(Outgoing { format, request, more, translated: Some(translation.call) })
     }
 
     /// With what the target's options change.
@@ -142,9 +182,6 @@ impl Target {
             && !self.options.stream_usage.unwrap_or(self.options.provider != Provider::Mistral)
         {
             bytes = Members::parse(&bytes)?.with(&[("stream_options", Value::Null)]).into();
-        }
-        if call.format == Format::Embeddings && self.options.provider == Provider::Vertex {
-            bytes = vertex::embedding_request(&bytes)?;
         }
         parameters::apply(&self.options.parameters, bytes)
     }
