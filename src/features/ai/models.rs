@@ -29,6 +29,8 @@ struct Families {
 #[derive(Deserialize)]
 struct Family {
     names: Vec<String>,
+    /// Limits the family to one provider.
+    provider: Option<Provider>,
     #[serde(flatten)]
     layer: Layer,
 }
@@ -36,7 +38,27 @@ struct Family {
 #[derive(Default, Deserialize)]
 struct Prices {
     date: String,
-    prices: HashMap<String, Price>,
+    #[serde(rename = "prices")]
+    models: HashMap<String, Price>,
+    /// Further names and patterns of each model.
+    aliases: BTreeMap<String, Vec<String>>,
+}
+
+impl Prices {
+    /// An exact name takes precedence, because a dated version or `-latest` may have a price of its own.
+    fn find(&self, name: &str, plain: &str) -> Option<&Price> {
+        let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
+        let aliases =
+            || self.aliases.iter().flat_map(|(model, all)| all.iter().map(move |it| (it, model)));
+        let exact = |name: &str| {
+            let aliased = || self.models.get(aliases().find(|(alias, _)| *alias == name)?.1);
+            self.models.get(name).or_else(aliased)
+        };
+        exact(&name).or_else(|| exact(plain)).or_else(|| {
+            let matching = aliases().filter(|(pattern, _)| wildcard::matches(pattern, &name));
+            self.models.get(matching.max_by_key(|(pattern, _)| pattern.len())?.1)
+        })
+    }
 }
 
 static FAMILIES: LazyLock<Families> = LazyLock::new(|| {
@@ -53,13 +75,41 @@ pub fn price_date() -> &'static str {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) model: Model,
-    pub(crate) price: Option<Price>,
+    pub(crate) pricing: Pricing,
 }
 
-/// The table as one target sees it.
+#[derive(Debug)]
+pub(crate) struct Pricing {
+    /// The maker's name of the model, without its date.
+    pub(crate) name: String,
+    /// By the target or its service.
+    pub(crate) configured: Option<Price>,
+    /// The maker's; see [`Catalog::has_list_prices`].
+    pub(crate) listed: Option<&'static Price>,
+}
+
+fn cached<T>(
+    cache: &RwLock<HashMap<String, Arc<T>>>,
+    name: &str,
+    build: impl FnOnce() -> T,
+) -> Arc<T> {
+    if let Some(known) = cache.read().get(name) {
+        return known.clone();
+    }
+    let (built, mut cache) = (Arc::new(build()), cache.write());
+    if cache.len() >= KEPT_MAX {
+        cache.clear();
+    }
+    cache.insert(name.to_owned(), built.clone());
+    built
+}
+
+/// The table as one target sees it. The default has no target.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     provider: Provider,
+    /// The names that clients may request; `None` without a target.
+    pattern: Option<String>,
     provider_model: String,
     base_model: String,
     price: Option<Price>,
@@ -67,6 +117,7 @@ pub(crate) struct Catalog {
     /// By rising precedence.
     overrides: Vec<(String, ModelOptions)>,
     kept: RwLock<HashMap<String, Arc<Entry>>>,
+    pricings: RwLock<HashMap<String, Arc<Pricing>>>,
 }
 
 fn layer(options: &ModelOptions) -> Layer {
@@ -77,9 +128,7 @@ fn layer(options: &ModelOptions) -> Layer {
 
 /// Rejects an entry of `models` that has an unknown value.
 pub(crate) fn check(options: &ModelOptions) -> Result<(), String> {
-    if options.price.is_some_and(|price| !price::is_valid(&price)) {
-        return Err("a price must not be negative".to_owned());
-    }
+    options.price.iter().try_for_each(price::check).map_err(|error| error.to_string())?;
     Model::deserialize(Value::Object(layer(options))).map(drop).map_err(|error| error.to_string())
 }
 
@@ -111,14 +160,22 @@ impl Catalog {
     ) -> Self {
         let mut overrides: Vec<_> = models.clone().into_iter().collect();
         overrides.sort_by_key(|(pattern, _)| (!pattern.contains('*'), pattern.len()));
+        // Anthropic rejects our markers beside an operator's own that has a longer lifetime.
+        let mut edited = target.parameters.set.keys().chain(&target.parameters.drop);
+        if edited.any(|path| path.starts_with("cache_control")) {
+            let off = ModelOptions { prompt_caching: Some(false), ..ModelOptions::default() };
+            overrides.push(("*".to_owned(), off));
+        }
         Self {
             provider: target.provider,
+            pattern: Some(target.model.clone()),
             provider_model: target.provider_model.clone(),
             base_model: target.base_model.clone(),
-            price: target.price,
+            price: target.price.clone(),
             account: ids::account(id),
             overrides,
             kept: RwLock::default(),
+            pricings: RwLock::default(),
         }
     }
 
@@ -130,15 +187,34 @@ impl Catalog {
     /// For the model that a client has requested.
     pub(crate) fn entry(&self, requested: &str) -> Arc<Entry> {
         let name = if self.provider_model.is_empty() { requested } else { &self.provider_model };
-        if let Some(entry) = self.kept.read().get(name) {
-            return entry.clone();
+        cached(&self.kept, name, || self.build(name))
+    }
+
+    /// For a model that the provider has run, under the provider's name for it.
+    pub(crate) fn pricing(&self, name: &str) -> Arc<Pricing> {
+        cached(&self.pricings, name, || {
+            let matches = |pattern: &str| pattern.is_empty() || wildcard::matches(pattern, name);
+            let is_offered =
+                self.provider_model.is_empty() && self.pattern.as_deref().is_some_and(matches);
+            self.build_pricing(name, name, self.price.as_ref().filter(|_| is_offered))
+        })
+    }
+
+    fn build_pricing(&self, name: &str, listed: &str, of_target: Option<&Price>) -> Pricing {
+        let plain = normalized(listed);
+        let of_service = self.overrides.iter().rev().find_map(|(pattern, options)| {
+            let matches = [name, listed, &plain].iter().any(|it| wildcard::matches(pattern, it));
+            options.price.as_ref().filter(|_| matches)
+        });
+        Pricing {
+            configured: of_target.or(of_service).cloned(),
+            listed: PRICES.find(listed, &plain),
+            name: plain,
         }
-        let (entry, mut kept) = (Arc::new(self.build(name)), self.kept.write());
-        if kept.len() >= KEPT_MAX {
-            kept.clear();
-        }
-        kept.insert(name.to_owned(), entry.clone());
-        entry
+    }
+
+    pub(crate) fn provider(&self) -> Option<Provider> {
+        self.pattern.is_some().then_some(self.provider)
     }
 
     fn build(&self, name: &str) -> Entry {
@@ -147,9 +223,12 @@ impl Catalog {
         let defaults =
             ["*", provider.as_str().unwrap_or_default()].map(|it| FAMILIES.providers.get(it));
         let mut all: Layer = defaults.into_iter().flatten().flat_map(Layer::clone).collect();
-        let (mut is_listed, mut price) = (false, self.list_price(listed, &plain));
+        let pricing = self.build_pricing(name, listed, self.price.as_ref());
+        let mut is_listed = false;
         for family in &FAMILIES.families {
-            if family.names.iter().any(|pattern| wildcard::matches(pattern, &plain)) {
+            if family.provider.is_none_or(|only| only == self.provider)
+                && family.names.iter().any(|pattern| wildcard::matches(pattern, &plain))
+            {
                 all.extend(family.layer.clone());
                 is_listed = true;
             }
@@ -157,9 +236,8 @@ impl Catalog {
         for (pattern, options) in &self.overrides {
             if [name, listed, &plain].iter().any(|name| wildcard::matches(pattern, name)) {
                 let layer = layer(options);
-                is_listed |= !layer.is_empty();
+                is_listed |= layer.keys().any(|name| name != "promptCaching");
                 all.extend(layer);
-                price = options.price.or(price);
             }
         }
         let model = Model::deserialize(Value::Object(all)).unwrap_or_default();
@@ -170,16 +248,17 @@ impl Catalog {
         Entry {
             model: Model {
                 name: name.to_owned(),
+                base_name: plain.clone(),
                 account: self.account.clone(),
                 is_listed,
                 ..model
             },
-            price: self.price.or(price),
+            pricing,
         }
     }
 
     /// A server of one's own, or a reseller, does not charge the maker's prices.
-    fn list_price(&self, name: &str, plain: &str) -> Option<Price> {
+    pub(crate) fn has_list_prices(&self) -> bool {
         let is_maker = matches!(
             self.provider,
             Provider::OpenAi
@@ -191,8 +270,7 @@ impl Catalog {
                 | Provider::Mistral
                 | Provider::DeepSeek
         );
-        let prices = is_maker.then(|| &PRICES.prices)?;
-        prices.get(name).or_else(|| prices.get(plain)).copied()
+        is_maker && self.pattern.is_some()
     }
 }
 
@@ -210,13 +288,14 @@ mod tests {
     #[test]
     fn the_built_in_tables_are_valid() {
         assert!(
-            FAMILIES.families.len() > 10 && PRICES.prices.len() > 50 && price_date().len() == 10
+            FAMILIES.families.len() > 10 && PRICES.models.len() > 50 && price_date().len() == 10
         );
         let layers = FAMILIES.families.iter().map(|family| &family.layer);
         for layer in layers.chain(FAMILIES.providers.values()) {
             Model::deserialize(Value::Object(layer.clone())).unwrap();
         }
-        assert!(PRICES.prices.values().all(price::is_valid));
+        PRICES.models.values().try_for_each(price::check).unwrap();
+        assert!(PRICES.aliases.keys().all(|model| PRICES.models.contains_key(model)));
     }
 
     #[test]
@@ -235,8 +314,18 @@ mod tests {
 
     #[test]
     fn list_prices_apply_only_at_makers_and_to_exact_names() {
-        let price =
-            |provider, name| catalog(provider, &json!({})).entry(name).price.map(|it| it.input);
+        let price = |provider, name| {
+            let catalog = catalog(provider, &json!({}));
+            catalog
+                .entry(name)
+                .pricing
+                .listed
+                .filter(|_| catalog.has_list_prices())
+                .map(|it| it.input)
+        };
+        assert_eq!(price(Provider::OpenAi, "gpt-5.1-codex"), Some(1.25));
+        assert_eq!(price(Provider::OpenAi, "omni-moderation-latest"), Some(0.0));
+        assert!(price(Provider::Gemini, "models/gemini-flash-latest").is_some());
         assert_eq!(price(Provider::OpenAi, "gpt-4o-2024-08-06"), Some(2.5));
         assert_eq!(price(Provider::OpenAi, "gpt-4o-2024-05-13"), Some(5.0));
         assert_eq!(price(Provider::OpenAi, "gpt-4o-unheard-of"), None);
@@ -251,7 +340,7 @@ mod tests {
             (entry.model.max_output_tokens, entry.model.reasoning),
             (Some(2), Reasoning::Budget)
         );
-        assert_eq!(entry.price.map(|it| it.input), Some(7.0));
+        assert_eq!(entry.pricing.configured.as_ref().map(|it| it.input), Some(7.0));
         let wrong = ModelOptions { sampling: Some("some".to_owned()), ..ModelOptions::default() };
         assert!(check(&wrong).unwrap_err().contains("withoutReasoning"));
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
+use pontoon_http::Exchange;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,29 @@ pub trait Builder: Send + Sync {
         name: &str,
         lookup: &dyn Lookup,
     ) -> Result<Arc<dyn Service>, BuildError>;
+}
+
+/// Tells the semantic cache that a response is a fallback's, which must not outlast the outage.
+///
+/// It is among the notes of the exchange, because a stream's header may be sent before the target is known.
+#[derive(Clone, Default)]
+pub struct FallbackUse(bool);
+
+impl FallbackUse {
+    /// Without this call, nothing is noted or allocated.
+    pub fn watch(exchange: &Exchange) {
+        exchange.record().notes.get_or_insert_default::<Self>();
+    }
+
+    pub fn note(exchange: &Exchange) {
+        if let Some(watched) = exchange.record().notes.get_mut::<Self>() {
+            watched.0 = true;
+        }
+    }
+
+    pub fn is_noted(exchange: &Exchange) -> bool {
+        exchange.record().notes.get::<Self>().is_some_and(|watched| watched.0)
+    }
 }
 
 /// `ai`.
@@ -55,8 +79,15 @@ pub struct Ai {
     pub models: BTreeMap<String, ModelOptions>,
     /// Pontoon extension. YAML or JSON file with entries as in `models`, which take precedence; only in configuration files.
     pub models_file: String,
-    /// Pontoon extension. Lets clients list the files and batches of a provider's account, including those of other keys. Default: false.
+    /// Pontoon extension. Lists of files and batches also show those without a known owner, and work without a key. Default: false.
     pub allow_listing: bool,
+    /// Pontoon extension. Rejects a provider's own ids of responses, files and other objects, since they name no owner. Default: false.
+    pub strict_ids: bool,
+    /// Pontoon extension. A provider's ids that all clients may use and read despite `strictIds`; `*` is a wildcard. Default: none.
+    pub shared_ids: Vec<String>,
+    /// Pontoon extension. The first secret seals the ids of objects, and all open them. Default: a secret that the cluster generates;
+    /// without a cluster, the target's token.
+    pub id_secrets: Vec<Secret>,
     /// Pontoon extension. Name in `http.serversTransports`. Default: `default@internal`.
     pub servers_transport: String,
 }
@@ -171,6 +202,9 @@ pub struct ModelOptions {
     pub late_system_messages: Option<bool>,
     /// Pontoon extension. Chat completions and Converse accept markers for the prompt cache.
     pub cache_markers: Option<bool>,
+    /// Pontoon extension. Translated requests with tools or earlier turns get markers for the prompt cache, unless they have their own.
+    /// The built-in table turns it on for Claude 3.7 and later.
+    pub prompt_caching: Option<bool>,
     /// Pontoon extension. Prices per million tokens.
     pub price: Option<Price>,
 }
@@ -201,7 +235,7 @@ pub enum Provider {
 
 /// Money for a million tokens, in the currency of `costLimit`.
 #[options]
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "AIPrice")]
 pub struct Price {
@@ -214,10 +248,20 @@ pub struct Price {
     pub cached_input: Option<f64>,
     /// Pontoon extension. Price of tokens written to the provider's cache. Default: `input`.
     pub cache_write: Option<f64>,
-    /// Pontoon extension. Price of tokens written to Anthropic's cache for an hour. Default: twice `input`.
+    /// Pontoon extension. Price of tokens written to the provider's cache for an hour or more. Default: twice `input`.
     pub cache_write_long: Option<f64>,
-    /// Pontoon extension. Price of one web search. Default: 0.
-    pub search: f64,
+    /// Pontoon extension. Price of one web search. Default: none, so searches are reported as unpriced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub search: Option<f64>,
+    /// Pontoon extension. Prices of further units: of a million `audioInput`, `imageInput`, `videoInput`, `cachedAudioInput`,
+    /// `cachedImageInput`, `audioOutput`, `imageOutput`, `videoOutput` or `character`, and of one `second`, `image`, `rerank`, `fileSearch`,
+    /// `mapsSearch`, `codeExecution`, `otherTool` or `guardrail`. Default: tokens cost as much as text, and the others are reported as unpriced.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub units: BTreeMap<String, f64>,
+    /// Pontoon extension. What a service tier, speed or region multiplies the prices of tokens by, such as `priority: 2`.
+    /// Default: the model's built-in factors.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tiers: BTreeMap<String, f64>,
     /// Pontoon extension. Higher prices for calls with a long prompt. Default: none.
     pub long_prompt: Option<LongPrompt>,
 }
