@@ -1,6 +1,7 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
 mod ai;
+mod ai_shadow;
 mod apply;
 mod backup;
 mod ban;

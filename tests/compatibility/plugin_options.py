@@ -37,7 +37,7 @@ NEEDS: dict[str, dict[str, object]] = {
     r"llm-guard\.response": {"blockConditions[0].condition": "Contains(`a`)"},
     r".*traceConditions\[0\]": {"condition": "Contains(`a`)"},
     r"parallel-llm-guard": {"middlewares[0].name": "judge"},
-    r".*vectorizer\.openai": {"baseUrl": URL, "model": "a"},
+    r".*(vectorizer|verifier)\.openai": {"baseUrl": URL, "model": "a"},
     r"mcp\.resourceMetadata": {"resource": URL, "authorizationServers[0]": URL},
     r"mcp\.\w+olicies\[0\]": {"match": CONDITION, "action": "allow"},
     r"oidc": {"issuer": URL, "clientId": "a", "redirectUrl": "/callback"},
@@ -142,7 +142,7 @@ def table_schema(section: str) -> Schema:
     rows = re.findall(r"(?m)^\| `(\S+)` \| (.*?) \|", section)
     return {
         "properties": {
-            name.replace("[]", "[0]").replace("vectorizer.NAME", "vectorizer.openai"): type_schema(words)
+            re.sub(r"(vectorizer|verifier)\.NAME", r"\1.openai", name.replace("[]", "[0]")): type_schema(words)
             for name, words in rows
             if not words.endswith("object")
         }

@@ -8,6 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::cache::shadow;
+
 const BYTES_MAX: usize = 256 << 20;
 /// Each look-up compares with all entries of its scope.
 const SCOPE_ENTRIES_MAX: usize = 512;
@@ -34,6 +36,9 @@ pub struct Entry {
     pub(crate) scope: String,
     /// Empty for an answer to this very request alone.
     pub(crate) vector: Vec<f32>,
+    /// The text behind `vector`. A peer of 0.2.0 neither sends nor stores it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) question: String,
     pub(crate) ttl: Option<Duration>,
     pub(crate) media_type: String,
     pub body: String,
@@ -50,13 +55,14 @@ pub struct Filter {
 
 impl Filter {
     fn takes(&self, about: &About) -> bool {
-        let pairs = [
-            (&self.id, &about.id),
-            (&self.middleware, &about.middleware),
-            (&self.key, &about.key),
-            (&self.model, &about.model),
-        ];
-        pairs.iter().all(|(wanted, value)| wanted.as_ref().is_none_or(|wanted| wanted == *value))
+        self.matches([&about.id, &about.middleware, &about.key, &about.model])
+    }
+
+    /// `values` are in the order of the fields.
+    pub(crate) fn matches(&self, values: [&String; 4]) -> bool {
+        let mut pairs =
+            [&self.id, &self.middleware, &self.key, &self.model].into_iter().zip(values);
+        pairs.all(|(wanted, value)| wanted.as_ref().is_none_or(|wanted| wanted == value))
     }
 }
 
@@ -68,8 +74,11 @@ pub enum Question {
     Drop(Filter),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Hit {
+    /// If present, this is only a candidate, without a body. The caller confirms it, and then fetches it by `id`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) question: String,
     pub id: String,
     pub(crate) distance: f32,
     pub(crate) media_type: String,
@@ -95,7 +104,8 @@ impl Stored {
     }
 
     fn size(&self) -> usize {
-        self.entry.body.capacity() + 4 * self.entry.vector.capacity() + 1024
+        let Entry { body, question, vector, .. } = &*self.entry;
+        body.capacity() + question.capacity() + 4 * vector.capacity() + 1024
     }
 }
 
@@ -106,6 +116,7 @@ pub struct Shard {
     scopes: HashMap<String, Vec<u64>>,
     turn: u64,
     bytes: usize,
+    pub(crate) shadow: shadow::Log,
 }
 
 impl Shard {
@@ -131,6 +142,7 @@ impl Shard {
                     (found.clone().count(), found.take(LISTED_MAX).map(about).collect());
             }
             Question::Drop(filter) => {
+                self.shadow.remove(&filter);
                 reply.count = self.remove_all(|stored| filter.takes(&stored.entry.about));
             }
         }
@@ -139,6 +151,7 @@ impl Shard {
 
     pub(crate) fn expire(&mut self) {
         let now = Instant::now();
+        self.shadow.expire(now);
         self.remove_all(|stored| !stored.is_fresh(now));
     }
 
@@ -160,10 +173,16 @@ impl Shard {
             },
         );
         let (turn, distance) = near.min_by(|one, other| one.1.total_cmp(&other.1))?;
+        let Entry { about, question, .. } = &*self.entries.get(&turn)?.entry;
+        if about.id != id && !question.is_empty() {
+            let (id, question) = (about.id.clone(), question.clone());
+            return Some(Hit { question, id, distance, ..Hit::default() });
+        }
         let mut stored = self.remove(turn)?;
         let entry = &mut stored.entry;
         entry.about.hits += 1;
         let hit = Hit {
+            question: String::new(),
             id: entry.about.id.clone(),
             distance,
             media_type: entry.media_type.clone(),

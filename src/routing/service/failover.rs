@@ -15,6 +15,7 @@ use pontoon_http::{
     Body, Exchange, Handler, Needs, ProxyError, Request, Response, Side, plain_text,
 };
 
+use super::ai::FallbackUse;
 use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, edge, options};
 
 /// Larger bodies are not copied for the fallback, whatever the options allow.
@@ -68,6 +69,7 @@ impl Failover {
 
     async fn fall_back(&self, request: Request) -> Result<Response, ProxyError> {
         if self.fallback_up() {
+            FallbackUse::note(request.exchange());
             return self.fallback.handle(request).await;
         }
         Ok(plain_text(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable\n"))

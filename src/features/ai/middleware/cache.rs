@@ -1,59 +1,65 @@
 //! `semantic-cache`: answers a request that was made before, and with a `vectorizer` also one that means the same.
 
 mod tenant;
-mod vectorizer;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::header::CACHE_CONTROL;
 use ::http::{HeaderValue, Method};
 use bytes::Bytes;
 use pontoon_ai_formats::question::{self, History};
+use pontoon_ai_formats::wording::Wording;
 use pontoon_ai_formats::{Answer, Call, Failure, Format, Relay, Stop, json, sse};
-use pontoon_base::log_throttle;
 use pontoon_config::value;
 use pontoon_http::held::{self, BUDGET, Buffer, Purpose};
-use pontoon_http::{Body, Request, Response};
+use pontoon_http::{Body, Exchange, Request, Response};
 use pontoon_middleware::effect::Effect;
 use pontoon_middleware::{Next, Shared};
+use pontoon_service::ai::FallbackUse;
 use pontoon_template::Template;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use tracing::warn;
 
 use self::tenant::Digest;
-use self::vectorizer::Vectorizer;
 use super::deny::ClientFormat;
 use super::step::{Context, Halt, Place, Step};
 use crate::body;
 use crate::budget::Ceiling;
+use crate::cache::remote_model::{self, RemoteModel, Role};
+use crate::cache::shadow::{ConfirmedBy, ShadowPair};
 use crate::cache_shard::{About, Entry, Hit, Question};
 use crate::meter::Served;
 use crate::statistics::Kind;
 
 /// Of an answer that is kept: it has to fit into one message between peers.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
-/// Models of embeddings cut a text without a word, some after 256 tokens; so what follows this much must be equal.
-const COMPARED_BYTES_MAX: usize = 1000;
+/// A longer question matches only an identical request.
+const QUESTION_BYTES_MAX: usize = 16 << 10;
+const DISTANCE_MAX: f32 = 0.25;
 
 /// Serves repeated or similar model requests from a cache.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
-    /// Embedding model for similarity, under the name of a provider or `infinity`. Only the first
-    /// 1,000 bytes of the last message are compared by similarity, and its numbers, negations and
-    /// quoted words must match. Default: none, only identical requests match.
-    vectorizer: BTreeMap<String, vectorizer::Options>,
-    /// Maximum cosine distance of a hit. Default: 0.05.
+    /// Embedding model that proposes an entry with a similar last message, under the name of a provider or
+    /// `infinity`. The entry is served if the two differ only in ways that are known to be harmless, such as
+    /// case or a greeting. Default: none, only identical requests match.
+    vectorizer: BTreeMap<String, remote_model::Options>,
+    /// Chat model that decides on proposed entries with other differences, under the name of a provider. It
+    /// receives both messages. Default: none, they are misses. Pontoon extension.
+    verifier: BTreeMap<String, remote_model::Options>,
+    /// Maximum cosine distance of a proposed entry. Default: 0.25.
     max_distance: Option<f32>,
     /// Lifetime of an entry; 0 never expires. Default: 1h.
     ttl: Option<value::Duration>,
     /// Only its `maxDistance` and `ttl` are used: the peers hold the cache themselves.
     #[serde(rename = "vectorDB")]
     vector_db: BTreeMap<String, Value>,
-    /// Reports and counts hits without serving them. Default: false. Pontoon extension.
+    /// Reports and counts hits without serving them; `pontoon ai shadow` lists their questions.
+    /// Default: false. Pontoon extension.
     shadow: bool,
     /// Stores nothing. Default: false.
     read_only: bool,
@@ -94,7 +100,7 @@ pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Share
     let distance_max = options
         .max_distance
         .or_else(|| of_store("maxDistance").map(|text| text.parse().unwrap_or(f32::NAN)))
-        .unwrap_or(0.05);
+        .unwrap_or(DISTANCE_MAX);
     if !(0.0..=2.0).contains(&distance_max) {
         return Err("`maxDistance` is a cosine distance, from 0 to 2".to_owned());
     }
@@ -103,24 +109,38 @@ pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Share
         .transpose()
         .map_err(|error| format!("`ttl`: {error}"))?;
     let ttl = options.ttl.or(ttl).map_or(Some(Duration::from_hours(1)), value::Duration::positive);
-    let vectorizer = Vectorizer::new(std::mem::take(&mut options.vectorizer))?;
+    let model = |role, named| RemoteModel::new(role, named, context.core.name, context.gateway);
+    let vectorizer = model(Role::Vectorizer, std::mem::take(&mut options.vectorizer))?;
+    let verifier = model(Role::Verifier, std::mem::take(&mut options.verifier))?;
+    if verifier.is_some() && vectorizer.is_none() {
+        context.core.warn(
+            "`verifier` has no effect: add a `vectorizer`, which proposes the entries to verify",
+        );
+    }
     context.core.declare(Effect::ServesStored);
-    Ok(Cache { place: Place::of(context), vectorizer, distance_max, ttl, options }.shared())
+    Ok(Cache { place: Place::of(context), vectorizer, verifier, distance_max, ttl, options }
+        .shared())
 }
 
 struct Cache {
     place: Place,
-    vectorizer: Option<Vectorizer>,
+    vectorizer: Option<Arc<RemoteModel>>,
+    verifier: Option<Arc<RemoteModel>>,
     distance_max: f32,
     ttl: Option<Duration>,
     options: Options,
 }
 
+/// A request whose response may be stored.
+struct Miss {
+    entry: Entry,
+    ceiling: Option<Ceiling>,
+    exchange: Arc<Exchange>,
+}
+
 impl Cache {
-    /// Takes out of `body` what is compared by meaning: the text for the vector, and all of it that must be equal anyway.
-    fn question(&self, body: &mut Value, format: Format) -> Option<(String, Vec<String>)> {
-        let model =
-            self.vectorizer.as_ref().filter(|_| format != Format::Embeddings)?.model().to_owned();
+    /// Takes the text that is compared by meaning out of `body`.
+    fn question(&self, body: &mut Value, format: Format) -> Option<String> {
         let Options { content_template, ignore_assistant, ignore_tool, message_history, .. } =
             &self.options;
         let rendered = content_template
@@ -135,26 +155,27 @@ impl Cache {
         };
         let text = match (rendered, question::take(body, format, history)) {
             (Some(rendered), Some(asked)) if rendered.contains(&asked) => rendered,
-            (Some(rendered), None) if matches!(format, Format::Custom | Format::Gemini) => {
+            (Some(rendered), None) if format == Format::Custom => {
                 question::take_source(body, &rendered);
                 rendered
             }
             (_, asked) => asked?,
         };
-        let (compared, rest) = text.split_at(text.floor_char_boundary(COMPARED_BYTES_MAX));
-        Some((
-            compared.to_owned(),
-            [question::facts(compared), vec![rest.to_owned(), model]].concat(),
-        ))
+        (text.len() <= QUESTION_BYTES_MAX && !text.trim().is_empty()).then_some(text)
     }
 
-    /// The entry that an answer to `call` would be, and the text for its vector.
-    fn entry(
-        &self,
-        tenant: Digest,
-        call: &Call,
-        ceiling: Option<&Ceiling>,
-    ) -> Option<(Entry, Option<String>)> {
+    /// What all questions that could be confirmed for this one have in common. As part of the scope, it keeps a
+    /// nearer but wrong entry from hiding the right one.
+    fn invariant(&self, question: &str) -> String {
+        if self.verifier.is_some() {
+            question.chars().filter(|c| c.is_numeric()).collect()
+        } else {
+            Wording::of(question).outline()
+        }
+    }
+
+    /// The entry that an answer to `call` would be.
+    fn entry(&self, tenant: Digest, call: &Call, ceiling: Option<&Ceiling>) -> Option<Entry> {
         // What is left of a budget is no part of the question.
         let bytes = ceiling
             .map_or_else(|| call.bytes.clone(), |ceiling| call.with_limits_of(&ceiling.original));
@@ -165,42 +186,69 @@ impl Cache {
         }
         body.sort_all_objects();
         let id = tenant.clone().and(body.to_string()).text();
-        let (scope, text) = match self.question(&mut body, call.format) {
-            Some((text, facts)) => {
-                (facts.iter().fold(tenant.and(body.to_string()), Digest::and).text(), Some(text))
-            }
-            None => (id.clone(), None),
-        };
+        let vectorizer = self.vectorizer.as_ref().filter(|_| call.format != Format::Embeddings);
+        let similar = vectorizer.and_then(|vectorizer| {
+            let question = self.question(&mut body, call.format)?;
+            // Vectors of two models cannot be compared. The last part keeps out peers of 0.2.0, which confirm nothing.
+            let scope = tenant.and(body.to_string()).and(vectorizer.name());
+            Some((scope.and(self.invariant(&question)).and("confirmed").text(), question))
+        });
+        let (scope, question) = similar.unwrap_or_else(|| (id.clone(), String::new()));
         let about = About {
             id,
             middleware: self.place.name.to_string(),
             model: call.model.clone(),
             ..About::default()
         };
-        Some((Entry { about, scope, ttl: self.ttl, ..Entry::default() }, text))
+        Some(Entry { about, scope, question, ttl: self.ttl, ..Entry::default() })
     }
 
-    /// Exact first: that needs no vector.
-    async fn find(&self, entry: &mut Entry, text: Option<String>) -> Option<Hit> {
-        let ask = |Entry { scope, about, vector, .. }: &Entry| {
-            let find = Question::Find {
-                scope: scope.clone(),
-                id: about.id.clone(),
-                vector: vector.clone(),
-                distance_max: self.distance_max,
-            };
-            self.place.gateway.cache.ask(scope, find)
+    async fn look_up(&self, scope: &str, id: &str, vector: &[f32]) -> Option<Hit> {
+        let find = Question::Find {
+            scope: scope.to_owned(),
+            id: id.to_owned(),
+            vector: vector.to_vec(),
+            distance_max: self.distance_max,
         };
-        if let Some(hit) = ask(entry).await.hit {
-            return Some(hit);
+        self.place.gateway.cache.ask(scope, find).await.hit
+    }
+
+    /// Looks for an identical request first, which needs no vector.
+    async fn find(&self, entry: &mut Entry, exchange: &Arc<Exchange>) -> Option<Hit> {
+        let Entry { scope, about, question, vector, .. } = entry;
+        let identical = self.look_up(scope, &about.id, &[]).await;
+        if identical.is_some() || question.is_empty() {
+            return identical;
         }
-        let vector = self.vectorizer.as_ref()?.vector(&text?).await.inspect_err(|error| {
-            if let Some(left_out) = log_throttle::due(&self.place.name, "no embedding") {
-                warn!(middleware = %self.place.name, %error, left_out, "no embedding: only identical requests are served from the cache");
-            }
-        });
-        entry.vector = vector.ok()?;
-        ask(entry).await.hit
+        *vector = self.vectorizer.as_ref()?.embed(question, exchange).await?;
+        let candidate = self.look_up(scope, &about.id, vector).await?;
+        if candidate.id == about.id {
+            return Some(candidate);
+        }
+        let confirmed_by = self.confirm(&candidate.question, question, exchange).await?;
+        let hit = self.look_up(scope, &candidate.id, &[]).await?;
+        if self.options.shadow {
+            let pair = ShadowPair::new(about, question, &candidate, confirmed_by);
+            self.place.gateway.cache.shard.lock().shadow.record(pair);
+        }
+        Some(Hit { distance: candidate.distance, ..hit })
+    }
+
+    async fn confirm(
+        &self,
+        cached: &str,
+        asked: &str,
+        exchange: &Arc<Exchange>,
+    ) -> Option<ConfirmedBy> {
+        // A peer of 0.2.0 holds the entry.
+        if cached.is_empty() {
+            return None;
+        }
+        if Wording::of(cached).matches(&Wording::of(asked)) {
+            return Some(ConfirmedBy::Wording);
+        }
+        let is_confirmed = self.verifier.as_ref()?.confirms(cached, asked, exchange).await;
+        is_confirmed.then_some(ConfirmedBy::Verifier)
     }
 
     fn serve(&self, hit: &mut Hit) -> Response {
@@ -213,23 +261,13 @@ impl Cache {
         response
     }
 
-    async fn keep(
-        &self,
-        mut entry: Entry,
-        call: &Call,
-        ceiling: Option<&Ceiling>,
-        response: &mut Response,
-    ) -> Result<(), Halt> {
+    async fn keep(&self, miss: Miss, call: &Call, response: &mut Response) -> Result<(), Halt> {
+        let Miss { mut entry, ceiling, exchange } = miss;
         body::media_type(response).clone_into(&mut entry.media_type);
         let gateway = self.place.gateway.clone();
-        let put = move |mut entry: Entry, stop: Option<Stop>, bytes: &[u8]| {
-            match stop? {
-                Stop::End => {}
-                // Its arguments come from the very words of the question.
-                Stop::ToolUse => entry.vector.clear(),
-                Stop::Length | Stop::Refusal => return None,
-            }
-            str::from_utf8(bytes).ok()?.clone_into(&mut entry.body);
+        let put = move |entry: Entry, stop: Option<Stop>, bytes: &[u8]| {
+            let entry =
+                completed(entry, stop?, bytes).filter(|_| !FallbackUse::is_noted(&exchange))?;
             Some(gateway.cache.ask(&entry.scope.clone(), Question::Put(Box::new(entry))))
         };
         let lease = BUDGET.lease(Purpose::Optional);
@@ -261,28 +299,29 @@ impl Cache {
             }
             return Ok(());
         }
+        let lacks_final_event = call.format == Format::Gemini;
         let mut recording = Some((entry, Relay::new(call.format, call, 0), Buffer::new(lease)));
         body::replace(response, |source| {
             Body::watched(source, move |frame| {
-                let (Some((_, relay, bytes)), Some(Ok(frame))) = (&mut recording, frame) else {
-                    return;
+                let Some((_, relay, bytes)) = &mut recording else { return };
+                let data = match frame {
+                    Some(Ok(frame)) => frame.data_ref().cloned().unwrap_or_default(),
+                    None if lacks_final_event => Bytes::new(),
+                    None | Some(Err(_)) => {
+                        recording = None;
+                        return;
+                    }
                 };
-                let data = frame.data_ref().cloned().unwrap_or_default();
                 let fits = bytes.push(&data).is_ok()
                     && bytes.len() <= ANSWER_BYTES_MAX
                     && relay.feed(data).is_ok();
                 while relay.pull(u64::MAX).is_some() {}
-                if let Some((entry, relay, bytes)) =
-                    recording.take_if(|(_, relay, _)| !fits || relay.progress().is_done)
+                if let Some((entry, relay, bytes)) = recording
+                    .take_if(|(_, relay, _)| !fits || frame.is_none() || relay.progress().is_done)
                 {
-                    drop(put(
-                        entry,
-                        relay
-                            .progress()
-                            .stop
-                            .filter(|_| fits && relay.progress().failure.is_none()),
-                        &bytes,
-                    ));
+                    let progress = relay.progress();
+                    let stop = progress.stop.filter(|_| fits && progress.failure.is_none());
+                    drop(put(entry, stop, &bytes));
                 }
             })
         });
@@ -290,18 +329,34 @@ impl Cache {
     }
 }
 
+/// `entry` with its response, if that may be stored.
+fn completed(mut entry: Entry, stop: Stop, response: &[u8]) -> Option<Entry> {
+    match stop {
+        Stop::End => {}
+        // Its arguments come from the exact words of the question.
+        Stop::ToolUse => entry.vector.clear(),
+        Stop::Length | Stop::Refusal | Stop::Other => return None,
+    }
+    if entry.vector.is_empty() {
+        entry.question = String::new();
+    }
+    str::from_utf8(response).ok()?.clone_into(&mut entry.body);
+    Some(entry)
+}
+
 /// An answer, whole or a stream, whose counts of tokens are all 0.
 fn without_usage(answer: Bytes) -> Bytes {
     fn zero(value: &mut Value) {
         match value {
             Value::Object(members) => members.values_mut().for_each(zero),
+            Value::Array(items) => items.iter_mut().for_each(zero),
             Value::Number(_) => *value = 0.into(),
             _ => {}
         }
     }
     let zeroed = |bytes: &[u8]| {
         let mut value = json::parse(bytes).ok()?;
-        ["/usage", "/message/usage", "/response/usage"]
+        ["/usage", "/message/usage", "/response/usage", "/usageMetadata"]
             .into_iter()
             .find_map(|place| value.pointer_mut(place).map(zero))?;
         Some(value)
@@ -350,23 +405,24 @@ impl Step for Cache {
         let (call, exchange) =
             (body::any_call(&mut request, format).await?, request.exchange().clone());
         let ceiling = request.extensions().get::<Ceiling>().cloned();
-        let Some((mut entry, text)) =
+        let Some(mut entry) =
             self.entry(tenant::of(&request, &self.options.ignore_headers), &call, ceiling.as_ref())
         else {
             return Ok(marked(next.run(request).await?, "Bypass", None));
         };
         let counter = self.place.counter(Kind::Cache, &exchange, &call.model);
-        let mut hit = self.find(&mut entry, text).await;
+        entry.about.key = counter.labels.key.to_string();
+        let mut hit = self.find(&mut entry, &exchange).await;
         if let Some(hit) = hit.as_mut().filter(|_| !self.options.shadow) {
             counter.count("", "hit");
             return Ok(marked(self.serve(hit), "Hit", Some(hit)));
         }
         counter.count("", if hit.is_some() { "shadow" } else { "miss" });
+        FallbackUse::watch(&exchange);
         body::forward(&mut request, call.bytes.clone());
         let mut response = next.run(request).await?;
         if hit.is_none() && response.status() == 200 && !self.options.read_only {
-            entry.about.key = counter.labels.key.to_string();
-            self.keep(entry, &call, ceiling.as_ref(), &mut response).await?;
+            self.keep(Miss { entry, ceiling, exchange }, &call, &mut response).await?;
         }
         Ok(marked(response, if hit.is_some() { "Shadow" } else { "Miss" }, hit.as_ref()))
     }

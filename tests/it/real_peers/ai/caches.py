@@ -5,7 +5,7 @@ import jwt
 from harness import Case, ai, eventually, plain, said
 from provider import Provider
 
-QUESTION, ALIKE = "Which rivers carry floating bridges?", "So, which rivers do carry floating bridges"
+QUESTION, ALIKE = "Which rivers carry floating bridges?", "So, which rivers carry floating bridges"
 
 
 class Caches(Case):
@@ -38,7 +38,7 @@ class Caches(Case):
         bodies += [said(QUESTION, **more) for more in [{"model": "x"}, {"temperature": 1}, {"tools": [{"type": "function"}]}, {"user": "u"}, {"novel": 1}]]
         bodies += [said(messages=[{"role": role, "content": "Hm."}, *said(QUESTION)["messages"]]) for role in ("system", "assistant")]
         self.assertEqual([self.status(body) for body in bodies], ["Miss"] * len(bodies))
-        self.assertEqual(self.status(said("Something quite different")), "Hit")
+        self.assertEqual([self.status(said(text)) for text in ("Something quite different", ALIKE)], ["Miss", "Hit"])
 
     def test_two_users_never_get_the_answers_of_each_other(self):
         keys, secret = [self.command("ai", "key", "create", name) for name in ("ann", "ann2")], "s" * 32

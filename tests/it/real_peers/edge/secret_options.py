@@ -120,7 +120,7 @@ def objects(schemas, suffix=""):
     for name, schema in {**schemas["plugins"], "undeclared": None}.items():
         module = ADAPTERS.get(name, name)
         for option, mark in secrets(schema) if schema else [("anything", "private")]:
-            path = f"{module}.{option}".replace("vectorizer.NAME", "vectorizer.openai")
+            path = re.sub(r"(vectorizer|verifier)\.NAME", r"\1.openai", f"{module}.{option}")
             flat = {**needs(PLUGIN_NEEDS, path), **needs(NEEDS, path), path: marker(path, mark) + suffix}
             yield "http", "middlewares", {"plugin": {name: nested(flat)[module]}}
 

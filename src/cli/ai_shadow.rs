@@ -1,0 +1,48 @@
+//! `pontoon ai shadow`: the hits that a semantic cache would have served.
+
+use clap::Args;
+use pontoon_ai_formats::json::{items, text};
+use serde_json::Value;
+
+use super::client::{Read, escape};
+
+const HELP: &str = "\
+Set `shadow: true` in a `semantic-cache` that has a `vectorizer`, and send
+it real traffic. Then check that one answer suits both questions of each pair.
+The least similar pairs come first. Identical requests are not listed.";
+
+#[derive(Args)]
+#[command(after_help = HELP)]
+pub(super) struct Arguments {
+    /// Only pairs of this middleware, such as cache@file
+    #[arg(long, value_name = "NAME")]
+    middleware: Option<String>,
+    #[command(flatten)]
+    read: Read,
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let query = arguments.middleware.as_ref().map(|name| format!("?middleware={}", escape(name)));
+    let path = format!("/api/ai/cache/shadow{}", query.unwrap_or_default());
+    arguments.read.show(&path, |all| Ok(lines(items(&all["pairs"]))))
+}
+
+fn lines(pairs: &[Value]) -> Vec<String> {
+    if pairs.is_empty() {
+        return vec![
+            "no pairs: they need a `semantic-cache` with a `vectorizer` and `shadow: true`, and similar requests"
+                .to_owned(),
+        ];
+    }
+    let describe = |pair: &Value| {
+        let [time, middleware, check, cached, asked] =
+            ["time", "middleware", "confirmedBy", "cached", "asked"].map(|name| text(&pair[name]));
+        let distance = pair["distance"].as_f64().unwrap_or_default();
+        [
+            format!("{time}  {middleware}  distance {distance:.4}, confirmed by {check}"),
+            format!("  cached: {cached}"),
+            format!("  asked:  {asked}"),
+        ]
+    };
+    pairs.iter().flat_map(describe).collect()
+}

@@ -1,0 +1,97 @@
+//! Pairs of questions, one per line. `¶` is a line break.
+
+use super::Wording;
+
+const HARMLESS: &str = r#"How do I reset my password? ~ how do i reset my password
+How do I reset my password? ~ HOW DO I RESET MY PASSWORD??
+How do I reset my password? ~ Hi, how can I reset my password? Thanks!
+How do I reset my password? ~ Could you please tell me how to reset my password?
+How do I reset my password? ~ How do I reset my pasword?
+How do I reset my password? ~ Hello,¶¶How  do I reset my password ?¶Thank you
+What is the capital of France? ~ What’s the capital of france
+What is the capital of France? ~ Quick question: whats teh capital of France?
+What is the capital of France? ~ What is the captial of France?
+What is the capital of France? ~ What is capital of France, please?
+Explain photosynthesis. ~ Can you explain photosynthesis please
+Explain photosynthesis. ~ Explain photosyntehsis
+What is DNS? ~ Hey there! What exactly is dns? Thanks in advance.
+I can't log in. What should I do? ~ i cannot log in what should i do
+My order hasn't arrived ~ My order has not arrived.
+List three colours for a kitchen ~ Please list three colors for a kitchen.
+In Python, how do I sort a list? ~ in python how do i sort a list
+Convert 100 USD to EUR ~ convert 100 usd to eur pls
+Translate "good night" to French ~ Please translate “good night” to french.
+What does `ls -l` do? ~ Hi, what does `ls -l` do
+What is os.path.join() for? ~ what's os.path.join() for
+Classify the sentiment: I love it ~ Please classify the sentiment: i love it.
+Be brief.¶Rules: no links.¶Question: What is a VPN? ~ Be brief.¶Rules: no links.¶Question: what's a VPN
+Wie spät ist es in Berlin? ~ Hallo, wie spät ist es in berlin
+¿Cuál es la capital de Perú? ~ cuál es la capital de Perú, por favor
+Как сбросить пароль? ~ как сбросить пароль
+法国的首都是哪里？ ~ 你好，请问法国的首都是哪里
+パスワードを変更するには？ ~ パスワードを変更するには?"#;
+
+const DIFFERENT: &str = r#"Convert 100 USD to EUR ~ Convert 100 EUR to USD
+Flights from London to Paris ~ Flights to London from Paris
+Is it safe? ~ It is safe
+It works. ~ It works?
+Who is the president? ~ Who was the president?
+What is a president? ~ What is the president?
+What is a python? ~ What is Python?
+Why do few people vote? ~ Why do a few people vote?
+what is vitamin a deficiency ~ what is vitamin deficiency
+What is 5! ~ What is 5?
+What is 1.5 + 2? ~ What is 1,5 + 2?
+What is 2 - 3? ~ What is 2 + 3?
+So - 3 squared is what? ~ 3 squared is what?
+What is C? ~ What is C#?
+Convert 5 mW to watts ~ Convert 5 MW to watts
+Tell me about Turkey ~ Tell me about turkey
+What is IT? ~ What is it?
+Explain ls -l ~ Explain ls -L
+Explain git add . ~ Explain git add
+Explain cd . ~ Explain cd ..
+Why is userId unset? ~ Why is userid unset?
+Run it¶if x:¶  a()¶  b() ~ Run it¶if x:¶  a()¶b()
+What does x = 'a' do? ~ What does x = "a" do?
+Search for 'it's the end' ~ Search for 'it's end'
+Let's eat, grandma ~ Let's eat grandma
+Can you freeze milk? ~ Freeze milk
+Hello world in Rust ~ World in Rust
+Fine, thanks ~ Fine, please
+Who is hard to please? ~ Who is hard to?
+Answer the customer kindly ~ Answer the customer
+Hello, how are you? Translate that. ~ How are you? Translate that.
+Sit down, please in German ~ Sit down in German
+Proofread: i dont know ~ Proofread: I don't know
+Is recieve spelled right? ~ Is receive spelled right?
+Rate the tone: Send it, please ~ Rate the tone: Send it
+Classify: I love it ~ Classify: I hate it
+What is a causal link? ~ What is a casual link?
+What is the best dessert? ~ What is the best desert?
+What is scraping? ~ What is scrapping?
+What is hypertension? ~ What is hypotension?
+Who is Phillip? ~ Who is Philip?
+Dove compro un cappello? ~ Dove compro un capello?
+¿Dónde está el papa? ~ ¿Dónde está el papá?
+从北京到上海 ~ 从上海到北京
+วันนี้อากาศเป็นอย่างไร ~ ฉันอยากกินข้าว
+What does 👍 mean? ~ What does 👎 mean?
+? ~ !"#;
+
+#[test]
+fn only_harmless_differences_match() {
+    let mut wrong = Vec::new();
+    for (pairs, expected) in [(HARMLESS, true), (DIFFERENT, false)] {
+        for line in pairs.lines() {
+            let pair = line.replace('¶', "\n");
+            let (one, other) = pair.split_once(" ~ ").unwrap();
+            let (one, other) = (Wording::of(one), Wording::of(other));
+            let is_hidden = expected && one.outline() != other.outline();
+            if [one.matches(&other), other.matches(&one)] != [expected; 2] || is_hidden {
+                wrong.push(line);
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}

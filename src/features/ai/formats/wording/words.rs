@@ -1,0 +1,97 @@
+//! The vocabulary of the wording check. Lists are separated by spaces.
+
+pub(super) const ARTICLES: &str = "a an the";
+pub(super) const QUESTION_WORDS: &str = "how what when where which who why";
+pub(super) const SUBJECTS: &str = "i you he she it we they this that there the my your";
+/// Punctuation before them is optional.
+pub(super) const CLAUSE_OPENERS: &str =
+    "and but or how what when where why can could should is are do does i";
+pub(super) const FUNCTION_WORDS: &str = "a am an and are as at be by can do for from he hi i if in is it me my no not of on or \
+    so than the to up us was we who with";
+/// One of them marks a text as English.
+pub(super) const ENGLISH: &str = "the what whats how why when where which who can could does is are you my your for with of to and \
+    about from this it please explain write give list tell describe summarize summarise";
+/// After these labels, a colon introduces the question itself, and not material to work on.
+pub(super) const QUESTION_LABELS: &str = "question q user customer human asks me wondering curious";
+/// They make the exact wording the subject of a request.
+pub(super) const WORDING_TASKS: &str = "translate translation spell spelled spelt spelling misspelled grammar grammatical \
+    grammatically proofread punctuate punctuation capitalize capitalise capitalized capitalization uppercase lowercase typo typos \
+    correct rewrite rephrase paraphrase repeat echo say pronounce word phrase letters characters syllables vowels anagram palindrome \
+    rhyme rhymes backwards regex encode decode base64 md5 sha256 ascii übersetze korrigiere traduis traduisez corrige traduce \
+    traduci traduza переведи исправь";
+pub(super) const LANGUAGES: &str = "english german french spanish italian portuguese dutch russian chinese japanese korean arabic hindi";
+pub(super) const CODE_SIGNS: [&str; 12] =
+    ["=", "{", "[", "_", "\\", "|", "()", "</", "```", ";\n", "\n  ", "\n\t"];
+/// Their case selects a meaning.
+pub(super) const CASE_SENSITIVE: &str = "polish turkey china march may august apple mercury nice reading mobile bill mark will \
+    jersey chad lent amazon shell target cancer aids ram sat act led sad pin cat mbps gbps kbps mbit mwh mpa mhz cal true false none null";
+/// They look like units or identifiers, but have one meaning in any case.
+pub(super) const CASELESS: &str =
+    "ai uk eu tv pc ip id ok ui os js vs go iphone ipad ios macos ebay c++ c# node.js 2fa";
+/// An "a" after them may be a letter.
+pub(super) const LETTERED: &str =
+    "vitamin hepatitis influenza type plan class option grade group series section column variable";
+pub(super) const CHANGED_BY_ARTICLE: &str = "few little lot bit while most least last next first second third half quarter \
+    hundred thousand million number time space question people minor major record prison work paper glass iron chicken";
+/// Beginnings of words that look like a typo of another word, such as "causal" and "casual".
+pub(super) const NOT_TYPOS: &str = "alines angels barley barked barking bleated bugl canons carols carte carting causal cervices \
+    chanel complie compliant concret corals corespondent crav crepes crooner dairies desert direst farme farming finnish gabbl \
+    garter gild gustie infarct kirsten marcos martial minuets overate parted parting patois patsies pliant pluses poisson posies \
+    prefect retrie riffl rouges sacred salv shrikes singe singing slat sliver solider thickset tilt timbres tittles trail truing untie wavier";
+pub(super) const PHRASES: [(&str, &str); 7] = [
+    ("how do i", "how to"),
+    ("how can i", "how to"),
+    ("what exactly", "what"),
+    ("how exactly", "how"),
+    ("why exactly", "why"),
+    ("explain to me", "explain"),
+    ("you please", "you"),
+];
+
+/// Contractions, abbreviations and common misspellings that are no other word. `+` separates the words of a replacement.
+const VARIANTS: &str = "can't=cannot cant=cannot won't=will+not wont=will+not dont=do+not doesnt=does+not didnt=did+not isnt=is+not \
+    arent=are+not wasnt=was+not hasnt=has+not havent=have+not shouldnt=should+not couldnt=could+not whats=what+is wheres=where+is \
+    whos=who+is hows=how+is thats=that+is im=i+am ive=i+have i'd=i+would let's=let+us pls=please plz=please ur=your versus=vs \
+    e-mail=email wi-fi=wifi okay=ok info=information \
+    teh=the hte=the adn=and waht=what whta=what wht=what hwo=how wich=which whihc=which taht=that wiht=with wtih=with thier=their \
+    deos=does mkae=make abotu=about shoud=should becuase=because betwen=between beetween=between diffrence=difference \
+    differance=difference diffrent=different definately=definitely seperate=separate occured=occurred untill=until wierd=weird \
+    goverment=government enviroment=environment resturant=restaurant tommorow=tomorrow calender=calendar recipie=recipe \
+    langauge=language temprature=temperature intrest=interest excercise=exercise explian=explain grey=gray tyre=tire tyres=tires \
+    aluminium=aluminum programme=program catalogue=catalog maths=math jewellery=jewelry centred=centered";
+/// British and American beginnings of words.
+const STEMS: &str = "colour=color favour=favor flavour=flavor behaviour=behavior neighbour=neighbor honour=honor labour=labor \
+    humour=humor centre=center metre=meter kilometre=kilometer centimetre=centimeter litre=liter theatre=theater fibre=fiber \
+    licence=license defence=defense travell=travel cancelle=cancele cancelli=canceli summaris=summariz organise=organize \
+    organisa=organiza optimise=optimize optimisa=optimiza recognis=recogniz apologise=apologize customis=customiz \
+    prioritis=prioritiz initialise=initialize authoris=authoriz minimis=minimiz maximis=maximiz";
+
+pub(super) fn has(list: &str, word: &str) -> bool {
+    // Searching is much faster than splitting, and rules out most words.
+    list.contains(word) && list.split(' ').any(|known| known == word)
+}
+
+/// The words that an English word stands for, if it is not in its usual form.
+pub(super) fn usual_form(word: &str) -> Option<String> {
+    let lookup = |list: &'static str, start: &str| {
+        let list = if list.contains(start) { list } else { "" };
+        list.split(' ').filter_map(|pair| pair.split_once('='))
+    };
+    if let Some((_, usual)) =
+        lookup(VARIANTS, &format!("{word}=")).find(|(variant, _)| *variant == word)
+    {
+        return Some(usual.replace('+', " "));
+    }
+    if let Some(subject) = word.strip_suffix("'s") {
+        let is_verb = has(QUESTION_WORDS, subject) || has("it that there here", subject);
+        return is_verb.then(|| format!("{subject} is"));
+    }
+    let endings = [("n't", "not"), ("'re", "are"), ("'m", "am"), ("'ve", "have"), ("'ll", "will")];
+    let expanded = endings
+        .iter()
+        .find_map(|(ending, full)| Some(format!("{} {full}", word.strip_suffix(ending)?)));
+    expanded.or_else(|| {
+        lookup(STEMS, word.get(..5)?)
+            .find_map(|(british, american)| Some([american, word.strip_prefix(british)?].concat()))
+    })
+}
