@@ -1,11 +1,12 @@
 //! What the API takes from features. It knows them only as [`Feature`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use pontoon_cluster::Revision;
 use pontoon_feature::api::{Call, Outcome, Progress, Query, WriteProgress};
-use pontoon_feature::{Context, Feature};
+use pontoon_feature::{Context, Feature, Subject};
 use pontoon_peers::MissingPeers;
 use serde_json::Value;
 
@@ -18,6 +19,19 @@ pub struct RunningFeatures {
 }
 
 impl RunningFeatures {
+    /// The titles of this peer's problems, by the name of their middleware.
+    pub(super) fn middleware_problems(&self) -> BTreeMap<String, Vec<String>> {
+        let mut titles = BTreeMap::<_, Vec<_>>::new();
+        for problem in self.all.iter().flat_map(|feature| feature.problems()) {
+            if let Subject::Middleware(name) = problem.subject
+                && problem.grace.is_zero()
+            {
+                titles.entry(name).or_default().push(problem.title);
+            }
+        }
+        titles
+    }
+
     /// Lets each feature extend the middlewares of an explanation.
     pub(super) async fn explain(
         &self,

@@ -56,6 +56,7 @@ mod watch;
 mod write;
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -79,7 +80,7 @@ pub use overview::EnabledFeatures;
 pub use reload::Reloader;
 
 use pontoon_base::task::run_blocking;
-use pontoon_compile::Report;
+use pontoon_compile::{Report, Status};
 use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::Admission;
 use pontoon_control::membership::peer_problems::PeerProblems;
@@ -209,6 +210,7 @@ pub struct TraefikApi {
     addresses: Addresses,
     traffic: Arc<ClusterTraffic>,
     index: Index,
+    features: RunningFeatures,
 }
 
 impl TraefikApi {
@@ -227,6 +229,7 @@ impl TraefikApi {
             addresses,
             traffic: plane.traffic.clone(),
             index: Index::default(),
+            features: plane.features.clone(),
         }
     }
 
@@ -332,7 +335,7 @@ impl TraefikApi {
     ) -> Result<Response, ProxyError> {
         let now = &*self.view.load();
         let report = &now.compiled.report;
-        let shown = |kind, one: Item<'_>, element| visible(kind, one, element, masker);
+        let shown = self.presenter(masker);
         match segments {
             // No name is empty.
             ["api", .., ""] => Err(ProxyError::NotFound),
@@ -397,6 +400,22 @@ impl TraefikApi {
                 Ok(json_response(StatusCode::OK, &shown(kind, one, detail)))
             }
             _ => Err(ProxyError::NotFound),
+        }
+    }
+
+    /// Completes an element with the problems that features have found while it runs, and masks its secrets.
+    fn presenter(&self, masker: &Masker) -> impl Fn(Kind, Item<'_>, Value) -> Value {
+        let problems = LazyCell::new(|| self.features.middleware_problems());
+        move |kind, one, mut element| {
+            if kind == Kind::HttpMiddleware
+                && one.status() != Status::Disabled
+                && let Some(titles) = problems.get(one.name)
+            {
+                let errors = one.errors().iter().map(|error| str::to_owned(error));
+                let errors: Vec<_> = errors.chain(titles.iter().cloned()).collect();
+                add_fields(&mut element, &json!({"status": "warning", "error": errors}));
+            }
+            visible(kind, one, element, masker)
         }
     }
 
