@@ -11,6 +11,7 @@ use pontoon_config::decode::nearest;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::{self, Document, Format, Node};
 use pontoon_dynamic::{Configuration, for_all_kinds};
+use pontoon_feature::api::merge_patch;
 use pontoon_feature::api::problem::{FieldError, Problem};
 use serde_json::{Map, Value, json};
 
@@ -234,7 +235,7 @@ pub(crate) fn to_json(stored: &Stored, mut edit: impl FnMut(&str, &mut Value)) -
 /// Applies a merge patch to the document.
 pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Desired, Problem> {
     let mut document = to_json(stored, |_, _| {});
-    merge(&mut document, patch);
+    merge_patch(&mut document, patch);
     entries(&parse(&document.to_string().into(), Format::Json)?)
 }
 
@@ -246,25 +247,6 @@ pub(crate) fn patch(body: &Bytes) -> Result<Value, Problem> {
         Ok(patch)
     } else {
         Err(Problem::bad_request("a merge patch of the document must be an object"))
-    }
-}
-
-/// RFC 7396 §2.
-fn merge(target: &mut Value, patch: &Value) {
-    let Value::Object(patch) = patch else {
-        *target = patch.clone();
-        return;
-    };
-    if !target.is_object() {
-        *target = json!({});
-    }
-    let Some(fields) = target.as_object_mut() else { return };
-    for (key, value) in patch {
-        if value.is_null() {
-            fields.remove(key);
-        } else {
-            merge(fields.entry(key.clone()).or_insert(Value::Null), value);
-        }
     }
 }
 
@@ -364,31 +346,6 @@ mod tests {
 
     fn wanted(entries: &[(&str, &str)]) -> Desired {
         entries.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned().into())).collect()
-    }
-
-    #[test]
-    fn merge_patches_follow_the_examples_of_the_rfc() {
-        for (target, patch, result) in [
-            (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
-            (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),
-            (json!({"a": "b"}), json!({"a": null}), json!({})),
-            (json!({"a": "b", "b": "c"}), json!({"a": null}), json!({"b": "c"})),
-            (json!({"a": ["b"]}), json!({"a": "c"}), json!({"a": "c"})),
-            (json!({"a": "c"}), json!({"a": ["b"]}), json!({"a": ["b"]})),
-            (
-                json!({"a": {"b": "c"}}),
-                json!({"a": {"b": "d", "c": null}}),
-                json!({"a": {"b": "d"}}),
-            ),
-            (json!({"a": [{"b": "c"}]}), json!({"a": [1]}), json!({"a": [1]})),
-            (json!({"e": null}), json!({"a": 1}), json!({"e": null, "a": 1})),
-            (json!([1, 2]), json!({"a": "b", "c": null}), json!({"a": "b"})),
-            (json!({}), json!({"a": {"bb": {"ccc": null}}}), json!({"a": {"bb": {}}})),
-        ] {
-            let mut merged = target;
-            merge(&mut merged, &patch);
-            assert_eq!(merged, result);
-        }
     }
 
     #[test]

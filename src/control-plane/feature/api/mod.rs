@@ -1,6 +1,7 @@
 //! API endpoints of features. The crate `api` authenticates their callers, checks parameters, and limits bodies and concurrency.
 
 mod hosts;
+mod patch;
 pub mod problem;
 mod query;
 mod response;
@@ -20,6 +21,7 @@ use schemars::JsonSchema;
 use crate::Context;
 
 pub use hosts::{HostPattern, InvalidHost};
+pub use patch::merge_patch;
 pub use problem::Problem;
 pub use query::{Query, page_of};
 pub use response::{
