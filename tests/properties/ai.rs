@@ -7,7 +7,8 @@ use pontoon_ai_formats::guard::{Entity, Mask, Rule, Rules, Window};
 use pontoon_ai_formats::json::{self, Members};
 use pontoon_ai_formats::sse::{self, Splitter};
 use pontoon_ai_formats::{
-    Answer, Call, Failure, Format, Model, Reasoning, Relay, adapt, ids, question, translate,
+    Answer, Call, Failure, Format, Model, Reasoning, Relay, Selection, Selections, adapt, ids,
+    question, translate,
 };
 use serde_json::{Value, value::RawValue};
 
@@ -65,6 +66,7 @@ pub(crate) fn is_json(bytes: &[u8]) -> bool {
 
 /// Members agree with the parsed tree, and setting one changes no other.
 fn members(bytes: &[u8]) {
+    pontoon_ai::fuzzing::object_ids(bytes);
     let (Ok(members), Ok(tree)) = (Members::parse(bytes), json::parse(bytes)) else { return };
     assert_eq!(json::parse(&members.with(&[])).ok(), Some(tree));
     let edited = members.with(&[("model", "new".into())]);
@@ -76,8 +78,19 @@ fn members(bytes: &[u8]) {
     assert_eq!(ids::unmark(&ids::mark(bytes, &account)), bytes);
 }
 
+/// A key's list sees every fallback that a JSON parser finds.
+fn selections(bytes: &[u8]) {
+    let (Ok(found), Ok(body)) = (Selections::of_body(bytes), json::parse(bytes)) else { return };
+    let fallbacks = json::items(json::get(&body, "models")).iter();
+    for name in fallbacks.chain(body.get("model")).map(json::text) {
+        let is_plain = !name.is_empty() && !name.contains([',', '@']);
+        assert!(!is_plain || found.0.contains(&Selection::Model(name.to_owned())));
+    }
+}
+
 /// A budget's limit holds whatever the client has set, and a translation has no member twice and no model but the gateway's.
 fn request(format: Format, bytes: &[u8]) {
+    selections(bytes);
     let Ok(call) = Call::parse(format, Bytes::copy_from_slice(bytes)) else { return };
     let limited = call.edited(|members| call.limiting(members, "chosen", 7));
     let limit = Call::parse(format, limited).expect("it is still a request").output_max;
@@ -94,9 +107,26 @@ fn request(format: Format, bytes: &[u8]) {
             assert!(models.all(|(_, name)| name == "chosen"), "{to:?}: {body:?}");
         }
     }
+    embeddings(&call, &model);
     let mut body = json::parse(bytes).unwrap_or_default();
     let last = question::take(&mut body, format, question::History::default());
-    std::hint::black_box(last.as_deref().map(question::facts));
+    let text = last.unwrap_or_default();
+    let (first, second) = text.split_at(text.floor_char_boundary(text.len() / 2));
+    let [first, second] = [first, second].map(pontoon_ai_formats::wording::Wording::of);
+    assert!(first.matches(&first));
+    assert_eq!(first.matches(&second), second.matches(&first));
+    assert!(!first.matches(&second) || first.outline() == second.outline());
+}
+
+/// Any body, as a request for embeddings and as the response to one, becomes JSON or is rejected.
+fn embeddings(call: &Call, model: &Model) {
+    use pontoon_ai_formats::EmbeddingApi::{Gemini, OpenAi, Predict, Vertex};
+    for api in [OpenAi, Gemini, Vertex, Predict] {
+        let mut bodies = api.translate(call, model).into_iter().flat_map(|(it, _)| it.bodies);
+        assert!(bodies.all(|body| is_json(&body)));
+    }
+    let joined = pontoon_ai_formats::join_batches(std::slice::from_ref(&call.bytes));
+    assert!(joined.ok().is_none_or(|body| is_json(&body)));
 }
 
 fn model(variant: usize) -> Model {

@@ -9,17 +9,26 @@ use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use pontoon_ai_formats::Failure;
+use pontoon_ai_formats::references::{self, Kind, Reference};
 use pontoon_http::Request;
 
 use crate::{body, passed};
 
 const FIELDS_MAX: usize = 256;
+const ID_BYTES_MAX: usize = 512;
 
+#[derive(Clone)]
 struct Field {
     name: String,
     file_name: Option<String>,
     media_type: Option<HeaderValue>,
     content: Bytes,
+}
+
+impl Field {
+    fn is_file(&self) -> bool {
+        self.name.trim().eq_ignore_ascii_case("file")
+    }
 }
 
 pub(crate) struct Form(Vec<Field>);
@@ -70,6 +79,61 @@ impl Form {
         };
         // The whole body is there, so nothing waits.
         read.now_or_never().unwrap_or_else(|| Err(invalid("it is incomplete")))
+    }
+
+    /// The names and contents of the fields that are text.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0
+            .iter()
+            .filter_map(|it| Some((it.name.as_str(), std::str::from_utf8(&it.content).ok()?)))
+    }
+
+    /// The content of an upload to `/files`.
+    pub(crate) fn file(&self) -> Result<Bytes, Failure> {
+        let mut files = self.0.iter().filter(|field| field.is_file());
+        match (files.next(), files.next()) {
+            (Some(file), None) => Ok(file.content.clone()),
+            _ => Err(invalid("it needs exactly one `file`")),
+        }
+    }
+
+    pub(crate) fn with_file(&self, content: &Bytes) -> Self {
+        let mut fields = self.0.clone();
+        if let Some(file) = fields.iter_mut().find(|field| field.is_file()) {
+            file.content = content.clone();
+        }
+        Self(fields)
+    }
+
+    pub(crate) fn is_for_batch(&self) -> bool {
+        let mut others = self.0.iter().filter(|field| !field.is_file());
+        others.any(|field| field.content.trim_ascii().eq_ignore_ascii_case(b"batch"))
+    }
+
+    /// The ids in fields such as `mask[file_id]`, with their places in the `body` that this form was parsed from.
+    pub(crate) fn references(&self, body: &[u8]) -> Result<Vec<Reference<'_>>, Failure> {
+        let (mut found, mut end) = (Vec::new(), 0);
+        for field in self.0.iter().filter(|field| !field.content.is_empty()) {
+            let name = field.name.trim().to_ascii_lowercase();
+            let mut path =
+                name.rsplit(['[', ']', '.']).filter(|it| it.contains(char::is_alphabetic));
+            let member = path.next().unwrap_or_default();
+            if references::classify(path.next().unwrap_or_default(), member).is_none() {
+                continue;
+            }
+            let (id, rest) = (&*field.content, body.get(end..).unwrap_or_default());
+            let is_field = |window: &[u8]| window.strip_prefix(b"\r\n\r\n") == Some(id);
+            let offset =
+                (id.len() <= ID_BYTES_MAX).then(|| rest.windows(id.len() + 4).position(is_field));
+            let start = end + 4 + offset.flatten().ok_or_else(|| invalid("an id is too long"))?;
+            end = start + id.len();
+            found.push(Reference {
+                kind: Kind::Object,
+                id: String::from_utf8_lossy(id),
+                range: start..end,
+            });
+        }
+        Ok(found)
     }
 
     /// Empty if the form names none.

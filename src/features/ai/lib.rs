@@ -1,6 +1,8 @@
 //! What the service `ai` and the middlewares of the AI gateway share. Formats are the business of `pontoon-ai-formats`.
 
 mod api;
+mod auxiliary;
+mod bill;
 pub mod body;
 pub mod budget;
 pub(crate) mod cache;
@@ -15,7 +17,9 @@ pub mod gateway;
 pub mod keys;
 pub(crate) mod meter;
 pub mod middleware;
+mod model_list;
 pub mod models;
+mod objects;
 pub(crate) mod passed;
 mod peers;
 pub(crate) mod price;
@@ -25,4 +29,5 @@ pub(crate) mod statistics;
 pub(crate) mod stream_filter;
 pub mod targets;
 pub(crate) mod telemetry;
+mod unpriced;
 pub mod usage;

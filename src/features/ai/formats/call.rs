@@ -5,11 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::consumption::Requested;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::gemini::client_request::field;
 use crate::json::{self, Members};
 use crate::model::THINKING_TOKENS_MIN;
+use crate::selection::{Selection, Selections};
 use crate::translate::Context;
 use crate::usage::estimate;
 
@@ -34,6 +36,7 @@ pub struct Call {
     pub choices: u64,
     /// Tokens of the prompt, by its size.
     pub input_estimate: u64,
+    pub requested: Requested,
     /// Present where a translation has returned this call: its response is translated with it.
     pub translation: Option<Arc<Context>>,
 }
@@ -80,6 +83,7 @@ impl Call {
                 .filter(|tokens| *tokens > 0),
             choices: configured("candidateCount").or_else(|| members.get("n")).unwrap_or(1).max(1),
             input_estimate: estimate(text_bytes(&bytes)),
+            requested: Requested::of_json(format, &members),
             translation: None,
             bytes,
         })
@@ -96,6 +100,7 @@ impl Call {
         let (format, model) = (Format::Custom, String::new());
         Self {
             format,
+            requested: Requested::of_upload(&bytes),
             bytes,
             model,
             streams: false,
@@ -105,6 +110,22 @@ impl Call {
             input_estimate: 0,
             translation: None,
         }
+    }
+
+    /// The models that a JSON body names beside its own, such as fallbacks and advisors. It reads the whole body.
+    pub fn further_models(&self) -> Result<Vec<String>, Failure> {
+        if self.bytes.is_empty() || !json::may_be_object(&self.bytes) {
+            return Ok(Vec::new());
+        }
+        let is_own = |name: &str| {
+            name == self.model || name.strip_prefix("models/") == Some(self.model.as_str())
+        };
+        let all = Selections::of_body(&self.bytes)?.0.into_iter();
+        let further = all.filter_map(|selection| match selection {
+            Selection::Model(name) => (!is_own(&name)).then_some(name),
+            Selection::Indirect(_) => None,
+        });
+        Ok(further.collect())
     }
 
     /// The body with the members that `changes` gives; see [`Members::with`].

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use ::http::Method;
+use ::http::header::ACCEPT_ENCODING;
+use ::http::{Method, StatusCode};
 use pontoon_ai_formats::Failure;
-use pontoon_base::wildcard;
 use pontoon_http::{Request, Response};
 use pontoon_middleware::Next;
 use pontoon_replica::limits::OnNoQuorum;
@@ -14,14 +14,25 @@ use super::limit::Cashier;
 use super::step::{Context, Halt, Place};
 use crate::body;
 use crate::budget::Limit;
-use crate::keys::Key;
-use crate::passed::{self, Restricted};
+use crate::keys::{Key, Keys};
+use crate::model_list::ModelList;
+use crate::objects::id::owner_key;
+use crate::passed::{self, ObjectsOnly};
 
 pub struct KeyPolicy(Cashier);
 
 impl KeyPolicy {
     pub fn new(context: &Context<'_>, on_no_quorum: OnNoQuorum) -> Self {
         Self(Cashier::of_keys(Place::of(context), on_no_quorum))
+    }
+
+    /// Lets teams open the ids of these keys at a gateway whose secret has changed.
+    pub fn note_keys(&self, keys: &Keys) {
+        for (sha256, key) in keys {
+            if let Some(team) = &key.team {
+                self.0.place.gateway.objects.note_team_key(owner_key(sha256), team);
+            }
+        }
     }
 
     /// A key that was created through the API.
@@ -31,12 +42,21 @@ impl KeyPolicy {
 
     pub async fn enforce(
         &self,
-        key: &Key,
+        key: &Arc<Key>,
         team_limits: Option<&[Arc<Limit>]>,
         mut request: Request,
         next: Next<'_>,
     ) -> Result<Response, Halt> {
-        check_model(key, &mut request).await?;
+        if !key.models.is_empty() {
+            let models = ModelList(key.clone());
+            check_models(&models, &mut request, next).await?;
+            if request.method() == Method::GET
+                && body::path(&request).trim_end_matches('/').ends_with("/models")
+            {
+                return Box::pin(list_models(&models, request, next)).await;
+            }
+            request.extensions_mut().insert(models);
+        }
         let limits = match team_limits {
             Some(team_limits) => Cow::Owned([&key.limits[..], team_limits].concat()),
             None => Cow::Borrowed(&key.limits[..]),
@@ -48,22 +68,38 @@ impl KeyPolicy {
     }
 }
 
-/// A key that is limited to some models may otherwise only read.
-async fn check_model(key: &Key, request: &mut Request) -> Result<(), Halt> {
-    if key.models.is_empty()
-        || request.method() == Method::GET && !request.headers().contains_key("upgrade")
-    {
+/// A key that is limited to some models may otherwise only read, and use objects at a service that checks them.
+async fn check_models(
+    models: &ModelList,
+    request: &mut Request,
+    next: Next<'_>,
+) -> Result<(), Halt> {
+    if request.method() == Method::GET && !request.headers().contains_key("upgrade") {
         return Ok(());
     }
     if !passed::calls_model(request.method(), &body::path(request)) {
-        let message = format!("the key `{}` may only call its models and read", key.name);
+        let is_object =
+            passed::account_endpoint(request.method(), body::path(request).trim_end_matches('/'))
+                .is_some();
+        if is_object && next.checks_ai_objects() {
+            request.extensions_mut().insert(ObjectsOnly);
+            return Ok(());
+        }
+        let message = format!("the key `{}` may only call its models and read", models.0.name);
         return Err(Failure::new(403, "model_not_allowed", message).into());
     }
-    request.extensions_mut().insert(Restricted);
-    let model = body::model(request).await?;
-    if !model.is_empty() && key.models.iter().any(|pattern| wildcard::matches(pattern, &model)) {
-        return Ok(());
+    models.check_request(request).await
+}
+
+async fn list_models(
+    models: &ModelList,
+    mut request: Request,
+    next: Next<'_>,
+) -> Result<Response, Halt> {
+    request.headers_mut().remove(ACCEPT_ENCODING);
+    let mut response = next.run(request).await?;
+    if response.status() == StatusCode::OK {
+        models.filter_listing(&mut response).await?;
     }
-    let message = format!("the key `{}` may only request `{}`", key.name, key.models.join("`, `"));
-    Err(Failure::new(403, "model_not_allowed", message).into())
+    Ok(response)
 }
