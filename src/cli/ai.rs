@@ -2,11 +2,12 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, ValueEnum};
 use pontoon_ai::budget::{LimitOptions, LimitsOptions};
 use pontoon_ai::keys::{GROUP, KeyOptions};
-use pontoon_ai::usage::{COLUMNS, csv};
-use pontoon_ai_formats::json::{items, printed, text};
+use pontoon_ai::usage::{csv, lacks_cost};
+use pontoon_ai_formats::json::{items, printed, set, text};
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -18,6 +19,7 @@ Give a router a middleware with `plugin: {api-key: {}}`, then:
   pontoon ai key create search --rate 50000/1m --cost 200/720h
   pontoon ai status          tokens, cost and errors; who is near a limit
   pontoon ai usage --from 2026-11-01 --to 2026-11-30 --by team --csv
+  pontoon ai key update search --cost 400/720h
   pontoon ai key revoke search
 `pontoon demo --ai` shows the gateway without a provider account.";
 
@@ -30,11 +32,13 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create, list and revoke client keys
+    /// Create, change, list and revoke client keys
     #[command(subcommand)]
     Key(KeyCommand),
     /// Show usage by model, key and target, and the most used budgets
     Status(Read),
+    /// Show the pairs of questions that a cache with `shadow` would have matched; requires the role admin
+    Shadow(super::ai_shadow::Arguments),
     /// Show stored totals by day, team, key and model
     Usage(Usage),
 }
@@ -47,9 +51,9 @@ struct Usage {
     /// Last day in UTC [default: today]
     #[arg(long, value_name = "DATE")]
     to: Option<String>,
-    /// What to group by
-    #[arg(long, value_name = "LIST", default_value = "day,team,key,model")]
-    by: String,
+    /// Group by some of day, team, key, model, providerModel, target, tier and unit [default: all but unit]
+    #[arg(long, value_name = "LIST")]
+    by: Option<String>,
     /// Print CSV that is safe to open in a spreadsheet
     #[arg(long, conflicts_with = "json")]
     csv: bool,
@@ -59,9 +63,9 @@ struct Usage {
 
 impl Usage {
     fn show(&self) -> anyhow::Result<()> {
-        let [from, to] =
-            [&self.from, &self.to].map(|date| escape(date.as_deref().unwrap_or_default()));
-        let path = format!("/api/ai/usage?from={from}&to={to}&by={}", escape(&self.by));
+        let [from, to, by] = [&self.from, &self.to, &self.by]
+            .map(|value| escape(value.as_deref().unwrap_or_default()));
+        let path = format!("/api/ai/usage?from={from}&to={to}&by={by}");
         if self.csv {
             self.read.show(&path, |all| {
                 Ok(csv(items(&all["rows"])).lines().map(str::to_owned).collect())
@@ -77,30 +81,55 @@ fn usage(all: &Value) -> Vec<String> {
         return vec![format!("no usage from {} to {}", text(&all["from"]), text(&all["to"]))];
     }
     let cell = |value: &Value| match value {
-        Value::Null => "all".to_owned(),
         Value::String(name) if name.is_empty() => "(none)".to_owned(),
         Value::String(name) => name.clone(),
         figure => number(figure),
     };
-    let head = [
-        "day",
-        "team",
-        "key",
-        "model",
-        "calls",
-        "tokens in",
-        "cached",
-        "tokens out",
-        "cost",
-        "unpriced",
+    let columns = [
+        ("day", "day"),
+        ("team", "team"),
+        ("key", "key"),
+        ("model", "model"),
+        ("providerModel", "ran as"),
+        ("target", "target"),
+        ("tier", "tier"),
+        ("unit", "unit"),
+        ("amount", "amount"),
+        ("requests", "calls"),
+        ("inputTokens", "tokens in"),
+        ("cachedTokens", "cached"),
+        ("outputTokens", "tokens out"),
+        ("cost", "cost"),
+        ("unpricedRequests", "unpriced"),
+        ("estimatedRequests", "estimated"),
     ];
-    table(head, items(&all["rows"]).iter().map(|row| COLUMNS.map(|name| cell(&row[name]))))
+    let rows = items(&all["rows"]);
+    let shown =
+        || columns.iter().filter(|(name, _)| rows.iter().any(|row| row.get(name).is_some()));
+    let line = |row: &Value| -> Vec<String> {
+        shown()
+            .map(|(name, _)| if *name == "cost" { cost(row) } else { cell(&row[name]) })
+            .collect()
+    };
+    let head: Vec<_> = shown().map(|(_, head)| head.to_uppercase()).collect();
+    output::table(&std::iter::once(head).chain(rows.iter().map(line)).collect::<Vec<_>>())
+}
+
+/// `~` marks an estimate, and `+` further use without a price.
+fn cost(row: &Value) -> String {
+    if lacks_cost(row) {
+        return "unpriced".to_owned();
+    }
+    let mark = |name: &str, mark| if row[name].as_f64() > Some(0.0) { mark } else { "" };
+    [mark("estimatedRequests", "~"), &number(&row["cost"]), mark("unpricedRequests", "+")].concat()
 }
 
 #[derive(Subcommand)]
 enum KeyCommand {
     /// Create a key and print it once; requires a token with the role write
     Create(Box<Create>),
+    /// Change a key, keeping its secret; requires a token with the role write
+    Update(Box<Update>),
     /// List key names and limits
     List(Read),
     /// Revoke a key on all peers; requires a token with the role write
@@ -141,6 +170,102 @@ struct Create {
     api: Api,
 }
 
+const UPDATE_EXAMPLES: &str = "\
+Other settings stay, and so does what the key has spent:
+  pontoon ai key update search --cost 400/720h
+  pontoon ai key update search --model 'gpt-*' --model 'claude-haiku-*'
+  pontoon ai key update search --clear rate,expires";
+
+#[derive(Args)]
+#[command(after_help = UPDATE_EXAMPLES)]
+struct Update {
+    /// Key name, as shown by `pontoon ai key list`
+    name: String,
+    /// Group that `api-key` middlewares accept the key by
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// Team that the key's usage counts for, and whose limits it shares
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    team: Option<String>,
+    /// Model that the key may request; repeatable; replaces the whole list
+    #[arg(long = "model", value_name = "MODEL", value_parser = NonEmptyStringValueParser::new())]
+    models: Option<Vec<String>>,
+    /// When the key expires, such as 2027-01-31 or 2027-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = NonEmptyStringValueParser::new())]
+    expires: Option<String>,
+    /// Token rate limit (a refilling bucket), such as 50000/1m
+    #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
+    rate: Option<LimitOptions>,
+    /// Token quota (a sliding window), such as 1000000/24h
+    #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
+    quota: Option<LimitOptions>,
+    /// Cost quota by the targets' prices (a sliding window), such as 200/720h
+    #[arg(long, value_name = "MONEY/PERIOD", value_parser = limit)]
+    cost: Option<LimitOptions>,
+    /// Settings to remove, separated by commas
+    #[arg(long, value_name = "SETTINGS", value_delimiter = ',')]
+    clear: Vec<Setting>,
+    #[command(flatten)]
+    api: Api,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Setting {
+    Group,
+    Team,
+    #[value(alias = "models")]
+    Model,
+    Expires,
+    Rate,
+    Quota,
+    Cost,
+}
+
+impl Update {
+    fn merge_patch(&self) -> anyhow::Result<Value> {
+        // Serialized options omit a limit of 0, which would keep the old one.
+        let amount = |limit: Option<&LimitOptions>| {
+            limit.map_or(Value::Null, |it| json!({"limit": it.limit, "period": it.period}))
+        };
+        let mut patch = json!({"rateLimit": {}, "quota": {}});
+        let unchanged = patch.clone();
+        for (setting, parent, name, value) in [
+            (Setting::Group, "", "group", json!(self.group)),
+            (Setting::Team, "", "team", json!(self.team)),
+            (Setting::Model, "", "models", json!(self.models)),
+            (Setting::Expires, "", "expires", json!(self.expires)),
+            (Setting::Rate, "/rateLimit", "totalTokenLimit", amount(self.rate.as_ref())),
+            (Setting::Quota, "/quota", "totalTokenLimit", amount(self.quota.as_ref())),
+            (Setting::Cost, "/quota", "costLimit", amount(self.cost.as_ref())),
+        ] {
+            let (is_set, is_cleared) = (!value.is_null(), self.clear.contains(&setting));
+            anyhow::ensure!(
+                !(is_set && is_cleared),
+                "a setting is both given and named in --clear"
+            );
+            if let Some(parent) = patch.pointer_mut(parent).filter(|_| is_set || is_cleared) {
+                set(parent, name, value);
+            }
+        }
+        anyhow::ensure!(
+            patch != unchanged,
+            "name a change, such as --cost 400/720h or --clear rate"
+        );
+        Ok(patch)
+    }
+
+    fn run(&self) -> anyhow::Result<()> {
+        let path = format!("/api/ai/keys/{}?wait=all", escape(&self.name));
+        let body = self.merge_patch()?.to_string().into_bytes();
+        let changed = self.api.json(&Call { body, ..Call::new("PATCH", path) })?;
+        output::caveats(&changed);
+        for line in keys(&json!([changed])) {
+            output::line(&output::plain(&line));
+        }
+        Ok(())
+    }
+}
+
 fn limit(given: &str) -> Result<LimitOptions, &'static str> {
     let parts = given
         .split_once('/')
@@ -153,6 +278,7 @@ fn limit(given: &str) -> Result<LimitOptions, &'static str> {
 pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
         Command::Status(read) => read.show("/api/ai", |all| Ok(status(all)))?,
+        Command::Shadow(arguments) => super::ai_shadow::run(&arguments)?,
         Command::Usage(usage) => usage.show()?,
         Command::Key(KeyCommand::List(read)) => read.show("/api/ai/keys", |all| Ok(keys(all)))?,
         Command::Key(KeyCommand::Create(create)) => {
@@ -173,8 +299,10 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             .to_string()
             .into_bytes();
             let made = &api.json(&Call { body, ..Call::new("POST", "/api/ai/keys?wait=all") })?;
+            output::caveats(made);
             output::line(&output::plain(text(&made["key"])));
         }
+        Command::Key(KeyCommand::Update(update)) => update.run()?,
         Command::Key(KeyCommand::Revoke { name, api }) => {
             let told = &api
                 .json(&Call::new("DELETE", format!("/api/ai/keys/{}?wait=all", escape(&name))))?;
@@ -254,6 +382,7 @@ fn status(all: &Value) -> Vec<String> {
             .map(|figure| match figure {
                 "" if name.is_empty() => "(none)".to_owned(),
                 "" => name.clone(),
+                "cost" => cost(row),
                 figure => number(&row[figure]),
             })
         });
@@ -275,6 +404,10 @@ fn status(all: &Value) -> Vec<String> {
         columns,
         items(&all["budgets"]).iter().map(|budget| columns.map(|name| cell(&budget[name]))),
     ));
+    let failures = items(&all["cacheFailures"]).iter().map(|failure| {
+        ["middleware", "role", "model", "peer", "error"].map(|name| text(&failure[name]).to_owned())
+    });
+    tables.push(table(["cache", "failing", "model", "peer", "error"], failures));
     tables.retain(|table| !table.is_empty());
     if tables.is_empty() {
         vec!["no model was requested since the peers started".to_owned()]

@@ -3,39 +3,39 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use http::{HeaderValue, StatusCode, header};
-use pontoon_base::{clock, hex};
-use pontoon_cluster::{Command, Expected, PatchDocument, Reply};
-use pontoon_config::decode;
+use http::{HeaderValue, StatusCode};
 use pontoon_feature::api::{
     Access, Call, Outcome, Partial, Problem, Query, Route, Written, await_consistency,
-    gathered_response, json_response, timestamp,
+    gathered_response, json_response,
 };
 use pontoon_peers::Gathered;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use serde_json::Value;
 
 use crate::budget::Standing;
+use crate::cache::breaker::ModelFailure;
+use crate::cache::shadow::{self, ShadowPairs};
 use crate::cache_shard::{About, Filter, Question};
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
+use crate::keys::api::{self as keys, ChangedKey, CreatedKey, RevokedKey};
 use crate::models::price_date;
-use crate::peers::{KEY_OWNER, KEYS, keys, summary};
+use crate::peers::{KEY_OWNER, summary};
 use crate::statistics::Summary;
 use crate::targets::split_key;
 use crate::usage::{Selection, UsageRow, csv};
 
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;
-const KEYS_MAX: usize = 10_000;
 
 #[derive(Serialize, JsonSchema)]
 struct GatewayStatus {
     usage: Summary,
     targets: BTreeMap<String, TargetStatus>,
     budgets: Vec<Standing>,
+    #[serde(rename = "cacheFailures")]
+    cache_failures: Vec<ModelFailure>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -61,19 +61,6 @@ struct UsageReport {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct CreatedKey {
-    #[serde(flatten)]
-    options: KeyOptions,
-    /// No other response contains it.
-    key: String,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct RevokedKey {
-    name: String,
-}
-
-#[derive(Serialize, JsonSchema)]
 struct CachedResponses {
     total: usize,
     entries: Vec<CachedResponse>,
@@ -92,12 +79,8 @@ struct DroppedResponses {
     peers: Vec<String>,
 }
 
-fn without_digest(key: KeyOptions) -> KeyOptions {
-    KeyOptions { sha256: String::new(), ..key }
-}
-
 /// An empty value is a value: `?key=$UNSET` must not drop the whole cache.
-fn filter(query: &Query) -> Filter {
+pub(crate) fn filter(query: &Query) -> Filter {
     let [id, middleware, key, model] = ["id", "middleware", "key", "model"]
         .map(|name| query.all(name).first().copied().map(str::to_owned));
     Filter { id, middleware, key, model }
@@ -109,14 +92,22 @@ pub(crate) fn routes(gateway: &Arc<Gateway>) -> Vec<Route> {
             .returns::<Partial<GatewayStatus>>(),
         Route::new("GET", "/api/ai/usage", Access::Read, gateway, usage)
             .responds(|it| it.json::<UsageReport>(200).media(200, "text/csv")),
-        Route::new("GET", "/api/ai/keys", Access::Read, gateway, list_keys)
+        Route::new("GET", "/api/ai/keys", Access::Read, gateway, keys::list)
             .returns::<Vec<KeyOptions>>(),
-        Route::new("POST", "/api/ai/keys", Access::Write, gateway, create_key)
+        Route::new("POST", "/api/ai/keys", Access::Write, gateway, keys::create)
             .responds(|it| it.json::<Written<CreatedKey>>(201)),
-        Route::new("DELETE", "/api/ai/keys/{name}", Access::Write, gateway, revoke_key)
+        Route::new("GET", "/api/ai/keys/{name}", Access::Read, gateway, keys::get)
+            .returns::<KeyOptions>(),
+        Route::new("PUT", "/api/ai/keys/{name}", Access::Write, gateway, keys::replace)
+            .returns::<Written<ChangedKey>>(),
+        Route::new("PATCH", "/api/ai/keys/{name}", Access::Write, gateway, keys::patch)
+            .returns::<Written<ChangedKey>>(),
+        Route::new("DELETE", "/api/ai/keys/{name}", Access::Write, gateway, keys::revoke)
             .returns::<Written<RevokedKey>>(),
         Route::new("GET", "/api/ai/cache", Access::Read, gateway, list_cached)
             .returns::<Partial<CachedResponses>>(),
+        Route::new("GET", "/api/ai/cache/shadow", Access::Owner, gateway, shadow::list)
+            .returns::<Partial<ShadowPairs>>(),
         Route::new("DELETE", "/api/ai/cache", Access::Write, gateway, drop_cached)
             .returns::<Partial<DroppedResponses>>()
             .with_parameters(&["id", "middleware", "key", "model"]),
@@ -124,7 +115,8 @@ pub(crate) fn routes(gateway: &Arc<Gateway>) -> Vec<Route> {
 }
 
 async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
-    let Gathered { value: usage, missing } = summary(&gateway, call.replica()).await;
+    let (Gathered { value: usage, missing }, cache_failures) =
+        tokio::join!(summary(&gateway, call.replica()), gateway.cache.failures(&call.context.name));
     let resting = gateway.targets.resting();
     let targets = gateway.targets.all().into_iter().map(|target| {
         let all = resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1));
@@ -140,21 +132,31 @@ async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
         };
         (target.id.to_string(), fields)
     });
-    let mut budgets: Vec<_> = gateway
-        .budgets
-        .all()
-        .iter()
-        .map(|account| Standing::of(account))
-        .filter(|one| one.used > 0.0)
-        .collect();
+    let mut budgets = standings(&gateway);
     budgets.sort_by(|one, other| {
         (other.used / other.limit)
             .total_cmp(&(one.used / one.limit))
             .then_with(|| one.source.cmp(&other.source))
     });
     budgets.truncate(STANDINGS_MAX);
-    let body = GatewayStatus { usage, targets: targets.collect(), budgets };
+    let body = GatewayStatus { usage, targets: targets.collect(), budgets, cache_failures };
     Ok(gathered_response(body, &missing))
+}
+
+/// The accounts in use. An account knows only the limit of its last request, and a key may have changed since.
+fn standings(gateway: &Gateway) -> Vec<Standing> {
+    let (keys, accounts) = (gateway.keys.load(), gateway.budgets.all());
+    let keys: BTreeMap<_, _> = keys.values().map(|key| (&*key.name, key)).collect();
+    let all = accounts.iter().filter_map(|account| {
+        let mut standing = Standing::of(account);
+        if standing.owner == KEY_OWNER
+            && let Some(key) = keys.get(standing.source.as_str())
+        {
+            standing.limit = key.limits.iter().find_map(|limit| limit.amount_in(account))?;
+        }
+        (standing.used > 0.0).then_some(standing)
+    });
+    all.collect()
 }
 
 async fn usage(_: Arc<Gateway>, call: Call) -> Outcome {
@@ -172,77 +174,6 @@ async fn usage(_: Arc<Gateway>, call: Call) -> Outcome {
             Ok(crate::body::answer(HeaderValue::from_static("text/csv; charset=utf-8"), csv(&rows)))
         }
         Some(_) => Err(Problem::bad_request("`format` must be `json` or `csv`".to_owned())),
-    }
-}
-
-async fn list_keys(_: Arc<Gateway>, call: Call) -> Outcome {
-    await_consistency(call.replica(), &call.query).await?;
-    Ok(json_response(
-        StatusCode::OK,
-        &keys(call.replica()).into_iter().map(without_digest).collect::<Vec<_>>(),
-    ))
-}
-
-/// The key itself is in this answer, and nowhere else.
-async fn create_key(gateway: Arc<Gateway>, call: Call) -> Outcome {
-    let invalid = |problem: String| {
-        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{problem}; nothing was changed"))
-    };
-    let requested: KeyOptions = decode::json(&call.body).map_err(invalid)?;
-    if !requested.sha256.is_empty() {
-        return Err(invalid("the key is generated by the server: omit `sha256`".to_owned()));
-    }
-    let secret = format!("sk-pontoon-{}", hex::lower(&rand::random::<[u8; 24]>()));
-    let created = timestamp(clock::now());
-    let key = KeyOptions {
-        sha256: hex::lower(&Sha256::digest(&secret)),
-        created,
-        by: call.author.clone(),
-        ..requested
-    };
-    key.build(KEY_OWNER).map_err(invalid)?;
-    if gateway.keys.load().len() >= KEYS_MAX {
-        return Err(invalid(format!("there are {KEYS_MAX} keys: revoke some")));
-    }
-    let patch = PatchDocument {
-        set: vec![(key.name.clone(), json!(key).to_string().into(), Expected::Absent)],
-        ..PatchDocument::default()
-    };
-    let taken = Problem::new(
-        StatusCode::CONFLICT,
-        format!("key `{}` already exists: revoke it, or choose another name", key.name),
-    );
-    let body = CreatedKey { options: without_digest(key), key: secret };
-    let mut response =
-        json_response(StatusCode::CREATED, &change_keys(&call, patch, body).await?.ok_or(taken)?);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
-}
-
-async fn revoke_key(_: Arc<Gateway>, call: Call) -> Outcome {
-    let name = call.value(0);
-    let patch = PatchDocument {
-        delete: vec![(name.to_owned(), Expected::Present)],
-        ..PatchDocument::default()
-    };
-    let body = change_keys(&call, patch, RevokedKey { name: name.to_owned() }).await?;
-    Ok(json_response(
-        StatusCode::OK,
-        &body.ok_or_else(|| Problem::not_found(format!("there is no key `{name}`")))?,
-    ))
-}
-
-/// `body` with the progress of the change; `None` if the key is not as expected.
-async fn change_keys<T>(
-    call: &Call,
-    patch: PatchDocument,
-    body: T,
-) -> Result<Option<Written<T>>, Problem> {
-    let patch = PatchDocument { provider: KEYS.to_owned(), ..patch };
-    match call.replica().propose(Command::patch(patch, &call.author)).await?.reply {
-        Reply::Stored { revision, .. } => Ok(Some(call.applied(revision, body).await)),
-        Reply::Unchanged | Reply::Conflict { .. } => Ok(None),
-        Reply::Refused { reason, .. } => Err(Problem::rejected(&reason)),
     }
 }
 

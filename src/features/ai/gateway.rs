@@ -6,17 +6,23 @@ use pontoon_limits::quota::Budgets;
 
 use super::cache::Cache;
 use super::keys::Keys;
+use super::keys::audience::Audiences;
+use super::objects;
 use super::statistics::Statistics;
 use super::targets::Targets;
+use super::unpriced::Unpriced;
 use super::usage::Ledger;
 
 /// All of it is empty until something uses it. `peers` keeps it in line with the other peers.
 #[derive(Default)]
 pub struct Gateway {
+    pub audiences: Audiences,
     pub budgets: Arc<Budgets>,
     pub cache: Cache,
     pub keys: arc_swap::ArcSwap<Keys>,
     pub statistics: Statistics,
     pub targets: Targets,
+    pub(crate) objects: objects::Store,
     pub(crate) ledger: Ledger,
+    pub(crate) unpriced: Unpriced,
 }

@@ -1,5 +1,8 @@
 //! API keys. Only their hashes are kept: they are random, so a quick hash is enough.
 
+pub(crate) mod api;
+pub mod audience;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -29,7 +32,7 @@ pub struct KeyOptions {
     pub group: String,
     /// Team that the key's usage counts for, and whose limits it shares. Default: none.
     pub team: String,
-    /// Models that the key may request; `*` is a wildcard. Default: all.
+    /// Models that the key may run, also as a fallback or in a tool; `*` is a wildcard. Default: all.
     pub models: Vec<String>,
     /// When the key expires, such as `2027-01-31T00:00:00Z`; a date alone means its start in UTC. Default: never.
     pub expires: String,

@@ -1,6 +1,6 @@
 //! `api-key`: lets in who has a key, and holds each key to its own limits.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ::http::HeaderName;
@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use pontoon_ai::budget::{Limit, LimitsOptions};
+use pontoon_ai::keys::audience::{Audience, unknown_team};
 use pontoon_ai::keys::{GROUP, Key, KeyOptions, Keys};
 use pontoon_ai::middleware::key_policy::KeyPolicy;
 use pontoon_ai::middleware::resource::unauthorized;
@@ -128,16 +129,15 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
     }
     // A route that lists its keys must not open to one that somebody makes for another.
     let is_listed = !options.keys.is_empty() || !options.secret_values.is_empty();
+    let group =
+        if options.group.is_empty() && !is_listed { GROUP.to_owned() } else { options.group };
+    let teams = options.teams.keys().cloned().collect();
     let guard = Guard {
         name: context.core.name.into(),
         names: headers.iter().map(|(name, _)| name.clone()).collect(),
         headers,
         source,
-        group: if options.group.is_empty() && !is_listed {
-            GROUP.to_owned()
-        } else {
-            options.group
-        },
+        audience: context.gateway.audiences.add(Audience { group, teams }),
         keys: options
             .keys
             .iter()
@@ -151,6 +151,15 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         field: UserField::parse(&options.header_field)?,
         policy: Arc::new(KeyPolicy::new(context, options.on_no_quorum)),
     };
+    // Without `teams`, a team only labels usage.
+    if !guard.teams.is_empty() {
+        let warnings =
+            guard.keys.values().filter_map(|key| unknown_team(key, &guard.audience.teams));
+        for warning in warnings.collect::<BTreeSet<_>>() {
+            context.core.warn(warning);
+        }
+    }
+    guard.policy.note_keys(&guard.keys);
     Ok(guard.shared())
 }
 
@@ -160,8 +169,7 @@ struct Guard {
     headers: Vec<(HeaderName, String)>,
     names: Names,
     source: KeySource,
-    /// Of the cluster's keys; empty for none.
-    group: String,
+    audience: Arc<Audience>,
     keys: Keys,
     teams: HashMap<String, Vec<Arc<Limit>>>,
     secrets: Arc<[(Hash, Arc<Key>)]>,
@@ -175,7 +183,8 @@ struct Guard {
 
 impl Guard {
     async fn find(&self, given: String, sha256: String) -> Option<Arc<Key>> {
-        let made = || self.policy.replicated_key(&sha256).filter(|key| key.group == self.group);
+        let made =
+            || self.policy.replicated_key(&sha256).filter(|key| key.group == self.audience.group);
         let compared = || {
             self.secrets
                 .iter()
@@ -242,19 +251,31 @@ impl Guard {
         }
     }
 
-    /// Ends the stream of `response` when `key` is revoked or expires.
+    /// Ends the stream of `response` when `key` is revoked, expires or leaves the group.
     fn watch(&self, response: Response, key: &Key, sha256: [u8; 32]) -> Response {
-        let expires = key.expires.filter(|_| streams::is_open_ended(&response));
-        if self.group.is_empty() && expires.is_none() {
+        let (expires, is_open_ended) = (key.expires, streams::is_open_ended(&response));
+        // A list of models cannot be enforced within a WebSocket.
+        let is_tunnel = is_open_ended && streams::is_tunnel(&response);
+        if self.audience.group.is_empty() && (expires.is_none() || !is_open_ended) {
             return response;
         }
         access::until(response, || {
             let (policy, sha256) = (self.policy.clone(), hex::lower(&sha256));
             let is_listed = self.keys.contains_key(&sha256)
                 || self.secrets.iter().any(|(_, it)| std::ptr::eq(it.as_ref(), key));
+            let group = self.audience.group.clone();
+            let is_current = move |expires: Option<u64>| {
+                !is_open_ended || expires.is_none_or(|time| clock::coarse_seconds() < time)
+            };
             streams::wait_while(move || {
-                expires.is_none_or(|time| clock::coarse_seconds() < time)
-                    && (is_listed || policy.replicated_key(&sha256).is_some())
+                if is_listed {
+                    return is_current(expires);
+                }
+                policy.replicated_key(&sha256).is_some_and(|key| {
+                    key.group == group
+                        && is_current(key.expires)
+                        && (!is_tunnel || key.models.is_empty())
+                })
             })
         })
     }

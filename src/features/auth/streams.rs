@@ -6,8 +6,11 @@ use pontoon_http::{Response, TunnelGuards, access};
 
 /// False for a download of known length and for a model's output: a short-lived token must not break those.
 pub(super) fn is_open_ended(response: &Response) -> bool {
+    is_tunnel(response) || response.body().size_hint().exact().is_none() && !is_completion(response)
+}
+
+pub(super) fn is_tunnel(response: &Response) -> bool {
     response.extensions().get::<TunnelGuards>().is_some()
-        || response.body().size_hint().exact().is_none() && !is_completion(response)
 }
 
 pub(super) async fn wait_while(is_valid: impl Fn() -> bool) {

@@ -136,11 +136,15 @@ def call_newer_endpoints(peer):
     for path in ["bans?page=0", "explain?url=http://pages.test/", "traffic?of=router&name=a@file"]:
         peer.get(f"/api/{path}")
     peer.get("/ready/fit")
+    peer.get("/api/ai/cache/shadow")
     for method, path in [("PUT", "ban-lists/a"), ("POST", "bans/import"), ("POST", "bans/lift")]:
         peer.call(method, f"/api/{path}", b"203.0.113.0/24")
     for method, path in [("GET", "bans"), ("GET", "ban-lists"), ("DELETE", "ban-lists/a")]:
         peer.call(method, f"/api/{path}")
     peer.call("DELETE", "/api/sets/a")
+    peer.call("POST", "/api/ai/keys", {"name": "changed", "team": "a"})
+    for method, body in [("PUT", {"team": "b"}), ("PATCH", {"models": ["m"]}), ("GET", None), ("DELETE", None)]:
+        peer.call(method, "/api/ai/keys/changed", body)
     startup = json.loads(Path("alone.yml").read_text())
     peer.program.write("alone.yml", {**startup, "notifications": {"webhooks": {"a": {"url": "http://$ORIGIN"}}}})
     peer.call("POST", "/api/reload")
