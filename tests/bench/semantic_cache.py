@@ -1,0 +1,156 @@
+#!/usr/bin/env python3
+"""Counts the semantic cache's right and wrong hits on labelled pairs, with the real all-MiniLM-L6-v2.
+
+It needs `pip install onnxruntime 'tokenizers>=1' huggingface_hub`, and downloads the model (90 MB) once.
+The exit status is 1 if more than 1 % of the pairs labelled `miss` hit, or less than 80 % of the light edits.
+"""
+
+import argparse
+import http.client
+import importlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import NamedTuple
+
+MODEL = "Xenova/all-MiniLM-L6-v2"
+TOKENS_MAX = 256
+WRONG_HITS_MAX, LIGHT_HITS_MIN = 0.01, 0.8
+
+
+class Pair(NamedTuple):
+    kind: str
+    expected: str
+    first: str
+    second: str
+
+
+class Embedder:
+    """Mean pooling over at most 256 tokens, as in sentence-transformers."""
+
+    def __init__(self) -> None:
+        hub, onnx, tokenizers = map(importlib.import_module, ["huggingface_hub", "onnxruntime", "tokenizers"])
+        tokenizer = tokenizers.Tokenizer.from_file(hub.hf_hub_download(MODEL, "tokenizer.json"))
+        tokenizer.padding, tokenizer.truncation = None, tokenizers.Truncation(max_length=TOKENS_MAX)
+        self.tokenizer = tokenizer.compile()
+        options = onnx.SessionOptions()
+        options.intra_op_num_threads = 1
+        self.session = onnx.InferenceSession(hub.hf_hub_download(MODEL, "onnx/model.onnx"), options)
+
+    def embed(self, text: str) -> list[float]:
+        ids = list(map(int, self.tokenizer.encode(text).ids))
+        inputs = {"input_ids": [ids], "attention_mask": [[1] * len(ids)], "token_type_ids": [[0] * len(ids)]}
+        return [float(number) for number in self.session.run(None, inputs)[0][0].mean(axis=0)]
+
+
+def start_provider(embedder: Embedder) -> str:
+    """Its chat model repeats the question, which shows whose answer a client gets."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            if self.path.endswith("/embeddings"):
+                body = json.dumps({"data": [{"embedding": embedder.embed(request["input"])}]})
+            else:
+                message = {**request["messages"][-1], "role": "assistant"}
+                body = json.dumps({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]})
+            self.send_response_only(200)
+            self.send_header("Content-Type", "application/json")
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+    server = HTTPServer(("127.0.0.1", 0), Handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.server_port}"
+
+
+@contextmanager
+def gateway(binary: Path, provider: str, options: dict[str, object]) -> Iterator[str]:
+    vectorizer = {"ollama": {"model": "all-minilm", "baseUrl": provider, "clientConfig": {"timeoutSeconds": 60}}}
+    routing = {
+        "routers": {"ai": {"rule": "PathPrefix(`/`)", "middlewares": ["cache"], "service": "models"}},
+        "middlewares": {"cache": {"plugin": {"semantic-cache": {"vectorizer": vectorizer, **options}}}},
+        "services": {"models": {"ai": {"targets": [{"provider": "compatible", "baseUrl": provider}]}}},
+    }
+    flags = ["--entryPoints.web.address=127.0.0.1:0", "--providers.file.filename=routes.yml", "--log.level=WARN"]
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "routes.yml").write_text(json.dumps({"http": routing}))
+        ready, deadline = Path(directory, "ready"), time.monotonic() + 60
+        environment = {**os.environ, "PONTOON_READY_FILE": str(ready)}
+        with subprocess.Popen([binary.resolve(), *flags], cwd=directory, env=environment) as process:
+            try:
+                while not ready.exists():
+                    if process.poll() is not None or time.monotonic() > deadline:
+                        sys.exit(f"{binary} did not start")
+                    time.sleep(0.05)
+                yield dict(line.split() for line in ready.read_text().splitlines())["web"]
+            finally:
+                process.kill()
+
+
+def is_hit(address: str, pair: Pair, user: str) -> bool:
+    """Each `user` has entries of its own, so pairs do not affect each other."""
+    with closing(http.client.HTTPConnection(address, timeout=120)) as connection:
+        for text in pair.first, pair.second:
+            body = {"model": "chat", "user": user, "messages": [{"role": "user", "content": text}]}
+            connection.request("POST", "/v1/chat/completions", json.dumps(body), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            answer = json.load(response)["choices"][0]["message"]["content"]
+            hit = response.headers["x-cache-status"] == "Hit"
+            if answer != (pair.first if hit else text):
+                sys.exit(f"X-Cache-Status contradicts the answer: {pair}")
+    return hit
+
+
+def read_pairs(path: Path) -> list[Pair]:
+    lines = [line for line in path.read_text("utf-8-sig").split("\n") if line and not line.startswith("#")]
+    pairs = [Pair(*line.replace("\\n", "\n").split("\t")) for line in lines]
+    if any(pair.expected not in {"hit", "miss"} for pair in pairs):
+        sys.exit(f"{path}: the second column must be `hit` or `miss`")
+    return pairs
+
+
+def report(name: str, hits: list[bool]) -> float:
+    share = sum(hits) / max(len(hits), 1)
+    print(f"{name:40} {sum(hits):4} of {len(hits):4} hit  {share:6.1%}")
+    return share
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    default = Path(__file__).with_name("semantic_cache_pairs.tsv")
+    parser.add_argument("--pairs", type=Path, default=default, help="columns: kind, hit or miss, first, second")
+    parser.add_argument("--options", type=json.loads, default={}, help="options of the middleware, as JSON")
+    parser.add_argument("--verbose", action="store_true", help="print each pair with an unexpected result")
+    arguments = parser.parse_args()
+    kinds: dict[str, list[bool]] = defaultdict(list)
+    near_misses, light_edits = [], []
+    with gateway(arguments.binary, start_provider(Embedder()), arguments.options) as address:
+        for number, pair in enumerate(read_pairs(arguments.pairs)):
+            hit = is_hit(address, pair, str(number))
+            kinds[f"should {pair.expected}: {pair.kind}"].append(hit)
+            if pair.expected == "miss":
+                near_misses.append(hit)
+            elif not pair.kind.startswith("reword"):
+                light_edits.append(hit)
+            if arguments.verbose and hit != (pair.expected == "hit"):
+                print(pair)
+    for kind, hits in sorted(kinds.items()):
+        report(kind, hits)
+    wrong, right = report("all near misses", near_misses), report("all light edits", light_edits)
+    return int(wrong > WRONG_HITS_MAX or right < LIGHT_HITS_MIN)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
