@@ -5,6 +5,7 @@
 //! came with a level is used only from there on, so that a rolling upgrade never gives a peer what it cannot read.
 
 use super::command::Operation;
+use crate::records::Kind;
 
 /// What this release understands.
 ///
@@ -14,7 +15,7 @@ use super::command::Operation;
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
-/// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans; shared logins; ends of maintenance; named ban lists; gzipped country databases; the status of resolvers |
+/// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans; shared logins; ends of maintenance; named ban lists; gzipped country databases; the status of resolvers; owners of AI objects |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub const OWN: u32 = 5;
@@ -69,11 +70,17 @@ pub const DRAINED_PEERS: u32 = 5;
 /// A login can be used by other middlewares of its client. Earlier peers would reject it there.
 pub const SHARED_LOGINS: u32 = 5;
 
+/// From this level on all peers open the sealed ids of the AI gateway, and have [`Kind::AiObjects`].
+pub const AI_OBJECTS: u32 = 5;
+
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {
     match operation {
         Operation::Put(_) | Operation::Patch(_) | Operation::Restore(_) => 1,
         Operation::RaiseLevel(_) | Operation::Learn(_) => 2,
+        Operation::Records(it) if it.writes.iter().any(|write| write.kind == Kind::AiObjects) => {
+            AI_OBJECTS
+        }
         Operation::Records(_) => RECORDS,
     }
 }

@@ -42,10 +42,12 @@ pub enum Kind {
     Purges = 10,
     /// Sessions of the middleware `oidc`.
     Logins = 11,
+    /// The owners of files and batches at AI providers, and the secret that seals their ids.
+    AiObjects = 12,
 }
 
 impl Kind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Chains,
         Self::Certificates,
         Self::Orders,
@@ -57,6 +59,7 @@ impl Kind {
         Self::Decisions,
         Self::Purges,
         Self::Logins,
+        Self::AiObjects,
     ];
 
     /// The name in metrics and messages.
@@ -73,6 +76,7 @@ impl Kind {
             Self::Decisions => "decisions",
             Self::Purges => "purges",
             Self::Logins => "logins",
+            Self::AiObjects => "ai_objects",
         }
     }
 
@@ -80,7 +84,7 @@ impl Kind {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Certificates => 1 << 30,
-            Self::Orders | Self::AiUsage | Self::Logins => 256 << 20,
+            Self::Orders | Self::AiUsage | Self::Logins | Self::AiObjects => 256 << 20,
             Self::Chains | Self::AllowedNames | Self::Decisions => 128 << 20,
             Self::Bans | Self::Purges => 64 << 20,
             Self::RequestedNames => 1 << 20,

@@ -84,7 +84,7 @@ impl RestorePolicy for Merge {
     fn admits(&self, kind: Kind, key: &str) -> bool {
         match kind {
             Kind::Certificates | Kind::Orders => !self.revoked_certificates.contains_key(key),
-            Kind::Chains | Kind::AiUsage => true,
+            Kind::Chains | Kind::AiUsage | Kind::AiObjects => true,
             Kind::Bans
             | Kind::AllowedNames
             | Kind::RequestedNames
