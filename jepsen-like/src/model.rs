@@ -34,11 +34,13 @@ impl Prompt {
 
     /// The tokens that the answer `body` has delivered, with the question's own. Fails where it is not the model's.
     pub(crate) fn delivered(self, body: &str) -> anyhow::Result<usize> {
+        // A peer that loses the quorum ends a stream with this error.
+        let is_interrupted = self.stream && body.contains("\"budget_unavailable\"");
         let (parts, content) = if self.stream {
             let mut events: Vec<&str> =
                 body.lines().filter_map(|line| Some(line.strip_prefix("data:")?.trim())).collect();
             let last = events.pop().unwrap_or_default();
-            ensure!(last == "[DONE]", "a stream ends with `{last}`");
+            ensure!(last == "[DONE]" || is_interrupted, "a stream ends with `{last}`");
             (events, "/choices/0/delta/content")
         } else {
             (vec![body], "/choices/0/message/content")
@@ -51,7 +53,8 @@ impl Prompt {
         }
         let tokens = text.len() / TOKEN_BYTES;
         ensure!(text == count(tokens.min(self.tokens)), "the text is not the model's: `{text}`");
-        let ended = finish == "length" || finish == "stop" && tokens == self.tokens;
+        let ended =
+            is_interrupted || finish == "length" || finish == "stop" && tokens == self.tokens;
         ensure!(ended, "{tokens} of {} tokens end with the reason `{finish}`", self.tokens);
         Ok(PROMPT_TOKENS + tokens)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pontoon_feature::api::Route;
-use pontoon_feature::{Context, Feature, StartError};
+use pontoon_feature::{Context, Diagnostic, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
 use pontoon_observe::family::Family;
 use pontoon_startup::Startup;
@@ -34,6 +34,10 @@ impl Feature for Gateway {
 
     fn routes(self: Arc<Self>) -> Vec<Route> {
         api::routes(&self)
+    }
+
+    fn problems(&self) -> Vec<Diagnostic> {
+        self.unpriced.problems().into_iter().chain(self.cache.problems()).collect()
     }
 
     fn metrics(&self) -> Vec<Family> {

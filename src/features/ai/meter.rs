@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use pontoon_ai_formats::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
+use pontoon_ai_formats::{Answer, Call, Failure, Format, Progress, Relay, Stop};
 use pontoon_base::clock;
 use pontoon_base::timer::Timer;
 use pontoon_http::{Body, BodyError, Response};
-use pontoon_service::ai::Price;
 
 use super::body;
 
@@ -21,25 +20,31 @@ const OPENING_BYTES_MAX: usize = 256 << 10;
 const FRAME_BYTES: usize = 30_000;
 /// How long a provider may take to end its body behind the last event; then its connection is given up.
 const LINGER: Duration = Duration::from_secs(1);
+/// Distinguishes a quota's `length` from the model's.
+const QUOTA_COMMENT: &[u8] = b": the gateway ends this response, because a quota is spent\n\n";
 
 /// Among a response's extensions: it is counted in the statistics already.
 #[derive(Clone, Copy)]
 pub(crate) enum Served {
-    Target(Option<Price>),
+    Target,
     /// By a cache or a guard: no model was asked.
     Free,
-    /// A guard has refused the answer, which has cost this much.
-    Withheld(Usage),
 }
 
-/// Among a response's extensions: what was read from this body, in this format.
+/// Among a response's extensions: a guard has replaced the model's response, which was this.
 #[derive(Clone)]
-pub(crate) struct Measured(pub(crate) Format, pub(crate) Bytes, pub(crate) Progress);
+pub(crate) struct Withheld(pub(crate) Progress);
+
+/// Why a stream may not go on.
+pub(crate) enum Cut {
+    QuotaSpent,
+    Failed(Failure),
+}
 
 pub(crate) trait Meter: Send + Unpin + 'static {
-    /// Up to how many tokens of output a stream may go on; `None` ends it.
-    fn poll_room(&mut self, _cx: &mut Context<'_>, _progress: &Progress) -> Poll<Option<u64>> {
-        Poll::Ready(Some(u64::MAX))
+    /// Up to how many tokens of output a stream may go on.
+    fn poll_room(&mut self, _cx: &mut Context<'_>, _progress: &Progress) -> Poll<Result<u64, Cut>> {
+        Poll::Ready(Ok(u64::MAX))
     }
 
     /// The events of a failure, as the client may see them.
@@ -65,15 +70,7 @@ pub(crate) async fn metered(mut response: Response, call: &Call, meter: impl Met
     let is_read = call.format != Format::Custom || body::media_type(&response).contains("json");
     let whole = if is_read { body::of_response(&mut response).await } else { Ok(Bytes::new()) };
     let bytes = whole.clone().unwrap_or_default();
-    let is_current = |Measured(format, body, _): &Measured| {
-        *format == call.format && body.as_ptr_range() == bytes.as_ptr_range()
-    };
-    let measured = response
-        .extensions_mut()
-        .remove()
-        .filter(is_current)
-        .map(|Measured(.., progress)| progress);
-    meter.finish(&measured.unwrap_or_else(|| Answer::progress(&bytes, call)), Some(&bytes));
+    meter.finish(&Answer::progress(&bytes, call), Some(&bytes));
     whole.map_or_else(|failure| body::refusal(call.format, failure), |_| response)
 }
 
@@ -114,6 +111,8 @@ impl Joined {
 pub(crate) struct Relayed<M: Meter> {
     source: Option<Joined>,
     relay: Relay,
+    /// The client's.
+    format: Format,
     meter: Option<M>,
     opening: Vec<u8>,
     has_begun: bool,
@@ -128,6 +127,7 @@ impl<M: Meter> Relayed<M> {
         Self {
             source: Some(Joined { body: source, end: None }),
             relay: Relay::new(from, call, clock::coarse_seconds()),
+            format: call.format,
             meter: Some(meter),
             opening: Vec::new(),
             has_begun: false,
@@ -185,10 +185,19 @@ impl<M: Meter> Relayed<M> {
             Some(meter) if self.relay.progress().stop.is_none() => {
                 ready!(meter.poll_room(cx, self.relay.progress()))
             }
-            _ => Some(u64::MAX),
+            _ => Ok(u64::MAX),
         };
-        let last = loop {
-            let Some(room) = room else { break self.relay.cut(Stop::Length) };
+        let last: Bytes = loop {
+            let room = match room {
+                Ok(room) => room,
+                Err(Cut::QuotaSpent) => {
+                    // Google's SDKs fail on comments.
+                    let comment =
+                        if self.format == Format::Gemini { &[][..] } else { QUOTA_COMMENT };
+                    break [comment, &self.relay.cut(Stop::Length)[..]].concat().into();
+                }
+                Err(Cut::Failed(failure)) => break self.relay.fail(failure),
+            };
             if let Some(events) = self.relay.pull(room) {
                 return Poll::Ready(events);
             }

@@ -1,7 +1,7 @@
 //! The endpoints that are passed to providers untranslated. They are recognized by the end of the path, so that a gateway may have any prefix.
 
 use ::http::Method;
-use pontoon_ai_formats::Format;
+use pontoon_ai_formats::{Format, GeminiMethod, gemini_call};
 
 /// It summarizes a conversation of the Responses API, so it belongs to that conversation's account.
 pub(crate) const COMPACT: &str = "/responses/compact";
@@ -21,11 +21,16 @@ const MODEL_ENDPOINTS: [&str; 11] = [
     "/completions",
 ];
 /// They hold objects that belong to the provider's account.
-const COLLECTIONS: [&str; 3] = ["/messages/batches", "/batches", "/files"];
+pub(crate) const COLLECTIONS: [&str; 4] = ["/messages/batches", "/batches", "/files", RESPONSES];
+pub(crate) const RESPONSES: &str = "/responses";
 
-/// Among a request's extensions: a budget, or a key's list of models, applies to it.
+/// Among a request's extensions: a budget applies to it.
 #[derive(Clone, Copy)]
 pub(crate) struct Restricted;
+
+/// Among a request's extensions: its model was not checked, so it must not run one after a middleware has changed its path.
+#[derive(Clone, Copy)]
+pub(crate) struct ObjectsOnly;
 
 /// The path below a provider's base URL.
 pub(crate) fn model_endpoint(path: &str) -> Option<&'static str> {
@@ -40,23 +45,39 @@ pub(crate) fn calls_model(method: &Method, path: &str) -> bool {
     *method == Method::POST
         && (Format::of_path(path) != Format::Custom
             || model_endpoint(path).is_some()
-            || path.trim_end_matches('/').ends_with(COUNT_TOKENS))
+            || counts_tokens(path))
 }
 
-pub(crate) fn is_collection(below: &str) -> bool {
-    COLLECTIONS.contains(&below)
+/// Anthropic's and Gemini's endpoints for that, which cost nothing.
+pub(crate) fn counts_tokens(path: &str) -> bool {
+    path.trim_end_matches('/').ends_with(COUNT_TOKENS)
+        || matches!(gemini_call(path), Some((_, GeminiMethod::CountTokens)))
+}
+
+/// Whether `id` can be a segment of a provider's path.
+pub(crate) fn is_id(id: &str) -> bool {
+    !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
 /// The path below a provider's base URL: a collection, one of its objects, or an operation on that.
 pub(crate) fn account_endpoint<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
-    let is_id = |id: &str| {
-        !id.is_empty()
-            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
-    };
+    // Their files are not those of the account.
+    if ["/vector_stores/", "/containers/", "/agents/environments/"]
+        .iter()
+        .any(|it| path.contains(it))
+    {
+        return None;
+    }
     COLLECTIONS.into_iter().find_map(|collection| {
         let below = path.get(path.rfind(collection)?..)?;
         let segments: Vec<_> = below.strip_prefix(collection)?.split('/').collect();
         let is_known = match (method.as_str(), segments.as_slice()) {
+            ("GET" | "DELETE", ["", id]) | ("GET", ["", id, "input_items"])
+                if collection == RESPONSES =>
+            {
+                id.starts_with("resp_") && is_id(id)
+            }
+            _ if collection == RESPONSES => false,
             ("GET" | "POST", [""]) => true,
             ("GET" | "DELETE", ["", id])
             | ("GET", ["", id, "content" | "results"])
@@ -65,6 +86,10 @@ pub(crate) fn account_endpoint<'a>(method: &Method, path: &'a str) -> Option<&'a
         };
         is_known.then_some(below)
     })
+}
+
+pub(crate) fn creates_batch(method: &Method, path: &str) -> bool {
+    *method == Method::POST && path.trim_end_matches('/').ends_with("/batches")
 }
 
 #[cfg(test)]

@@ -1,12 +1,18 @@
 //! `ai`: many models behind one address. Targets are asked in turn until one begins to answer, and none after that.
 
+mod batches;
 mod bedrock;
+mod betas;
 mod endpoints;
+mod gemini;
 mod items;
 mod keep_alive;
+mod listing;
+mod objects;
 mod outgoing;
 mod parameters;
 mod pass_through;
+mod references;
 mod target;
 mod vertex;
 
@@ -27,6 +33,7 @@ use serde_json::json;
 
 use self::target::{Setback, Target};
 use crate::gateway::Gateway;
+use crate::objects::Policy;
 use crate::telemetry::Origin;
 use crate::{body, models, passed};
 
@@ -58,6 +65,7 @@ struct Ai {
     targets: Vec<Arc<Target>>,
     retries: u8,
     allows_listing: bool,
+    objects: Arc<Policy>,
     keep_alive: Option<Duration>,
     fallback_on: Vec<Fallback>,
     gateway: Arc<Gateway>,
@@ -88,7 +96,10 @@ impl Ai {
         }
         let transport = lookup.transport(&options.servers_transport)?;
         let (mut targets, mut warnings, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for (place, mut target) in (1..).zip(options.targets.iter().cloned()) {
+        let objects = Policy::new(options, name, gateway.clone())
+            .map_err(|problem| BuildError::option("ai.idSecrets", problem))?;
+        let configured = options.targets.iter().cloned().zip(objects.accounts.clone());
+        for (place, (mut target, account)) in (1..).zip(configured) {
             if target.name.is_empty() {
                 target.name =
                     format!("{}-{place}", json!(target.provider).as_str().unwrap_or_default());
@@ -97,7 +108,8 @@ impl Ai {
             if !names.insert(called.clone()) {
                 return Err(BuildError::option("ai.targets", format!("duplicate name `{called}`")));
             }
-            match Target::new(target, options, name, transport.clone(), gateway.clone()) {
+            warnings.extend(bedrock::warning(&target));
+            match Target::new(target, account, options, name, transport.clone(), gateway.clone()) {
                 Ok(target) => targets.push(Arc::new(target)),
                 Err(problem) => warnings.push(format!("target `{called}` is skipped: {problem}")),
             }
@@ -114,6 +126,7 @@ impl Ai {
             targets,
             retries: options.retries,
             allows_listing: options.allow_listing,
+            objects: Arc::new(objects),
             keep_alive: options.keep_alive.positive(),
             fallback_on: options.fallback_on.clone(),
             gateway,
@@ -142,11 +155,25 @@ impl Ai {
         targets
     }
 
+    /// Whether `target` serves `model` while nothing fails: it is the first, or shares the load with it by weight.
+    fn is_first_choice(&self, target: &Arc<Target>, model: &str) -> bool {
+        let mut serving = self.targets.iter().filter(|it| {
+            it.options.weight != Some(0) && wildcard::matches(&it.profile.model, model)
+        });
+        let Some(first) = serving.next() else { return false };
+        Arc::ptr_eq(first, target)
+            || serving
+                .take_while(|it| first.options.weight.is_some() && it.options.weight.is_some())
+                .any(|it| Arc::ptr_eq(it, target))
+    }
+
     fn falls_back(&self, cause: Option<Cause>) -> bool {
         self.fallback_on.contains(&match cause {
             None => return true,
             Some(Cause::Request) => return false,
-            Some(Cause::NotFound | Cause::Credentials | Cause::Unavailable) => Fallback::Status,
+            Some(Cause::NotFound | Cause::Credentials | Cause::Unavailable | Cause::Output) => {
+                Fallback::Status
+            }
             Some(Cause::Timeout) => Fallback::Timeout,
             Some(Cause::ContextLength) => Fallback::ContextLength,
             Some(Cause::ContentFilter) => Fallback::ContentFilter,
@@ -161,6 +188,7 @@ impl Ai {
         if let Some(account) = has_ids.then(|| ids::last_account(&call.bytes)).flatten() {
             targets.sort_by_key(|target| target.profile.catalog.account() != account);
         }
+        let access = self.check_objects(request, call, &mut targets)?;
         for round in 0..=self.retries {
             let (mut again, mut pause) =
                 (Vec::new(), Backoff::new(BACKOFF, WAIT_MAX).base_delay(round.into()));
@@ -168,13 +196,19 @@ impl Ai {
                 if last.is_some() {
                     request.exchange.record().retry_attempts += 1;
                 }
-                let mut setback = match target.ask(request, call, marks).await {
+                let outcome = match &access {
+                    Some(access) => {
+                        Box::pin(target.ask_with_objects(request, call, marks, access)).await?
+                    }
+                    None => target.ask(request, call, marks).await,
+                };
+                let setback = match outcome {
                     Err(setback) if self.falls_back(setback.cause) => setback,
                     outcome => {
-                        if let Some(earlier) = last {
-                            earlier.discard(request.exchange);
+                        if !self.is_first_choice(target, &call.model) {
+                            ai::FallbackUse::note(request.exchange);
                         }
-                        return Ok(outcome.unwrap_or_else(|it| it.pass_on(request.exchange)));
+                        return Ok(outcome.unwrap_or_else(|it| it.response));
                     }
                 };
                 let wait = setback.wait().unwrap_or_default();
@@ -189,10 +223,8 @@ impl Ai {
                 }
                 // That a fallback cannot take the request says less than why the first choice has failed.
                 if last.is_none() || !matches!(setback.cause, None | Some(Cause::NotFound)) {
-                    let Some(earlier) = last.replace(setback) else { continue };
-                    setback = earlier;
+                    last = Some(setback);
                 }
-                setback.discard(request.exchange);
             }
             if again.is_empty() || round == self.retries {
                 break;
@@ -202,8 +234,7 @@ impl Ai {
             let pause = pause.mul_f64(rand::random_range(1.0..1.25));
             tokio::time::sleep(pause).await;
         }
-        last.map(|setback| setback.pass_on(request.exchange))
-            .ok_or_else(|| self.unknown(&call.model))
+        last.map(|setback| setback.response).ok_or_else(|| self.unknown(&call.model))
     }
 
     fn models(&self) -> BTreeSet<&str> {
@@ -236,6 +267,14 @@ impl Ai {
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response {
         request.exchange().record().start_attempt(&self.name);
         let format = body::format(&request);
+        if request.extensions().get::<passed::ObjectsOnly>().is_some()
+            && passed::calls_model(request.method(), &body::path(&request))
+        {
+            return body::refusal(
+                format,
+                Failure::new(403, "model_not_allowed", "this key may not run a model at this path"),
+            );
+        }
         if request.method() != Method::POST || format == Format::Custom {
             let response = Box::pin(self.other_endpoint(&mut request)).await;
             return response
@@ -250,12 +289,12 @@ impl Ai {
             let origin = Origin::of(&request);
             return self.ask(&origin, &call).await.unwrap_or_else(refused);
         };
-        let (service, exchange, own) = (self.clone(), request.exchange().clone(), call.clone());
+        let (service, own) = (self.clone(), call.clone());
         let asking = Box::pin(async move {
             let origin = Origin::of(&request);
             service.ask(&origin, &own).await.unwrap_or_else(refused)
         });
-        keep_alive::respond(asking, call, exchange, interval).await
+        keep_alive::respond(asking, call, interval).await
     }
 }
 
@@ -266,6 +305,10 @@ impl Handler for Shared {
         Self: 'f,
     {
         pinned(move || async move { Ok(self.0.answer(request).await) })
+    }
+
+    fn checks_ai_objects(&self) -> bool {
+        true
     }
 
     fn reads_forwarded(&self) -> bool {

@@ -55,6 +55,8 @@ pub struct Sample {
     pub(crate) first_token: Option<Duration>,
     pub usage: Option<Usage>,
     pub cost: u64,
+    pub(crate) is_estimate: bool,
+    pub(crate) has_unpriced: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -97,6 +99,8 @@ struct Series {
     input: Histogram,
     output: Histogram,
     cost: f64,
+    estimated: f64,
+    unpriced: f64,
 }
 
 pub struct Statistics(PerCore<HashMap<Labels, Box<Series>>>);
@@ -151,6 +155,8 @@ impl Statistics {
         let series = all.entry(labels).or_default();
         series.duration.note(sample.duration.as_secs_f64(), SECONDS);
         series.cost += sample.cost as f64 / PARTS;
+        series.estimated += f64::from(sample.is_estimate);
+        series.unpriced += f64::from(sample.has_unpriced);
         let Some(usage) = sample.usage else { return };
         series.input.note(usage.input as f64, TOKENS);
         series.output.note(usage.output as f64, TOKENS);
@@ -181,6 +187,8 @@ impl Statistics {
                     ("inputTokens", series.input.sum),
                     ("outputTokens", series.output.sum),
                     ("cost", series.cost),
+                    ("estimatedRequests", series.estimated),
+                    ("unpricedRequests", series.unpriced),
                     ("streams", series.first_token.count as f64),
                     ("firstTokenSeconds", series.first_token.sum),
                 ],
@@ -335,12 +343,21 @@ impl Families {
                 Value::Counter(tokens.sum),
             );
         }
-        self.add(
-            "pontoon_ai_cost_total",
-            "Cost, based on the prices of targets.",
-            &own,
-            Value::Counter(series.cost),
-        );
+        for (name, help, value) in [
+            ("pontoon_ai_cost_total", "Cost of all use that has a price.", series.cost),
+            (
+                "pontoon_ai_estimated_calls_total",
+                "Calls whose use is an estimate.",
+                series.estimated,
+            ),
+            (
+                "pontoon_ai_unpriced_calls_total",
+                "Calls with use that has no price.",
+                series.unpriced,
+            ),
+        ] {
+            self.add(name, help, &own, Value::Counter(value));
+        }
         let with_error = [&common[..], &[("error.type", &labels.outcome)]].concat();
         self.add(
             "gen_ai.client.operation.duration",

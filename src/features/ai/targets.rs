@@ -6,14 +6,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_ai_formats::{Call, Failure, Usage};
 use pontoon_base::cores::is_sweep_due;
 use pontoon_base::wildcard;
-use pontoon_service::ai::Price;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::models::Catalog;
-use super::price;
+use super::price::{Quote, Tariff, UNPRICED_CHOICE};
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);
@@ -40,7 +40,7 @@ pub struct Profile {
     /// `gen_ai.provider.name`
     pub provider: &'static str,
     pub url: Arc<str>,
-    pub(crate) catalog: Catalog,
+    pub(crate) catalog: Arc<Catalog>,
 }
 
 #[derive(Default)]
@@ -68,14 +68,28 @@ impl Targets {
         self.profiles.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// The highest price at which `model` may be served.
-    pub(crate) fn price(&self, model: &str) -> Option<Price> {
-        let prices = self
-            .all()
-            .into_iter()
-            .filter(|target| wildcard::matches(&target.model, model))
-            .filter_map(|target| target.catalog.entry(model).price);
-        price::highest(prices)
+    /// The highest price at which `call` may be served. `priced` adds the prices of middlewares, which take precedence.
+    pub(crate) fn quote(
+        &self,
+        call: &Call,
+        priced: impl Fn(Tariff) -> Tariff,
+    ) -> Result<(Tariff, Quote), Failure> {
+        let quoted = |tariff| {
+            let tariff = priced(tariff);
+            tariff.quote(call).map(|quote| (tariff, quote))
+        };
+        let sample = Usage { input: 1000, output: 1000, ..Usage::default() };
+        quoted(Tariff::without_target(&call.model)).or_else(|failure| {
+            let serving =
+                self.all().into_iter().filter(|it| wildcard::matches(&it.model, &call.model));
+            serving
+                .map(|target| quoted(Tariff::of_target(&target.catalog, &call.model)))
+                .max_by_key(|result| match result {
+                    Ok((_, quote)) => Some(quote.cost(sample)),
+                    Err(failure) => (failure.code == UNPRICED_CHOICE).then_some(u64::MAX),
+                })
+                .unwrap_or(Err(failure))
+        })
     }
 
     /// True where the target did not rest before.

@@ -59,6 +59,8 @@ pub trait Observer: Send + Sync {
 pub struct AiUsage {
     /// As the client has named it.
     pub model: String,
+    /// The model that ran last.
+    pub provider_model: Option<String>,
     /// The target that was tried last.
     pub target: Arc<str>,
     pub key: Option<Arc<str>>,
@@ -68,6 +70,10 @@ pub struct AiUsage {
     pub output_tokens: u64,
     /// `None` if no price is known.
     pub cost: Option<f64>,
+    /// Calls for which the provider's count never arrived.
+    pub estimated_calls: u64,
+    /// Calls with an amount that `cost` lacks.
+    pub unpriced_calls: u64,
 }
 
 /// A request and its response, at their end.

@@ -331,7 +331,12 @@ impl Account {
 
     /// Until all that is spent is back.
     pub fn reset(&self) -> Duration {
-        self.state().ledger.wait_for(u64::MAX)
+        self.wait_for(u64::MAX)
+    }
+
+    /// Until `amount` fits, or the whole limit if that is less, provided that nothing more is spent.
+    pub fn wait_for(&self, amount: u64) -> Duration {
+        self.state().ledger.wait_for(amount)
     }
 
     /// What is lost by forgetting it: 0 for nothing, else by the part that is used.

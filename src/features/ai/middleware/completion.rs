@@ -19,9 +19,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::step::{Context, Halt, Step};
-use crate::budget::{Asked, Ceiling};
+use crate::budget::Ceiling;
 use crate::gateway::Gateway;
-use crate::meter::{Served, metered};
+use crate::meter::metered;
 use crate::provider::ANTHROPIC_VERSION;
 use crate::targets::Profile;
 use crate::telemetry::{Origin, Report};
@@ -269,31 +269,28 @@ impl Step for Completion {
             request.headers_mut().insert("anthropic-version", self.version.clone());
         }
         let mut report =
-            Report::new(self.gateway.clone(), &Origin::of(&request), &call, &self.profile);
+            Report::forwarded(self.gateway.clone(), request.exchange(), &call, &self.profile);
+        report.trace(&Origin::of(&request));
         if let Some(span) = &report.span {
             request.enter(span);
         }
-        let exchange = request.exchange().clone();
-        let mut response = next.run(request).await.unwrap_or_else(|error| {
-            error.log(&self.profile.id);
-            body::refusal(
-                self.format,
-                Failure::new(
-                    error.status().as_u16(),
-                    "provider_error",
-                    "the provider did not respond",
-                ),
-            )
-        });
-        response.extensions_mut().insert(Asked(call.model.clone()));
-        report.labels.take_if(|labels| {
-            labels.url = exchange.record().server_url.clone().unwrap_or_default();
-            response.extensions().get::<Served>().is_some()
-        });
-        if !response.status().is_success() {
-            report.fail(&Failure::new(response.status().as_u16(), "", ""));
-            return Ok(response);
-        }
-        Ok(metered(response, &call, report).await)
+        let response = match next.run(request).await {
+            Ok(response) => response,
+            Err(error) => {
+                error.log(&self.profile.id);
+                report.lose(&error);
+                let status = error.status().as_u16();
+                let failure =
+                    Failure::new(status, "provider_error", "the provider did not respond");
+                return Ok(body::refusal(self.format, failure));
+            }
+        };
+        // A stream is relayed in any case, to remove usage that its client has not requested.
+        let is_needed = |report: &Report| !report.is_void() || body::is_stream(&response);
+        let report = report.receive(&response).filter(is_needed);
+        Ok(match report {
+            Some(report) => metered(response, &call, report).await,
+            None => response,
+        })
     }
 }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::body;
-use crate::meter::Served;
+use crate::meter::{Served, Withheld};
 
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -82,11 +82,14 @@ impl Deny {
         whole: &bytes::Bytes,
     ) -> Response {
         let mut response = self.answer(failure, call);
-        let served = match answer.extensions().get() {
-            Some(Served::Free) => Served::Free,
-            _ => Served::Withheld(Answer::progress(whole, call).usage()),
-        };
-        response.extensions_mut().insert(served);
+        let withheld = answer.extensions().get::<Withheld>().cloned().or_else(|| {
+            let is_free = matches!(answer.extensions().get(), Some(Served::Free));
+            (!is_free).then(|| Withheld(Answer::progress(whole, call)))
+        });
+        response.extensions_mut().insert(Served::Free);
+        if let Some(withheld) = withheld {
+            response.extensions_mut().insert(withheld);
+        }
         response
     }
 }

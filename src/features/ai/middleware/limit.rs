@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Poll;
 
-use ::http::Method;
+use ::http::{HeaderMap, HeaderValue, Method};
+use bytes::Bytes;
 use pontoon_ai_formats::json::{Members, printed};
-use pontoon_ai_formats::{Call, Failure, Format, OUTPUT_TOKENS_MIN, Usage};
+use pontoon_ai_formats::{Call, Failure, Format, OUTPUT_TOKENS_MIN, Progress};
 use pontoon_base::hex;
-use pontoon_base::wildcard;
 use pontoon_http::{Request, Response};
 use pontoon_middleware::effect::Effect;
 use pontoon_middleware::guard::AddressUse;
@@ -23,18 +24,24 @@ use sha2::{Digest as _, Sha256};
 use super::deny::{ClientFormat, Deny};
 use super::step::{Context, Halt, Place, Step};
 use crate::budget::{
-    self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
+    self, Ceiling, Denied, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Payer, Payers, Tab,
 };
 use crate::caller::Caller;
-use crate::meter::{Served, metered};
+use crate::meter::{Cut, Meter, Served, metered};
 use crate::passed::{self, Restricted};
-use crate::price;
+use crate::price::{self, PriceList, Quote, Tariff};
 use crate::statistics::Kind;
+use crate::targets::Profile;
+use crate::telemetry::Report;
 use crate::{body, form};
 use pontoon_ai_formats::json::member;
 
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;
+/// A quota with this much left shortens no response.
+const LARGE_OUTPUT: u64 = 128_000;
+/// The output that a quota leaves for a response, where that may be less than the request needs.
+const OUTPUT_LIMIT: &str = "x-ai-output-limit";
 
 /// Limits tokens or cost: `ai-rate-limit` with a bucket that refills over its period, `ai-quota` with a sliding window.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -52,7 +59,7 @@ pub(super) struct Options {
     prices: BTreeMap<String, Price>,
     /// How requests are grouped into budgets. Default: by API key, else the JWT's `sub`, else the client address.
     source_criterion: Criterion,
-    /// Tokens reserved for a non-streamed response without `max_tokens`. Default: 1024. Pontoon extension.
+    /// Tokens of output that are expected of a request without `max_tokens`. Default: 1024. Pontoon extension.
     output_estimate: Option<u64>,
     /// What a peer admits after 2.5 s without a quorum; the AI gateway guide has the bounds. Default: `share`. Pontoon extension.
     on_no_quorum: OnNoQuorum,
@@ -96,9 +103,7 @@ pub(super) fn build(
             "set a limit, such as `totalTokenLimit: {limit: 100000, period: 1h}`".to_owned()
         );
     }
-    if !options.prices.values().all(price::is_valid) {
-        return Err("a price must not be negative".to_owned());
-    }
+    options.prices.values().try_for_each(price::check).map_err(|error| error.to_string())?;
     if options.store.is_some() {
         context.core.warn("`store` is not used: the peers share budgets themselves");
     }
@@ -125,7 +130,10 @@ pub(super) fn build(
     let by_client =
         SourceCriterion { ip_strategy: Some(IpStrategy::client()), ..SourceCriterion::default() };
     let source = Source::new(Some(&common), &by_client).map_err(|error| error.to_string())?;
-    Ok(Limiter { cashier: Cashier { place: Place::of(context), options }, limits, source }.shared())
+    let prices =
+        Some(std::mem::take(&mut options.prices)).filter(|it| !it.is_empty()).map(Arc::new);
+    let cashier = Cashier { place: Place::of(context), options, prices };
+    Ok(Limiter { cashier, limits, source }.shared())
 }
 
 struct Limiter {
@@ -181,12 +189,13 @@ impl Step for Limiter {
 /// Makes calls pay.
 pub(super) struct Cashier {
     pub(super) place: Place,
-    pub(super) options: Options,
+    options: Options,
+    prices: Option<Arc<PriceList>>,
 }
 
 impl Cashier {
     pub(super) fn of_keys(place: Place, on_no_quorum: OnNoQuorum) -> Self {
-        Self { place, options: Options { on_no_quorum, ..Options::default() } }
+        Self { place, options: Options { on_no_quorum, ..Options::default() }, prices: None }
     }
 
     /// `None` for what asks no model.
@@ -196,8 +205,8 @@ impl Cashier {
         limits: &[Arc<Limit>],
     ) -> Result<Option<Call>, Halt> {
         let format = self.options.client_request_format.of(request);
-        let is_free = request.method() != Method::POST
-            || request.uri().path().ends_with("/messages/count_tokens");
+        let is_free =
+            request.method() != Method::POST || passed::counts_tokens(request.uri().path());
         if is_free {
             return Ok(None);
         }
@@ -227,20 +236,70 @@ impl Cashier {
         .then_some(call))
     }
 
-    /// That of the longest name or pattern that fits.
-    fn own_price(&self, model: &str) -> Option<Price> {
-        let fitting =
-            self.options.prices.iter().filter(|(pattern, _)| wildcard::matches(pattern, model));
-        fitting
-            .max_by_key(|(pattern, _)| (*pattern == model, pattern.len()))
-            .map(|(_, price)| *price)
+    /// What to reserve by, if there is a cost limit.
+    fn quote(
+        &self,
+        limits: &[Arc<Limit>],
+        request: &Request,
+        call: &Call,
+    ) -> Result<Option<(Tariff, Quote)>, Failure> {
+        // OpenAI's default model for moderations is free.
+        let is_free = call.model.is_empty()
+            && passed::model_endpoint(&body::path(request)) == Some("/moderations");
+        if is_free || !limits.iter().any(|limit| limit.needs_price()) {
+            return Ok(None);
+        }
+        let outer = Payers::of(request.exchange());
+        let priced =
+            |tariff| self.prices.iter().cloned().fold(outer.priced(tariff), Tariff::with_prices);
+        self.place.gateway.targets.quote(call, priced).map(Some)
     }
 
-    /// What to reserve by. Where the client names no model, a middleware behind this one may name any.
-    fn price(&self, model: &str) -> Option<Price> {
-        let any =
-            || price::highest(self.options.prices.values().copied()).filter(|_| model.is_empty());
-        self.own_price(model).or_else(|| self.place.gateway.targets.price(model)).or_else(any)
+    fn payer(
+        &self,
+        limits: &[Arc<Limit>],
+        request: &Request,
+        quoted: Option<Tariff>,
+    ) -> Arc<Payer> {
+        Payer::enroll(
+            request.exchange(),
+            self.place.name.clone(),
+            limits,
+            self.prices.clone(),
+            quoted,
+        )
+    }
+
+    fn report(&self, request: &Request, call: &Call) -> Report {
+        Report::forwarded(self.place.gateway.clone(), request.exchange(), call, &Profile::default())
+    }
+
+    fn reject(&self, denied: Denied, request: &Request, call: &Call) -> Response {
+        let counter = self.place.counter(Kind::Guard, request.exchange(), &call.model);
+        counter.count("refused", &denied.failure.code);
+        let mut response = self.options.on_deny_response.answer(denied.failure, call);
+        if let Some(wait) = denied.wait {
+            body::advise(&mut response, wait, denied.is_worth_retry);
+        } else {
+            response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
+        }
+        response
+    }
+
+    /// The service `ai` rejects a batch under a budget. Any other may accept it, which must not go unnoticed.
+    async fn pass_batch(
+        &self,
+        limits: &[Arc<Limit>],
+        request: Request,
+        next: Next<'_>,
+    ) -> Result<Response, Halt> {
+        let _payer = self.payer(limits, &request, None);
+        let report = self.report(&request, &Call::opaque(Bytes::new()));
+        let response = next.run(request).await?;
+        if let Some(report) = report.receive(&response) {
+            report.finish_batch();
+        }
+        Ok(response)
     }
 
     pub(super) async fn charge(
@@ -251,46 +310,42 @@ impl Cashier {
         next: Next<'_>,
     ) -> Result<Response, Halt> {
         let Some(call) = self.call(&mut request, limits).await? else {
+            if passed::creates_batch(request.method(), &body::path(&request)) {
+                return Box::pin(self.pass_batch(limits, request, next)).await;
+            }
             return Ok(next.run(request).await?);
         };
-        let gateway = &self.place.gateway;
-        let price = if limits.iter().any(|limit| limit.needs_price()) {
-            self.price(&call.model)
-        } else {
-            Some(Price::default())
-        };
-        let price = price.ok_or_else(|| {
-            Failure::new(
-                400,
-                "model_without_price",
-                format!("a cost limit applies, and the model `{}` has no price", call.model),
-            )
-        })?;
-        let output =
-            Tab::output_of(&call, self.options.output_estimate.unwrap_or(OUTPUT_ESTIMATE).max(1));
-        let mut tab = Tab::new(price, self.options.on_no_quorum, output);
-        if let Err(denied) = tab.open(&gateway.budgets, limits, source, call.input_estimate).await {
-            self.place
-                .counter(Kind::Guard, request.exchange(), &call.model)
-                .count("refused", &denied.failure.code);
-            let mut response = self.options.on_deny_response.answer(denied.failure, &call);
-            body::advise(&mut response, denied.wait, denied.is_worth_retry);
-            return Ok(response);
+        let (tariff, quote) = self.quote(limits, &request, &call)?.unzip();
+        let mut tab = Tab::new(
+            self.payer(limits, &request, tariff),
+            &call,
+            quote.unwrap_or_default(),
+            self.options.output_estimate.unwrap_or(OUTPUT_ESTIMATE).max(1),
+            self.options.on_no_quorum,
+        );
+        if let Err(denied) = tab.open(&self.place.gateway.budgets, source).await {
+            return Ok(self.reject(denied, &request, &call));
         }
-        forward(&mut request, &call, &tab, output);
-        tab.follow(request.exchange());
-        let mut response = next.run(request).await.inspect_err(|_| tab.charge(Usage::default()))?;
-        let (served, account) = (response.extensions().get::<Served>().copied(), tab.account());
-        let model = response.extensions().get().map_or(&call.model, |Asked(model)| model);
-        let of_target = if let Some(Served::Target(price)) = served { price } else { None };
-        let own = self.own_price(model);
-        (tab.price, tab.has_own_price) = (own.or(of_target).unwrap_or(tab.price), own.is_some());
-        match served {
-            None | Some(Served::Target(_)) if response.status().is_success() => {
-                response = metered(response, &call, tab).await;
+        let (output_limit, account) = (forward(&mut request, &call, &tab), tab.account());
+        let report = self.report(&request, &call);
+        let mut response = match next.run(request).await {
+            Ok(response) => response,
+            Err(error) => {
+                report.lose(&error);
+                return Err(error.into());
             }
-            Some(Served::Withheld(usage)) => tab.settle(usage),
-            _ => tab.settle(Usage::default()),
+        };
+        let is_free = matches!(response.extensions().get(), Some(Served::Free));
+        let report = report.receive(&response).filter(|_| !is_free);
+        let is_from_model = report.is_some();
+        let report = report.filter(|report| !report.is_void());
+        if let Some(tokens) = output_limit.filter(|_| is_from_model) {
+            announce_limit(tokens, response.headers_mut());
+        }
+        if report.is_some() || (is_from_model && body::is_stream(&response)) {
+            response = metered(response, &call, Charged { report, tab }).await;
+        } else {
+            drop(tab);
         }
         if let Some(account) = account {
             budget::tell(&account, call.format, response.headers_mut());
@@ -299,16 +354,52 @@ impl Cashier {
     }
 }
 
-/// Has a stream tell its usage. A whole answer cannot be cut on its way, so its provider is told where less than `output` is left.
-fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
+/// Follows a response for its quotas, and for its bill if the service makes none.
+struct Charged {
+    report: Option<Report>,
+    tab: Tab,
+}
+
+impl Meter for Charged {
+    fn poll_room(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        progress: &Progress,
+    ) -> Poll<Result<u64, Cut>> {
+        self.tab.poll_room(cx, progress)
+    }
+
+    fn begin(&mut self) {
+        if let Some(report) = &mut self.report {
+            report.begin();
+        }
+    }
+
+    fn finish(self, progress: &Progress, whole: Option<&[u8]>) {
+        if let Some(report) = self.report {
+            report.finish(progress, whole);
+        }
+    }
+}
+
+/// A quota behind this one may have announced a lower limit.
+fn announce_limit(tokens: u64, headers: &mut HeaderMap) {
+    let known = headers.get(OUTPUT_LIMIT).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+    headers.insert(OUTPUT_LIMIT, tokens.min(known.unwrap_or(u64::MAX)).into());
+}
+
+/// Has a stream report its usage. A whole response cannot be cut on its way, so its provider gets the limit of a nearly spent quota.
+/// Returns the limit for each choice, if it may shorten the response.
+fn forward(request: &mut Request, call: &Call, tab: &Tab) -> Option<u64> {
+    let least = if call.format == Format::Responses { OUTPUT_TOKENS_MIN } else { 1 };
+    let limit = (tab.shortfall().or_else(|| tab.ceiling()))
+        .filter(|_| !matches!(call.format, Format::Custom | Format::Embeddings))
+        .map(|tokens| (tokens / call.choices).max(least));
     let mut bytes = call.bytes.clone();
     if call.lacks_usage {
         bytes = call.edited(|members| call.asking_usage(members).into_iter().collect());
-    } else if !call.streams && !matches!(call.format, Format::Custom | Format::Embeddings) {
-        let is_short = tab.room < output;
-        let least = if call.format == Format::Responses { OUTPUT_TOKENS_MIN } else { 1 };
-        let tokens = ((if is_short { tab.room } else { tab.ceiling() }) / call.choices).max(least);
-        if is_short || (call.output_max.is_none() && tokens < SMALL_OUTPUT) {
+    } else if let Some(tokens) = limit.filter(|_| !call.streams) {
+        if tab.shortfall().is_some() || (call.output_max.is_none() && tokens < SMALL_OUTPUT) {
             bytes = call.edited(|members| call.limiting(members, &call.model, tokens));
         }
         let ceiling = request
@@ -318,4 +409,5 @@ fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
     }
     body::remember(request, call);
     body::forward(request, bytes);
+    limit.filter(|tokens| *tokens < call.output_max.unwrap_or(LARGE_OUTPUT))
 }

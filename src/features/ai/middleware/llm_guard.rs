@@ -1,5 +1,7 @@
 //! `llm-guard` and `parallel-llm-guard`: other models judge prompts and answers. A judge that does not answer lets nothing pass.
 
+use std::sync::Arc;
+
 use ::http::Method;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -13,6 +15,7 @@ use pontoon_http::{Exchange, Request, Response};
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{OnFailure, hub_names};
 use pontoon_middleware::{Next, Shared};
+use pontoon_service::ai::{Price, Provider};
 use pontoon_template::Template;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -21,8 +24,9 @@ use tracing::warn;
 
 use super::deny::{ClientFormat, Deny};
 use super::step::{Context, Halt, Place, Step};
+use crate::auxiliary::Auxiliary;
 use crate::statistics::Kind;
-use crate::{body, credentials};
+use crate::{body, credentials, price};
 use pontoon_identity::client::{self, Client, Error};
 use pontoon_identity::predicate::{Facts, Predicate};
 
@@ -35,6 +39,8 @@ pub(super) struct Options {
     endpoint: String,
     /// Name of the judge model.
     model: String,
+    /// The judge's prices, for reports and cost limits. Default: the list price at api.openai.com, else none. Pontoon extension.
+    price: Option<Price>,
     /// The judge's API key. Default: none. Pontoon extension.
     token: Secret,
     /// File that contains the API key; only in configuration files. Pontoon extension.
@@ -143,6 +149,7 @@ pub(super) fn build_parallel(
 struct Judge {
     place: Place,
     client: Client,
+    billing: Auxiliary,
     /// What it is asked in, unless a `template` makes the whole question.
     format: Format,
     options: Options,
@@ -151,7 +158,7 @@ struct Judge {
 /// What is judged.
 struct Case<'a> {
     call: &'a Call,
-    exchange: &'a Exchange,
+    exchange: &'a Arc<Exchange>,
     body: Value,
     is_answer: bool,
 }
@@ -184,8 +191,21 @@ impl Judge {
         {
             options.model = json::printed(model).into_owned();
         }
+        options.price.iter().try_for_each(price::check).map_err(|error| error.to_string())?;
+        let Options { endpoint, model, price, .. } = &options;
+        let is_openai = endpoint.starts_with("https://api.openai.com/");
+        let provider = if is_openai { Provider::OpenAi } else { Provider::Compatible };
+        let billing = Auxiliary::new(
+            place.gateway.clone(),
+            &place.name,
+            provider,
+            endpoint,
+            model,
+            price.clone(),
+        );
         Ok(Self {
             place,
+            billing,
             client: Client::new("endpoint", &options.endpoint, client)?,
             format,
             options,
@@ -196,11 +216,16 @@ impl Judge {
         if is_answer { self.options.response.as_ref() } else { self.options.request.as_ref() }
     }
 
+    async fn post(&self, format: Format, body: Bytes, case: &Case<'_>) -> Result<Value, Error> {
+        let (bytes, request) = (body.len(), self.client.ask(Method::POST, body));
+        self.billing.billed(case.exchange, format, bytes, request).await
+    }
+
     /// The judge's whole answer, and what it says in it.
     async fn ask(&self, side: &Side, case: &Case<'_>) -> Result<(Value, Value), Error> {
         if let Some(template) = &side.template {
             let question = template.render_json(case.body.clone()).map_err(Error::Unusable)?;
-            let answer = self.client.ask(Method::POST, question.into()).await?;
+            let answer = self.post(Format::Custom, question.into(), case).await?;
             let said = json::printed(&answer).into();
             return Ok((answer, said));
         }
@@ -212,13 +237,8 @@ impl Judge {
             side.system_prompt.iter().map(|prompt| json!({"role": "system", "content": prompt}));
         let messages: Value = system.chain([json!({"role": "user", "content": text})]).collect();
         let list = if self.format == Format::Chat { "messages" } else { "input" };
-        let answer = self
-            .client
-            .ask(
-                Method::POST,
-                json!({"model": self.options.model, list: messages}).to_string().into(),
-            )
-            .await?;
+        let question = json!({"model": self.options.model, list: messages}).to_string();
+        let answer = self.post(self.format, question.into(), case).await?;
         let read = Answer::read(self.format, &answer.to_string().into(), case.call)
             .map(|read| read.text());
         let said = read
@@ -281,7 +301,7 @@ impl Panel {
     async fn judge(
         &self,
         call: &Call,
-        exchange: &Exchange,
+        exchange: &Arc<Exchange>,
         body: &Bytes,
         is_answer: bool,
     ) -> Option<(Failure, Deny)> {

@@ -7,12 +7,10 @@ use std::time::Duration;
 use ::http::HeaderValue;
 use ::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use bytes::Bytes;
-use pontoon_ai_formats::{
-    Answer, Call, Cause, Failure, Format, Progress, Stop, Usage, join_batches,
-};
+use pontoon_ai_formats::{Answer, Call, Cause, Failure, Format, Progress, Stop, join_batches};
 use pontoon_base::clock;
 use pontoon_base::timer::Timer;
-use pontoon_http::{Body, Exchange, Response, fields, retry_after};
+use pontoon_http::{Body, Response, fields, retry_after};
 use pontoon_service::ai::{self, Provider};
 use pontoon_upstream::Transport;
 use tracing::{debug, warn};
@@ -21,15 +19,15 @@ use super::bedrock::{self, Signer};
 use super::items;
 use super::outgoing::Outgoing;
 use super::vertex::{self, Login};
-use crate::budget::Charges;
 use crate::caller::Caller;
 use crate::gateway::Gateway;
-use crate::meter::{Measured, Meter, Relayed, Served, metered};
+use crate::meter::{Meter, Relayed, Served, metered};
 use crate::models::Catalog;
+use crate::objects::account::Account;
 use crate::provider::{self, Endpoint};
 use crate::targets::{Profile, model_key};
 use crate::telemetry::{Origin, Report};
-use crate::{body, credentials, price};
+use crate::{body, credentials, passed, price};
 
 /// Shorter values of headers are not taken for secrets.
 const SECRET_BYTES_MIN: usize = 8;
@@ -37,6 +35,7 @@ const SECRET_BYTES_MIN: usize = 8;
 pub(super) struct Target {
     pub(super) profile: Arc<Profile>,
     pub(super) options: ai::Target,
+    pub(super) account: Account,
     name: HeaderValue,
     pub(super) endpoint: Endpoint,
     signer: Option<Signer>,
@@ -54,8 +53,6 @@ pub(super) struct Setback {
     /// `None`: the request cannot be put into the target's format.
     pub(super) cause: Option<Cause>,
     pub(super) response: Response,
-    /// What the provider has charged for it.
-    billed: Option<Usage>,
 }
 
 impl Setback {
@@ -63,30 +60,7 @@ impl Setback {
         Box::new(Self {
             cause: Some(failure.cause()),
             response: body::refusal(call.format, failure),
-            billed: None,
         })
-    }
-
-    /// Has budgets pay for a response that the client does not get.
-    pub(super) fn discard(&self, exchange: &Exchange) {
-        if let (Some(usage), Some(Served::Target(price))) =
-            (self.billed, self.response.extensions().get())
-        {
-            exchange
-                .record()
-                .notes
-                .get_or_insert_default::<Charges>()
-                .discarded
-                .push((usage, *price));
-        }
-    }
-
-    /// Budgets read the usage of a successful response themselves.
-    pub(super) fn pass_on(self, exchange: &Exchange) -> Response {
-        if !self.response.status().is_success() {
-            self.discard(exchange);
-        }
-        self.response
     }
 
     pub(super) fn wait(&self) -> Option<Duration> {
@@ -97,7 +71,7 @@ impl Setback {
     }
 }
 
-type Outcome = Result<Response, Box<Setback>>;
+pub(super) type Outcome = Result<Response, Box<Setback>>;
 
 /// Polls `work` until `timer` rings.
 async fn before<T>(
@@ -117,6 +91,7 @@ impl Target {
     /// `options.name` is set.
     pub(super) fn new(
         options: ai::Target,
+        account: Account,
         all: &ai::Ai,
         service: &str,
         transport: Arc<Transport>,
@@ -139,11 +114,9 @@ impl Target {
             pontoon_identity::client::headers(&options.headers)?,
             transport,
         )?;
-        if options.price.is_some_and(|price| !price::is_valid(&price)) {
-            return Err("a price must not be negative".to_owned());
-        }
+        options.price.iter().try_for_each(price::check).map_err(|error| error.to_string())?;
         let profile = gateway.targets.add(Profile {
-            catalog: Catalog::new(&id, &options, &all.models),
+            catalog: Arc::new(Catalog::new(&id, &options, &all.models)),
             id: id.into(),
             model: if options.model.is_empty() { "*" } else { &options.model }.to_owned(),
             provider: provider::conventional_name(options.provider),
@@ -158,6 +131,7 @@ impl Target {
             login: logs_in.then(Login::default),
             secrets: secrets(&options),
             profile,
+            account,
             options,
             endpoint,
             gateway,
@@ -178,8 +152,7 @@ impl Target {
         let mut outcome = match self.outgoing(request, call, &entry.model) {
             Ok(mut outgoing) => {
                 let translated = outgoing.translated.take();
-                let mut report = Report::new(self.gateway.clone(), request, call, &self.profile);
-                report.price = entry.price;
+                let report = Report::new(self.gateway.clone(), request, call, &self.profile);
                 let mut outcome = self
                     .exchange(request, translated.as_ref().unwrap_or(call), outgoing, report)
                     .await;
@@ -210,7 +183,7 @@ impl Target {
         response
             .headers_mut()
             .insert(const { ::http::HeaderName::from_static("x-ai-target") }, self.name.clone());
-        response.extensions_mut().insert(Served::Target(entry.price));
+        response.extensions_mut().insert(Served::Target);
         outcome
     }
 
@@ -247,12 +220,14 @@ impl Target {
         if let Some(span) = &report.span {
             span.context().write(outgoing.request.headers_mut());
         }
+        let (mut batches, mut is_accepted) = (Vec::new(), false);
         let answered = before(&mut timer, async {
             if !outgoing.more.is_empty() {
-                return Box::pin(self.send_batches(request, outgoing)).await;
+                return Box::pin(self.send_batches(request, outgoing, &mut batches)).await;
             }
             let mut response = self.send(request, outgoing.request).await?;
-            let streams = response.status().is_success()
+            is_accepted = response.status().is_success();
+            let streams = is_accepted
                 && match format {
                     Format::Custom => !body::media_type(&response).contains("json"),
                     _ => call.streams && body::is_stream(&response),
@@ -260,7 +235,8 @@ impl Target {
             let whole = if streams { None } else { Some(body::of_response(&mut response).await?) };
             Ok((response, whole))
         });
-        let (mut response, whole) = match answered.await {
+        let answered = answered.await;
+        let (mut response, whole) = match answered {
             Ok((response, _)) if format == Format::Custom && response.status().is_success() => {
                 return Ok(Box::pin(metered(response, call, report)).await);
             }
@@ -270,13 +246,19 @@ impl Target {
                 return Box::pin(attempt.open(response, format, call)).await;
             }
             Err(failure) => {
-                report.fail(&failure);
+                if is_accepted || failure.code == "timeout" {
+                    report.abandon(&failure);
+                } else {
+                    report.fail(&failure);
+                }
+                bill_batches(report, &batches, format, call);
                 return Err(Setback::of(failure, call));
             }
         };
         if !response.status().is_success() {
             let (failure, setback) = self.refused(response, &whole, call.format);
             report.fail(&failure);
+            bill_batches(report, &batches, format, call);
             return Err(setback);
         }
         match Answer::convert(format, whole.clone(), call, clock::coarse_seconds()) {
@@ -285,37 +267,27 @@ impl Target {
                 response
                     .headers_mut()
                     .insert(CONTENT_TYPE, if call.streams { body::EVENTS } else { body::JSON });
-                report.finish(&progress, None);
-                let billed = refusal_cost(&progress);
-                if format == call.format {
-                    response.extensions_mut().insert(Measured(format, bytes, progress));
-                }
-                unless_refused(billed, response)
+                report.finish(&progress, Some(&bytes));
+                unless_refused(progress.stop, response)
             }
             Err(failure) => {
                 let progress = Answer::of_failed(format, &whole, call);
                 report.fail(&failure);
                 report.finish(&progress, None);
-                Err(self.failed(failure, &progress, call))
+                Err(Setback::of(self.discreet(failure), call))
             }
         }
     }
 
-    fn failed(&self, failure: Failure, progress: &Progress, call: &Call) -> Box<Setback> {
-        Box::new(Setback {
-            billed: progress.billed(),
-            ..*Setback::of(self.discreet(failure), call)
-        })
-    }
-
-    /// One after the other, since providers limit their rate. The first error ends it.
+    /// One after the other, since providers limit their rate. The first error ends it; `all` gets the responses before it.
     async fn send_batches(
         &self,
         request: &Origin<'_>,
         outgoing: Outgoing,
+        all: &mut Vec<Bytes>,
     ) -> Result<(Response, Option<Bytes>), Failure> {
         let (head, first) = outgoing.request.into_parts();
-        let (mut last, mut all) = (Response::default(), Vec::new());
+        let mut last = Response::default();
         for batch in [first].into_iter().chain(outgoing.more) {
             last = self.send(request, ::http::Request::from_parts(head.clone(), batch)).await?;
             let whole = body::of_response(&mut last).await?;
@@ -324,7 +296,7 @@ impl Target {
             }
             all.push(whole);
         }
-        Ok((last, Some(join_batches(&all)?)))
+        Ok((last, Some(join_batches(all)?)))
     }
 
     /// The response to a request that runs no model.
@@ -336,9 +308,14 @@ impl Target {
     ) -> Result<Response, Failure> {
         let mut timer = Timer::default();
         timer.set_after(self.timeout);
+        let creates_batch = passed::creates_batch(outgoing.method(), outgoing.uri().path());
         let fetched = before(&mut timer, async {
             let mut response = self.send(request, outgoing).await?;
             if response.status().is_success() {
+                if creates_batch {
+                    let call = Call::opaque(Bytes::new());
+                    Report::new(self.gateway.clone(), request, &call, &self.profile).finish_batch();
+                }
                 return Ok(response);
             }
             let whole = body::of_response(&mut response).await?;
@@ -366,9 +343,10 @@ impl Target {
             }
             let what = if error.nothing_sent() { "cannot be reached" } else { "did not respond" };
             let status = if error.status() == 504 { 504 } else { 502 };
+            let is_late = status == 504 && !error.nothing_sent();
             Failure::new(
                 status,
-                "provider_error",
+                if is_late { "timeout" } else { "provider_error" },
                 format!("the target `{}` {what}", self.options.name),
             )
         })?;
@@ -435,7 +413,7 @@ impl Target {
             response.headers_mut().extend(own.headers);
             body::replace(&mut response, |_| body);
         }
-        (failure, Box::new(Setback { cause: Some(cause), response, billed: None }))
+        (failure, Box::new(Setback { cause: Some(cause), response }))
     }
 }
 
@@ -457,16 +435,23 @@ fn secrets(options: &ai::Target) -> Vec<String> {
     secrets
 }
 
-/// What a response has used, if it is a refusal.
-fn refusal_cost(progress: &Progress) -> Option<Usage> {
-    (progress.stop == Some(Stop::Refusal)).then(|| progress.usage())
+/// A provider charges for the batches of embeddings that it has delivered before a failure.
+fn bill_batches(report: Report, delivered: &[Bytes], format: Format, call: &Call) {
+    if !delivered.is_empty()
+        && let Ok(joined) = join_batches(delivered)
+        && let Ok((_, mut progress)) = Answer::convert(format, joined, call, 0)
+    {
+        // The report keeps its error.
+        (progress.is_done, progress.stop) = (false, None);
+        report.finish(&progress, None);
+    }
 }
 
-fn unless_refused(billed: Option<Usage>, response: Response) -> Outcome {
-    match billed {
-        Some(_) => Err(Box::new(Setback { cause: Some(Cause::ContentFilter), response, billed })),
-        None => Ok(response),
+fn unless_refused(stop: Option<Stop>, response: Response) -> Outcome {
+    if stop == Some(Stop::Refusal) {
+        return Err(Box::new(Setback { cause: Some(Cause::ContentFilter), response }));
     }
+    Ok(response)
 }
 
 /// Follows a stream for its target.
@@ -485,12 +470,12 @@ impl Attempt {
         stream.set_idle(target.timeout);
         stream.open().await;
         if let Some(failure) = &stream.progress().failure {
-            return Err(target.failed(failure.clone(), stream.progress(), call));
+            return Err(Setback::of(target.discreet(failure.clone()), call));
         }
-        let billed = refusal_cost(stream.progress());
+        let stop = stream.progress().stop;
         stream.set_idle(target.idle_timeout);
         body::replace(&mut response, |_| Body::stream(stream));
-        unless_refused(billed, response)
+        unless_refused(stop, response)
     }
 }
 

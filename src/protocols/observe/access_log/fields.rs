@@ -15,12 +15,15 @@ use crate::options::AccessLogFields;
 pub(super) enum Field {
     AiCachedTokens,
     AiCost,
+    AiEstimatedCalls,
     AiInputTokens,
     AiKey,
     AiModel,
     AiOutputTokens,
+    AiProviderModel,
     AiTarget,
     AiTeam,
+    AiUnpricedCalls,
     Attempts,
     ClientAsn,
     ClientAddr,
@@ -111,15 +114,18 @@ impl Field {
 }
 
 /// Fields under their names, in order.
-pub(super) static FIELDS: [(Field, Name); 55] = [
+pub(super) static FIELDS: [(Field, Name); 58] = [
     (Field::AiCachedTokens, Name::new("AICachedTokens")),
     (Field::AiCost, Name::new("AICost")),
+    (Field::AiEstimatedCalls, Name::new("AIEstimatedCalls")),
     (Field::AiInputTokens, Name::new("AIInputTokens")),
     (Field::AiKey, Name::new("AIKey")),
     (Field::AiModel, Name::new("AIModel")),
     (Field::AiOutputTokens, Name::new("AIOutputTokens")),
+    (Field::AiProviderModel, Name::new("AIProviderModel")),
     (Field::AiTarget, Name::new("AITarget")),
     (Field::AiTeam, Name::new("AITeam")),
+    (Field::AiUnpricedCalls, Name::new("AIUnpricedCalls")),
     (Field::Attempts, Name::new("Attempts")),
     (Field::ClientAsn, Name::new("ClientASN")),
     (Field::ClientAddr, Name::new("ClientAddr")),

@@ -69,12 +69,15 @@ impl Line<'_> {
         let Some(ai) = self.summary.ai else { return };
         kept.number(Field::AiCachedTokens, ai.cached_tokens);
         kept.ratio(Field::AiCost, ai.cost);
+        kept.number(Field::AiEstimatedCalls, ai.estimated_calls);
         kept.number(Field::AiInputTokens, ai.input_tokens);
         kept.optional(Field::AiKey, ai.key.as_ref());
         kept.text(Field::AiModel, &ai.model);
         kept.number(Field::AiOutputTokens, ai.output_tokens);
+        kept.optional(Field::AiProviderModel, ai.provider_model.as_ref());
         kept.text(Field::AiTarget, &ai.target);
         kept.optional(Field::AiTeam, ai.team.as_ref());
+        kept.number(Field::AiUnpricedCalls, ai.unpriced_calls);
     }
 
     fn client(&self, kept: &mut Kept<'_, impl Members>) {

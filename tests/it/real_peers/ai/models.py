@@ -149,7 +149,7 @@ class Spend(Case):
             [("ann", 1.25), ("bob", 1.25)],
         )
         lines = self.command("ai", "usage", "--by", "model", "--csv").splitlines()
-        self.assertEqual(lines[1:], ['"\'=1+1",4,560000,0,58000,2.5,0'])
+        self.assertEqual(lines[1:], ['"\'=1+1",4,560000,0,58000,2.5,0,0'])
         self.assertEqual(self.api("GET", "ai/usage?from=yesterday").status, 400)
 
 

@@ -17,7 +17,8 @@ class Telemetry(Case):
 
     def test_calls_are_counted_once_by_model_key_and_target(self):
         good, key = Provider(), self.command("ai", "key", "create", "search", "--rate", "900/1000h")
-        targets = Provider(status=404).target(), good.target("anthropic", price={"input": 1000, "output": 2000})
+        # With weights the second target is no fallback, so its response is cached.
+        targets = Provider(status=404).target(weight=10**9), good.target("anthropic", weight=1, price={"input": 1000, "output": 2000})
         self.serve(ai(*targets), {"api-key": {}}, {"chat-completion": {}}, {"semantic-cache": {}})
         for peer, streams in [(0, True), (1, False), (2, False)]:
             self.assertEqual(self.ask(said("private", stream=streams), key=key, peer=peer).status, 200)

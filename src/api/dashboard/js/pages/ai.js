@@ -9,20 +9,23 @@ export const title = () => 'AI gateway';
 // Without a quorum the stored totals cannot be read, and the rest is still shown.
 const stored = by => get(`ai/usage?by=${by}`).then(({rows}) => Object.fromEntries(rows.map(row => [row[by], row])), () => ({}));
 export const load = async () => {
-  const [now, teams, keys, models] = await Promise.all([get('ai'), stored('team'), stored('key'), stored('model')]);
-  return {...now, spend: {teams, keys, models}};
+  const [now, teams, keys, models, ran] = await Promise.all([get('ai'), stored('team'), stored('key'), stored('model'), stored('providerModel')]);
+  return {...now, spend: {teams, keys, models, ran}};
 };
 
 const ROWS_MAX = 100;
 const money = value => value.toLocaleString('en', value > 0 && value < 1 ? {maximumSignificantDigits: 2} : {minimumFractionDigits: 2, maximumFractionDigits: 2});
+const cost = row => row.unpricedRequests && !row.cost ? 'no price'
+  : `${row.estimatedRequests ? '≈ ' : ''}${money(row.cost ?? 0)}${row.unpricedRequests ? ' + unpriced' : ''}`;
 const count = name => row => number(row[name] ?? 0);
 const tokens = row => (row.inputTokens ?? 0) + (row.outputTokens ?? 0);
 const firstToken = row => row.streams ? `${number(1000 * row.firstTokenSeconds / row.streams)} ms` : '–';
 const hits = row => count('cacheHits')(row) + (row.shadowHits ? ` (${number(row.shadowHits)} in shadow)` : '');
-const OF_CALLS = [['Cost', row => money(row.cost ?? 0)], ['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
+const OF_CALLS = [['Cost', cost], ['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
   ['First token', firstToken]];
 const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Rejected', count('refused')]];
-const OF_SPEND = [...OF_CALLS.filter(([name]) => !['Errors', 'First token'].includes(name)), ['Calls without a price', count('unpricedRequests')]];
+const OF_SPEND = [...OF_CALLS.filter(([name]) => !['Errors', 'First token'].includes(name)), ['Calls without a price', count('unpricedRequests')],
+  ['Estimated calls', count('estimatedRequests')]];
 
 const part = (heading, length, content) => length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, length)), content)] : [];
 const byTokens = ([, one], [, other]) => tokens(other) - tokens(one);
@@ -50,7 +53,7 @@ export const view = ({usage, targets, budgets, spend}) => {
   const sum = {};
   for (const row of Object.values(usage.models ?? {})) for (const [name, value] of Object.entries(row)) sum[name] = (sum[name] ?? 0) + value;
   return [h('h1', {}, title()),
-    h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), sum.streams ? 'mean' : ''),
+    h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', cost(sum), ''), figure('First token', firstToken(sum), sum.streams ? 'mean' : ''),
       figure('Errors', count('errors')(sum), `of ${plural(sum.requests ?? 0, 'call')}`)),
     h('p', {class: 'hint'}, 'All reachable peers, since each started. Each attempt at a target is a call.'),
     ...list('Failing targets', Object.entries(targets).filter(([, target]) => target.restsSeconds).map(rest)),
@@ -61,5 +64,6 @@ export const view = ({usage, targets, budgets, spend}) => {
     ...table('Spend by day', 'Day (UTC)', usage.days, OF_SPEND, newestFirst),
     ...table('Spend of 31 days by team', 'Team', spend.teams, OF_SPEND),
     ...table('Spend of 31 days by key', 'Key', spend.keys, OF_SPEND),
-    ...table('Spend of 31 days by model', 'Model', spend.models, OF_SPEND)];
+    ...table('Spend of 31 days by model', 'Model', spend.models, OF_SPEND),
+    ...table('Spend of 31 days by the model that ran', 'Model', spend.ran, OF_SPEND)];
 };
