@@ -29,12 +29,13 @@ class Requirements:
 
 # The tests of later stages, by the beginning of their names. All others need only the binary and mocks.
 WITH_PROGRAMS = {
+    "ai::client_keys::Cluster::": Requirements(),
     "ai::client_keys::Lists::the_sdks_": Requirements(),
     "ai::clouds::": Requirements(libraries=("frameworks",)),
     "ai::cache_checks::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "ai::frameworks::": Requirements(libraries=("frameworks",)),
     "ai::objects::Alone::": Requirements(),  # each imports two SDKs, which takes seconds
-    "ai::objects::Cluster::ids_and_lists": Requirements(),
+    "ai::objects::Cluster::": Requirements(),
     "ai::objects::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "ai::real_model::": Requirements("PONTOON_TEST_MODEL"),
     "ai::telemetry::": Requirements(),  # promtool
