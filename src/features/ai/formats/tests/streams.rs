@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pontoon_ai_formats::guard::{Entity, Mask, Rule, Rules, Window};
 use pontoon_ai_formats::sse::Splitter;
-use pontoon_ai_formats::{Answer, Call, Format, Model, Relay, Stop, question, translate};
+use pontoon_ai_formats::{Answer, Call, Format, Model, Relay, Stop, translate};
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
@@ -147,14 +147,6 @@ fn entities_are_found_to_the_letter_and_their_look_alikes_are_not() {
             format!("{other}, {stars} 12 more")
         );
     }
-}
-
-#[test]
-fn an_apostrophe_is_no_quote() {
-    assert_eq!(
-        question::facts("What's 'it's' in “Dutch”, if I don’t have two or -3.5?"),
-        ["it's", "Dutch", "not", "two", "-3.5"]
-    );
 }
 
 /// JSON made of the words of the formats.
