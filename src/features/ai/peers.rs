@@ -55,11 +55,11 @@ pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica
         replica.clone(),
         tasks.stop_token().cancelled_owned(),
     ));
+    cache::start(gateway, replica.cluster(), tasks);
+    gateway.objects.replica.get_or_init(|| replica.clone());
     let Some(cluster) = replica.cluster() else { return };
-    gateway.cache.cluster.get_or_init(|| cluster.clone());
-    cache::TOPIC.serve_with(cluster, gateway, |gateway, _, question| {
-        gateway.cache.shard.lock().answer(question)
-    });
+    let shared = gateway.clone();
+    tasks.spawn_until_stopped(async move { shared.objects.keep_secret().await });
     SUMMARY.serve_with(cluster, gateway, |gateway, _, ()| gateway.statistics.summary());
     RESTS.serve_with(cluster, gateway, |gateway, _, rests| {
         for (id, time) in rests {

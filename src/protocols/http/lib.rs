@@ -157,6 +157,11 @@ pub trait Handler: Send + Sync {
         Needs::NONE
     }
 
+    /// Whether it applies an API key's restrictions to files and batches. False for a service that also leads to others.
+    fn checks_ai_objects(&self) -> bool {
+        false
+    }
+
     /// Present if it has credentials of its own. A service that also leads to others has none.
     fn authenticator(&self) -> Option<&dyn identity::Authenticator> {
         None

@@ -122,6 +122,14 @@ impl<'a> Next<'a> {
             }
     }
 
+    /// See [`Handler::checks_ai_objects`].
+    pub fn checks_ai_objects(&self) -> bool {
+        match self.last {
+            Last::Handler(handler) => handler.checks_ai_objects(),
+            Last::Outer(next) => next.checks_ai_objects(),
+        }
+    }
+
     /// The identity that the route's service finds in `headers`, if it has [credentials of its own](Handler::authenticator).
     pub async fn service_identity(
         mut self,

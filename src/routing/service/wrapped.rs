@@ -15,6 +15,10 @@ pub struct Endpoint(pub SharedHandler);
 
 #[async_trait]
 impl Handler for Endpoint {
+    fn checks_ai_objects(&self) -> bool {
+        self.0.checks_ai_objects()
+    }
+
     fn authenticator(&self) -> Option<&dyn Authenticator> {
         self.0.authenticator()
     }
@@ -50,6 +54,10 @@ pub struct Wrapped<H> {
 impl<H: Handler> Handler for Wrapped<H> {
     fn needs(&self) -> Needs {
         self.handler.needs()
+    }
+
+    fn checks_ai_objects(&self) -> bool {
+        self.service.checks_ai_objects()
     }
 
     fn has_guard(&self) -> bool {

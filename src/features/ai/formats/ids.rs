@@ -1,7 +1,7 @@
 //! The ids that the gateway makes or marks, so that a later request can be tied to an earlier response.
 //!
 //! An account's mark follows the prefix of an id (`resp_MARKabc`), or begins encrypted reasoning. Any peer then finds the account
-//! without shared state.
+//! without shared state. Marks name no owner, so they are issued only where ids are not sealed, as during a rolling upgrade.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -59,6 +59,10 @@ pub fn last_account(json: &[u8]) -> Option<&str> {
 /// The account that an id or a path is marked with.
 pub fn account_of(text: &str) -> Option<&str> {
     text.get(MARKS.find(text.as_bytes())?.range())
+}
+
+pub fn without_account(id: &str) -> String {
+    account_of(id).map_or_else(|| id.to_owned(), |mark| id.replacen(mark, "", 1))
 }
 
 pub(crate) fn translated(nonce: u128) -> String {

@@ -1,19 +1,15 @@
-//! Requests that providers get untranslated: images, audio, rerank, files and batches.
+//! Requests that providers get untranslated: images, audio and rerank.
 
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Method};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::{Call, Failure, Format, Model, ids};
-use pontoon_http::{Request, Response};
 use pontoon_service::ai::Provider;
 
-use super::Ai;
-use super::outgoing::{default_version, pass_versions};
 use super::target::Target;
-use crate::body;
 use crate::form::{self, Form};
-use crate::passed::{self, Restricted};
+use crate::passed;
 use crate::telemetry::Origin;
 
 impl Target {
@@ -50,79 +46,12 @@ impl Target {
         Ok(request)
     }
 
-    /// Whose endpoints the provider has, in the terms of [`body::dialect`].
-    fn dialect(&self) -> Option<Format> {
+    /// Whose endpoints the provider has, in the terms of [`crate::body::dialect`].
+    pub(super) fn dialect(&self) -> Option<Format> {
         match self.options.provider {
             Provider::Gemini | Provider::Vertex | Provider::Bedrock => None,
             Provider::Anthropic => Some(Format::Messages),
             _ => Some(Format::Custom),
         }
-    }
-}
-
-impl Ai {
-    /// Asks the targets in their order, until one knows the endpoint and the object.
-    pub(super) async fn pass_to_account(
-        &self,
-        request: &mut Request,
-        below: &str,
-    ) -> Result<Response, Failure> {
-        self.check_account_access(request, below)?;
-        let bytes = body::of_request(request, &body::AI_BYTES_MAX).await?;
-        let dialect =
-            if below.starts_with("/messages") { Format::Messages } else { body::dialect(request) };
-        let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-        let mut result = Err(Failure::new(
-            404,
-            "not_found",
-            "files and batches need a target without `model`, at a provider that has them",
-        ));
-        // A batch may name any model, so a target must not get one if it offers only some.
-        let accounts = self.targets.iter().filter(|target| {
-            target.profile.model == "*"
-                && target.options.provider_model.is_empty()
-                && target.dialect() == Some(dialect)
-        });
-        let origin = Origin::of(request);
-        for target in accounts {
-            let mut outgoing = target.endpoint.other(
-                request.method().clone(),
-                &[below, &query].concat(),
-                bytes.clone(),
-            )?;
-            let headers = outgoing.headers_mut();
-            if let Some(media_type) = origin.headers.get(CONTENT_TYPE) {
-                headers.insert(CONTENT_TYPE, media_type.clone());
-            }
-            pass_versions(origin.headers, headers);
-            if dialect == Format::Messages {
-                default_version(headers);
-            }
-            let response = target.fetch(&origin, outgoing, dialect).await?;
-            if response.status() != 404 {
-                return Ok(response);
-            }
-            result = Ok(response);
-        }
-        result
-    }
-
-    fn check_account_access(&self, request: &Request, below: &str) -> Result<(), Failure> {
-        if !passed::is_collection(below) {
-            return Ok(());
-        }
-        if request.method() == Method::GET && !self.allows_listing {
-            let message =
-                "the list has the objects of all keys; the service's `allowListing` permits it";
-            return Err(Failure::new(403, "listing_not_allowed", message));
-        }
-        if request.method() == Method::POST
-            && below != "/files"
-            && request.extensions().get::<Restricted>().is_some()
-        {
-            let message = "a budget or a list of models applies, and neither can be enforced for a batch; use a key without them";
-            return Err(Failure::new(403, "batch_not_allowed", message));
-        }
-        Ok(())
     }
 }

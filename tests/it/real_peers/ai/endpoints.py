@@ -84,17 +84,28 @@ class PassThrough(Case):
         without, provider = Provider(status=404), replying({"id": "file-1", "data": []})
         self.serve(ai(without.target(), provider.target("openai")))
         client = self.openai()
-        self.assertEqual(client.files.create(file=("in.jsonl", AUDIO), purpose="batch").id, "file-1")
+        file = client.files.create(file=("in.jsonl", AUDIO), purpose="batch").id
         self.assertIn(("file", "in.jsonl", AUDIO), fields(provider.last))
         client.batches.create(input_file_id="file-1", endpoint="/v1/embeddings", completion_window="24h")
         client.batches.cancel("batch_1")
         client.files.content("file-2")
-        client.files.delete("file-1")
+        self.assertEqual(client.files.delete(file).id, file)
         paths = ["/v1/batches", "/v1/batches/batch_1/cancel", "/v1/files/file-2/content", "/v1/files/file-1"]
         self.assertEqual([seen.path for seen in provider.requests[1:]], paths)
         self.assertRaises(openai.PermissionDeniedError, client.files.list)
         self.serve(ai(provider.target("openai"), allowListing=True))
-        self.assertEqual((client.files.list(limit=3).data, provider.last.path), ([], "/v1/files?limit=3"))
+        self.assertEqual(client.files.list(purpose="batch").data, [])
+        self.assertEqual(provider.last.path, "/v1/files?purpose=batch&limit=10000")
+
+    def test_a_stored_response_belongs_to_its_key(self):
+        provider = replying({"id": "resp_raw", "status": "completed", "output": []})
+        self.serve(ai(provider.target("openai"), strictIds=True), {"api-key": {}})
+        owner, other = (self.command("ai", "key", "create", name) for name in ("owner", "other"))
+        body = {"model": "m", "input": "Hi"}
+        sealed = self.ask(body, "/v1/responses", key=owner).json["id"]
+        for key, named, status in ((owner, sealed, 200), (other, sealed, 404), (other, "resp_raw", 403)):
+            self.assertEqual(self.ask({**body, "previous_response_id": named}, "/v1/responses", key=key).status, status)
+        self.assertEqual([seen.body.get("previous_response_id") for seen in provider.requests], [None, "resp_raw"])
 
     def test_a_batch_evades_no_budget_and_no_list_of_models(self):
         provider, batch = replying({"id": "batch_1"}), {"input_file_id": "file-1", "model": "m"}
@@ -150,12 +161,12 @@ class Files(Case):
     def test_vertex_embeds_in_batches(self):
         one = {"embeddings": {"values": [0.5], "statistics": {"token_count": 3, "truncated": False}}}
         provider = Provider(reply=lambda seen: ({}, {"predictions": [one for _ in seen.body["instances"]]}))
-        target = provider.target("vertex", project="shop", token="given", providerModel="gemini-embedding-001")
+        target = provider.target("vertex", project="shop", token="given", providerModel="text-embedding-005")
         with self.from_file(ai(target)):
             response = self.openai().embeddings.create(model="m", input=["text"] * 101, dimensions=1)
         self.assertEqual((len(response.data), response.data[100].embedding), (101, [0.5]))
         self.assertEqual(response.usage.prompt_tokens, 303)
-        path = "/v1/projects/shop/locations/global/publishers/google/models/gemini-embedding-001:predict"
+        path = "/v1/projects/shop/locations/global/publishers/google/models/text-embedding-005:predict"
         body = {"instances": [{"content": "text"}], "parameters": {"outputDimensionality": 1}}
         self.assertEqual((provider.last.path, provider.last.body), (path, body))
 
