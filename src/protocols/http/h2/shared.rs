@@ -16,7 +16,7 @@ use super::upload;
 use crate::date;
 
 /// With more unread bytes of uploads than this, the window of each stream shrinks to [`DEFAULT_WINDOW`]; at half of it, it grows again.
-const UNREAD_MAX: u32 = 4 * upload::WINDOW_BYTES;
+const UNREAD_MAX: u32 = 2 * upload::WINDOW_BYTES;
 /// The connection's window holds a small one for so many streams, at most.
 const SMALL_WINDOWS_MAX: u32 = 1000;
 /// The initial window size, before any SETTINGS frame (RFC 9113, 6.9.2).
@@ -54,14 +54,14 @@ impl Shared {
 
     /// Returns `bytes` to the connection's receive window.
     pub(super) fn release_capacity(&mut self, bytes: usize) {
-        if let Some(room) = self.receive_window.release_capacity(bytes, upload::WINDOW_BYTES / 2) {
+        if let Some(room) = self.receive_window.release_capacity(bytes, upload::WINDOW_BYTES / 4) {
             self.output.put_window(0, room);
         }
     }
 
     /// A stream's window is updated by at least so much.
     pub(super) fn upload_step(&self) -> u32 {
-        self.upload_window / 4
+        self.upload_window / 8
     }
 
     /// The initial window that the client has to be told, if it changes.

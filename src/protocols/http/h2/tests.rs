@@ -327,7 +327,7 @@ async fn a_body_that_nobody_reads_does_not_stop_others() {
     let (held, mut send) =
         fixture.client.send_request(request(Method::POST, "/hold"), false).unwrap();
     // All that its window takes.
-    upload(&mut send, 1024 * 1024).await.unwrap();
+    upload(&mut send, 2 * 1024 * 1024).await.unwrap();
     let (echoed, mut send) =
         fixture.client.send_request(request(Method::POST, "/echo"), false).unwrap();
     let sending = tokio::task::spawn(async move { upload(&mut send, 3_000_000).await });

@@ -20,10 +20,10 @@ use super::shared::Shared;
 use crate::interim::Interim;
 use crate::{BodyError, ReadTimeout};
 
-/// Bytes of a request's body that a client may send ahead.
-pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;
+/// Bytes of a request's body that a client may send ahead: enough for about 150 Mbit/s at a round-trip time of 100 ms.
+pub(super) const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Consumed bytes that justify a `WINDOW_UPDATE`.
-const WINDOW_UPDATE_MIN: usize = WINDOW_BYTES as usize / 4;
+const WINDOW_UPDATE_MIN: usize = WINDOW_BYTES as usize / 8;
 /// Smaller pieces are copied together: each would hold the memory of all that was read with it.
 const COPIED_MAX: usize = 4096;
 /// Of a body that nobody reads, no more is taken.

@@ -57,10 +57,11 @@ const STREAMS_MAX: u32 = 100;
 const UNI_STREAMS_MAX: u32 = 16;
 /// Of unknown kind, over a connection's life.
 const UNKNOWN_STREAMS_MAX: u32 = 100;
-/// Bytes of a request's body that a client may send ahead.
-const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Bytes of a request's body that a client may send ahead. Much more would be unsafe: quinn closes a connection when a
+/// stream has over 1,024 gaps, and a client that overshoots in slow start loses every other packet.
+const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Bytes that a client may send ahead in all. When stalled uploads use them up, not even the headers of other requests arrive.
-const RECEIVE_WINDOW_BYTES: u32 = 24 * STREAM_WINDOW_BYTES;
+const RECEIVE_WINDOW_BYTES: u32 = 12 * STREAM_WINDOW_BYTES;
 /// Bytes of responses that the client has not acknowledged, for all streams.
 const SEND_WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Of heads that have come in part, at least: for all requests of a connection. At most it is one of the longest.

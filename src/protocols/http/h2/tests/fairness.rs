@@ -76,11 +76,12 @@ async fn responses_that_are_not_read_keep_their_streams() {
 #[tokio::test]
 async fn many_stalled_uploads_do_not_stop_another() {
     let mut fixture = fixture(settings()).await;
+    let window = Bytes::from(vec![b'u'; 2 << 20]);
     let mut stalled = Vec::new();
     for _ in 0..100 {
         let (held, mut send) =
             fixture.client.send_request(request(Method::POST, "/hold"), false).unwrap();
-        send.send_data(vec![b'u'; 1 << 20].into(), false).unwrap();
+        send.send_data(window.clone(), false).unwrap();
         stalled.push((held, send));
         fixture.client = fixture.client.ready().await.unwrap();
     }
