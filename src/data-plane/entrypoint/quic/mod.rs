@@ -4,6 +4,7 @@
 //! accepted it ([`steer`]). 0-RTT is disabled, because early data can be replayed.
 
 mod bind;
+mod congestion;
 pub mod fuzzing;
 mod ids;
 mod listener;
@@ -73,8 +74,10 @@ impl Shared {
         // After a crash, all clients need a reset at once. It amplifies nothing, being smaller than the packet that causes it.
         endpoint.min_reset_interval(Duration::ZERO);
         endpoint.supported_versions(vec![VERSION]);
+        let mut transport = h3::transport();
+        transport.congestion_controller_factory(Arc::new(congestion::Factory::default()));
         let mut base = ServerConfig::with_crypto(sockets.common.crypto());
-        base.transport_config(Arc::new(h3::transport()))
+        base.transport_config(Arc::new(transport))
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BYTES_EACH)
             .incoming_buffer_size_total(INCOMING_BYTES_MAX);
