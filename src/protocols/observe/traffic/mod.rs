@@ -262,11 +262,13 @@ impl Hours {
             }
             let (kind, name) = named;
             let Some(names) = self.names.get_mut(*kind as usize) else { continue };
-            if names.len() >= HOURS_MAX && !names.contains_key(name) {
-                continue;
+            if let Some(hour) = names.get_mut(name) {
+                hour.add(self.now, passed.count, &passed.durations);
+            } else if names.len() < HOURS_MAX {
+                let mut hour = Box::new(Hour::new(self.now));
+                hour.add(self.now, passed.count, &passed.durations);
+                names.insert(name.clone(), hour);
             }
-            let hour = names.entry(name.clone()).or_insert_with(|| Box::new(Hour::new(self.now)));
-            hour.add(self.now, passed.count, &passed.durations);
         }
     }
 }
