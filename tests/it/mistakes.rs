@@ -92,20 +92,14 @@ async fn files_in_utf_16_are_read() {
     assert_eq!((ask("YW5uOnRlc3Q=").await, ask("YW5uOng=").await), (200, 401));
 }
 
-/// It came up to 20 ms after the answer, and in any order.
 #[tokio::test]
-async fn a_line_of_the_access_log_is_there_with_the_answer() {
+async fn the_access_log_has_the_order_of_the_responses() {
     let (_backend, address) = echo("app", "http").await;
     let startup = format!("{STARTUP}accessLog: {{filePath: access.log}}\n");
     let running = Running::start(&startup, &[("app.yml", &guarded(&address, "users", ""))]).await;
-    let mut late = 0;
     for number in 0..50 {
         assert_eq!(status(&running, &format!("/line/{number}")).await, 200);
-        let text = fs::read_to_string(running.path("access.log")).unwrap();
-        late += usize::from(!text.contains(&format!("/line/{number} ")));
     }
-    // One that waits in vain, on a busy machine, lets those of the next second go.
-    assert!(late < 25, "{late} of 50 lines were not there");
     let numbers = eventually("all lines", || async {
         let text = fs::read_to_string(running.path("access.log")).ok()?;
         let lines = text.lines().filter_map(|line| line.split_once("/line/"));

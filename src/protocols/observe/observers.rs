@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -53,6 +54,8 @@ pub struct Observers {
     traffic: Arc<Traffic>,
     /// Lines that earlier access logs have dropped.
     dropped_before: AtomicU64,
+    /// Includes those of replaced access logs, which may still be writing at shutdown.
+    log_threads: Mutex<Vec<JoinHandle<()>>>,
     pushing: Mutex<Option<DropGuard>>,
     summing_traffic: Mutex<Option<DropGuard>>,
 }
@@ -141,6 +144,7 @@ impl Observers {
             exposition: Arc::new(exposition.map_err(Error::Registry)?),
             traffic: Arc::default(),
             dropped_before: AtomicU64::new(0),
+            log_threads: Mutex::default(),
             pushing: Mutex::default(),
             summing_traffic: Mutex::default(),
         })
@@ -187,6 +191,11 @@ impl Observers {
         }
         if let Some(records) = records {
             tasks.spawn(records.run(tasks.stop_token()));
+        }
+        if let Some(thread) = active.access_log.as_ref().and_then(|log| log.take_thread()) {
+            let mut threads = self.log_threads.lock();
+            threads.retain(|thread| !thread.is_finished());
+            threads.push(thread);
         }
         let active = Arc::new(active);
         let old = self.active.swap(active.clone());
@@ -265,6 +274,7 @@ impl Observers {
         if let Some(access_log) = &self.active.load().access_log {
             access_log.end();
         }
+        crate::access_log::join(self.log_threads.lock().drain(..));
     }
 }
 

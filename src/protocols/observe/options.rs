@@ -55,9 +55,7 @@ pub struct AccessLog {
     pub filters: Option<AccessLogFilters>,
     /// Fields to keep, drop or redact.
     pub fields: Option<AccessLogFields>,
-    /// If above 0, lines are batched for up to 20 ms, and requests do not wait for them. With 0, a
-    /// request waits up to 10 ms for its line, so that it is written before the client has the
-    /// response; above about 2,500 requests per second and for one more second, lines are batched anyway. Default: 0.
+    /// With any value, lines are buffered for up to 50 ms, and no request waits for them. Default: 0.
     pub(crate) buffering_size: i64,
     /// Also logs requests to internal routers. Default: false.
     pub(crate) add_internals: bool,

@@ -2,12 +2,10 @@
 //!
 //! Traefik v3: observability, access logs. Lines are formatted on the request's core and written by a thread.
 //!
-//! Differs: above about 2,500 requests per second and for one more second, lines are batched for up to 20 ms, as they always
-//! are with any `bufferingSize`. If the disk is too slow, lines are dropped and counted, so that no request waits.
+//! Differs: no request waits for its line, which follows within 50 ms. If the disk is too slow, lines are dropped and counted.
 
 mod fields;
 mod line;
-mod load;
 mod members;
 mod structured;
 mod subject;
@@ -20,10 +18,12 @@ mod writer;
 pub use subject::subject_and_issuer;
 
 pub(super) use times::{local_offset, put_rfc3339};
+pub(super) use writer::join;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::thread::JoinHandle;
 
 use pontoon_base::clock;
 use pontoon_base::sequence::Sequence;
@@ -70,10 +70,7 @@ impl AccessLog {
         });
         let (queue, sent) = sent.unzip();
         let writer = if queue.is_none() || options.dual_output {
-            Some(
-                Writer::start(output(options)?, options.buffering_size > 0)
-                    .map_err(Error::Thread)?,
-            )
+            Some(Writer::start(output(options)?).map_err(Error::Thread)?)
         } else {
             None
         };
@@ -133,6 +130,10 @@ impl AccessLog {
         if let Some(writer) = &self.writer {
             writer.end();
         }
+    }
+
+    pub(super) fn take_thread(&self) -> Option<JoinHandle<()>> {
+        self.writer.as_ref()?.take_thread()
     }
 
     /// Counts lines that were dropped because the disk was too slow.

@@ -295,6 +295,7 @@ fn lines_reach_the_file_and_follow_its_name() {
         Sample::default().summary(|summary| log.finished(summary));
     }
     log.end();
+    super::join(log.take_thread());
     assert_eq!(std::fs::read_to_string(moved).unwrap().lines().count(), 1);
     assert_eq!(std::fs::read_to_string(path).unwrap().lines().count(), 1000);
     assert_eq!(log.dropped().unwrap().load(Ordering::Relaxed), 0);

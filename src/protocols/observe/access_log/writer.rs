@@ -1,23 +1,22 @@
 //! Writes lines to their file on a thread of its own.
 //!
-//! While traffic is light, each line is written at once, and its request waits for that, but not long: whoever has the answer
-//! finds the line in the file. Under load the lines of each core are batched, and written in the order of their times.
+//! A request only appends to its core's buffer. The first line after a pause wakes the thread, which then collects the buffers at
+//! intervals until it finds them empty. So steady traffic causes no wake-up for each request.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use pontoon_base::cores::{self, PerCore};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::load::Load;
 use crate::file::LineFile;
 
 /// Messages that may wait.
@@ -30,12 +29,8 @@ const HAND_OVER_BYTES: usize = 256 << 10;
 const ROOM_BYTES: usize = HAND_OVER_BYTES + (4 << 10);
 /// Beyond this a core drops lines.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Lines that are batched wait so long at most.
-const DELAY: Duration = Duration::from_millis(20);
-/// A request waits so long for its line at most.
-const PATIENCE: Duration = Duration::from_millis(10);
-/// After one has waited in vain, none does for so long: a slow disk must not slow requests down.
-const NO_PATIENCE: Duration = Duration::from_secs(1);
+/// Leaves time for the write within the documented delay of 50 ms.
+const INTERVAL: Duration = Duration::from_millis(40);
 /// Longest wait for the last lines.
 const LAST_LINES_MAX: Duration = Duration::from_secs(5);
 
@@ -43,7 +38,6 @@ enum Message {
     /// Some buffer has lines.
     Wake,
     Reopen,
-    End,
 }
 
 /// Where lines go.
@@ -61,43 +55,15 @@ pub(super) struct Writer {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What cores and the thread know of each other.
+/// State of both the cores and the thread.
+#[derive(Default)]
 struct Shared {
-    /// The thread looks at all buffers soon: it need not be woken for another line.
-    looks: AtomicBool,
-    /// Lines are batched: no request waits.
-    batches: AtomicBool,
+    /// The thread will collect all buffers soon, so another line need not wake it.
+    is_scheduled: AtomicBool,
+    is_ending: AtomicBool,
     /// Buffers that cores have filled.
     full: Mutex<Vec<Buffer>>,
-    /// Requests that wait for their lines, and full buffers.
-    waiting: AtomicUsize,
-    /// Times that the thread has begun to look at all buffers.
-    begun: AtomicU64,
-    /// How many of these it has written.
-    written: Mutex<Written>,
-    progress: Condvar,
     dropped: Arc<AtomicU64>,
-}
-
-#[derive(Default)]
-struct Written {
-    looks: u64,
-    /// Nobody waits before that.
-    impatient_until: Option<Instant>,
-}
-
-impl Shared {
-    /// Waits until the thread has written what it found when it began to look for the time `wanted`, but not long. Blocks the
-    /// core, which has little else to do then.
-    fn wait(&self, wanted: u64) {
-        let mut written = self.written.lock();
-        if written.impatient_until.is_some_and(|until| Instant::now() < until) {
-            return;
-        }
-        let is_due = |written: &mut Written| written.looks < wanted;
-        let result = self.progress.wait_while_for(&mut written, is_due, PATIENCE);
-        written.impatient_until = result.timed_out().then(|| Instant::now() + NO_PATIENCE);
-    }
 }
 
 /// Lines of a core, one after the other.
@@ -137,29 +103,17 @@ impl Spares {
 }
 
 impl Writer {
-    /// With `batches`, no request ever waits for its line.
-    pub(super) fn start(output: Output, batches: bool) -> io::Result<Self> {
+    pub(super) fn start(output: Output) -> io::Result<Self> {
         let buffers = Arc::new(PerCore::new(Buffer::default));
         let (queue, messages) = sync_channel(QUEUE_MAX);
         let spares = Arc::new(Spares::default());
-        let shared = Arc::new(Shared {
-            looks: AtomicBool::new(false),
-            batches: AtomicBool::new(batches),
-            full: Mutex::default(),
-            waiting: AtomicUsize::new(0),
-            begun: AtomicU64::new(0),
-            written: Mutex::default(),
-            progress: Condvar::new(),
-            dropped: Arc::default(),
-        });
+        let shared = Arc::new(Shared::default());
         let writing = Writing {
             output,
             buffers: buffers.clone(),
             spares: spares.clone(),
             shared: shared.clone(),
-            always_batches: batches,
-            load: Load::new(Instant::now()),
-            told: 0,
+            reported: 0,
             room: Vec::new(),
         };
         let thread = thread::Builder::new()
@@ -168,8 +122,7 @@ impl Writer {
         Ok(Self { buffers, spares, queue, shared, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Adds a line of `time`, since the epoch, to the core's buffer. Waits for a moment while there is little to write; where
-    /// the thread is too slow, the line is dropped and counted.
+    /// Adds a line of `time`, since the epoch, to the core's buffer. If the output is too slow, the line is dropped and counted.
     pub(super) fn add(&self, time: Duration, write: impl FnOnce(&mut Vec<u8>)) {
         let mut buffer = self.buffers.local();
         if buffer.bytes.len() >= BUFFER_BYTES_MAX {
@@ -184,20 +137,11 @@ impl Writer {
             let mut full = self.shared.full.lock();
             if full.len() < FULL_MAX {
                 full.push(std::mem::replace(&mut *buffer, self.spares.take()));
-                self.shared.waiting.fetch_add(1, Ordering::SeqCst);
                 drop(self.queue.try_send(Message::Wake));
             }
-        } else if !self.shared.batches.load(Ordering::SeqCst) {
+        } else if buffer.lines.len() == 1 && !self.shared.is_scheduled.swap(true, Ordering::SeqCst)
+        {
             drop(buffer);
-            // The thread has to begin anew to find this line for sure.
-            let wanted = self.shared.begun.load(Ordering::SeqCst) + 1;
-            self.shared.waiting.fetch_add(1, Ordering::SeqCst);
-            // A full queue means that the thread is awake, and it looks at all buffers before it sleeps.
-            drop(self.queue.try_send(Message::Wake));
-            self.shared.wait(wanted);
-            self.shared.waiting.fetch_sub(1, Ordering::SeqCst);
-        } else if buffer.lines.len() == 1 && !self.shared.looks.swap(true, Ordering::SeqCst) {
-            // The buffer is locked: either the thread finds this line in it, or it has said before that it sleeps.
             drop(self.queue.try_send(Message::Wake));
         }
     }
@@ -212,22 +156,28 @@ impl Writer {
         self.shared.dropped.clone()
     }
 
-    /// Writes all lines and ends the thread. Blocks, but not for ever where nobody takes the lines.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the program ends; no runtime waits for this thread"
-    )]
+    /// Makes the thread write all lines and end.
     pub(super) fn end(&self) {
-        let thread = self.thread.lock().take();
-        let Some(thread) = thread else { return };
-        let latest = Instant::now() + LAST_LINES_MAX;
-        let mut told = false;
+        self.shared.is_ending.store(true, Ordering::SeqCst);
+        drop(self.queue.try_send(Message::Wake));
+    }
+
+    /// The thread, for [`join`]. It also ends when the writer is dropped.
+    pub(super) fn take_thread(&self) -> Option<JoinHandle<()>> {
+        self.thread.lock().take()
+    }
+}
+
+/// Blocks until these threads have written their last lines, or for [`LAST_LINES_MAX`].
+#[expect(clippy::disallowed_methods, reason = "the program ends; no runtime waits for this thread")]
+pub(crate) fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
+    let deadline = Instant::now() + LAST_LINES_MAX;
+    for thread in threads {
         while !thread.is_finished() {
-            if Instant::now() >= latest {
+            if Instant::now() >= deadline {
                 warn!("the last lines of the access log cannot be written");
                 return;
             }
-            told = told || self.queue.try_send(Message::End).is_ok();
             thread::sleep(Duration::from_millis(1));
         }
         if thread.join().is_err() {
@@ -242,10 +192,8 @@ struct Writing {
     buffers: Arc<PerCore<Buffer>>,
     spares: Arc<Spares>,
     shared: Arc<Shared>,
-    always_batches: bool,
-    load: Load,
     /// Dropped lines that were reported.
-    told: u64,
+    reported: u64,
     /// Memory for lines of several cores in one order.
     room: Vec<u8>,
 }
@@ -253,45 +201,35 @@ struct Writing {
 impl Writing {
     fn run(mut self, messages: &Receiver<Message>) {
         let mut due: Option<Instant> = None;
-        loop {
+        while !self.shared.is_ending.load(Ordering::SeqCst) {
             let message = match due {
                 Some(due) => messages.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => messages.recv().map_err(|_ended| RecvTimeoutError::Disconnected),
             };
             match message {
-                Ok(Message::Wake) => {
-                    let is_urgent = self.shared.waiting.load(Ordering::SeqCst) > 0;
-                    if is_urgent || !self.shared.batches.load(Ordering::SeqCst) {
-                        due = self.look();
-                    } else {
-                        let latest = Instant::now() + DELAY;
-                        due = Some(due.map_or(latest, |due| due.min(latest)));
-                    }
-                }
+                Ok(Message::Wake) | Err(RecvTimeoutError::Timeout) => due = self.collect(),
                 Ok(Message::Reopen) => self.reopen(),
-                Err(RecvTimeoutError::Timeout) => due = self.look(),
-                Ok(Message::End) | Err(RecvTimeoutError::Disconnected) => {
-                    self.drain();
-                    return;
-                }
+                Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+        self.drain();
     }
 
-    /// Writes all that there is, and finds out whether there is much; when to look again without being woken.
-    fn look(&mut self) -> Option<Instant> {
-        self.shared.looks.store(false, Ordering::SeqCst);
-        let lines = self.drain();
-        let until = self.load.count(lines, Instant::now());
-        self.shared.batches.store(until.is_some() || self.always_batches, Ordering::SeqCst);
-        until
+    /// Writes all lines. Returns the time of the next collection, or `None` if the next line will wake the thread.
+    fn collect(&mut self) -> Option<Instant> {
+        let due = Instant::now() + INTERVAL;
+        if self.drain() > 0 {
+            return Some(due);
+        }
+        self.shared.is_scheduled.store(false, Ordering::SeqCst);
+        // A line may have arrived while the flag was still set.
+        self.drain();
+        None
     }
 
     /// Writes what cores have handed over, and what is in their buffers. Returns the number of lines.
     fn drain(&mut self) -> usize {
-        let look = self.shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut taken = std::mem::take(&mut *self.shared.full.lock());
-        self.shared.waiting.fetch_sub(taken.len(), Ordering::SeqCst);
         self.buffers.each(|buffer| {
             if !buffer.lines.is_empty() {
                 taken.push(std::mem::replace(buffer, self.spares.take()));
@@ -308,12 +246,13 @@ impl Writing {
         for buffer in taken {
             self.spares.put(buffer);
         }
-        self.shared.written.lock().looks = look;
-        self.shared.progress.notify_all();
         let dropped = self.shared.dropped.load(Ordering::Relaxed);
-        if dropped > self.told {
-            warn!(lines = dropped - self.told, "the access log is too slow; lines were dropped");
-            self.told = dropped;
+        if dropped > self.reported {
+            warn!(
+                lines = dropped - self.reported,
+                "the access log is too slow; lines were dropped"
+            );
+            self.reported = dropped;
         }
         lines
     }
@@ -415,51 +354,27 @@ mod tests {
         assert_eq!(merged, b"abcdefghi");
     }
 
-    /// It was there up to 20 ms after the answer.
     #[test]
-    fn a_line_is_written_when_its_request_goes_on_unless_they_are_batched() {
-        let folder = tempfile::tempdir().unwrap();
-        for (batches, path) in [(false, "at-once"), (true, "batched")] {
-            let path = folder.path().join(path);
-            let writer = Writer::start(Output::File(LineFile::open(&path, None).unwrap()), batches);
-            let writer = writer.unwrap();
-            let mut late = 0;
-            for number in 0..30_u8 {
-                writer
-                    .add(Duration::from_nanos(number.into()), |out| out.extend_from_slice(b"x\n"));
-                let written = std::fs::read(&path).unwrap().len();
-                late += usize::from(written < 2 * (usize::from(number) + 1));
-            }
-            writer.end();
-            assert_eq!(std::fs::read(&path).unwrap().len(), 60);
-            assert!(if batches { late > 0 } else { late < 10 }, "{late} of 30, {batches}");
-        }
-    }
-
-    #[test]
-    fn after_a_burst_no_line_is_left_behind_and_batching_ends() {
+    fn no_line_is_left_behind_after_any_pause() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
-        let writer =
-            Writer::start(Output::File(LineFile::open(&path, None).unwrap()), false).unwrap();
-        let batches = || writer.shared.batches.load(Ordering::SeqCst);
-        let (deadline, mut lines) = (Instant::now() + Duration::from_secs(30), 0);
-        while !batches() {
-            assert!(Instant::now() < deadline, "{lines} lines have not started batching");
+        let writer = Writer::start(Output::File(LineFile::open(&path, None).unwrap())).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(30);
+        for lines in 1..10 {
             writer.add(Duration::ZERO, |out| out.push(b'\n'));
-            lines += 1;
-        }
-        writer.add(Duration::ZERO, |out| out.push(b'\n'));
-        while batches() || std::fs::metadata(&path).unwrap().len() != lines + 1 {
-            assert!(Instant::now() < deadline, "still batching: {}", batches());
-            thread::park_timeout(DELAY);
+            while std::fs::metadata(&path).unwrap().len() != u64::from(lines) {
+                assert!(Instant::now() < deadline, "line {lines} was not written");
+                thread::park_timeout(Duration::from_millis(1));
+            }
+            thread::park_timeout(INTERVAL / 4 * lines);
         }
     }
 
     #[test]
     fn what_the_thread_does_not_take_is_dropped_and_counted() {
-        let writer = Writer::start(Output::Stdout, true).unwrap();
+        let writer = Writer::start(Output::Stdout).unwrap();
         writer.end();
+        join(writer.take_thread());
         for _ in 0..FULL_MAX + BUFFER_BYTES_MAX / HAND_OVER_BYTES {
             writer.add(Duration::ZERO, |out| out.resize(out.len() + HAND_OVER_BYTES, b'x'));
         }

@@ -260,6 +260,24 @@ class One(Reloads):
         eventually(lambda: not any(target.endswith(".log") for target in self.descriptors()))
         self.assertEqual(text("main.log").count("startup configuration reloaded"), 1)
 
+    def test_a_blocked_access_log_loses_no_line_at_a_reload_or_a_shutdown(self):
+        os.mkfifo(self.peer.home / "pipe")
+        with open(os.open(self.peer.home / "pipe", os.O_RDONLY | os.O_NONBLOCK)) as pipe:
+            get = self.keep_alive(self.peer.web)
+            for name in ("pipe", "file.log"):
+                self.reload(accessLog={"filePath": name})
+                # Together, these lines are more than the pipe holds.
+                for number in range(50):
+                    get(target=f"/line/{number}/{'x' * 4000}")
+            self.peer.process.terminate()
+            with self.assertRaises(subprocess.TimeoutExpired):
+                self.peer.process.wait(1)
+            os.set_blocking(pipe.fileno(), True)
+            logs = pipe.read()
+        self.peer.process.wait(30)
+        logs += (self.peer.home / "file.log").read_text()
+        self.assertEqual(re.findall(r"/line/(\d+)/", logs), [str(number) for number in range(50)] * 2)
+
     def test_counters_and_limits_continue(self):
         limited = {"rule": "Path(`/limited`)", "service": "main", "middlewares": ["once"], "priority": 99}
         closed = {"rule": "Path(`/closed`)", "service": "main", "priority": 99}
