@@ -9,6 +9,7 @@
 
 mod accept;
 mod body;
+mod gzip;
 mod stored;
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use http_body::{Body as HttpBody, Frame};
 use pontoon_http::{Body, BodyError};
 
 use super::accept::Encoding;
+use super::gzip::Gzip;
 
 /// Bytes that are compressed in one go.
 const SLICE: usize = 16 * 1024;
@@ -22,8 +23,6 @@ const TURN: usize = 128 * 1024;
 /// Bytes of output that are handed on at once.
 const OUTPUT: usize = 16 * 1024;
 
-/// As zlib's own default.
-const GZIP_LEVEL: u32 = 6;
 /// Half the memory and time of the next one, for about a percent of size.
 const BROTLI_LEVEL: u32 = 5;
 /// As the library's own default; windows stay below the 8 MiB of RFC 9659.
@@ -58,7 +57,7 @@ impl Drop for Counted {
 
 /// Compresses into memory.
 enum Encoder {
-    Gzip(flate2::write::GzEncoder<Vec<u8>>),
+    Gzip(Box<Gzip>),
     Brotli(Box<brotli::CompressorWriter<Vec<u8>>>),
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
 }
@@ -68,10 +67,7 @@ impl Encoder {
     fn new(encoding: Encoding, length: Option<u64>, thrifty: bool) -> io::Result<Self> {
         let window = if thrifty { window(length).min(THRIFTY_WINDOW) } else { window(length) };
         Ok(match encoding {
-            Encoding::Gzip => {
-                let level = flate2::Compression::new(GZIP_LEVEL);
-                Self::Gzip(flate2::write::GzEncoder::new(Vec::new(), level))
-            }
+            Encoding::Gzip => Self::Gzip(Box::default()),
             Encoding::Brotli => {
                 let level = if thrifty { THRIFTY_BROTLI_LEVEL } else { BROTLI_LEVEL };
                 let encoder = brotli::CompressorWriter::new(Vec::new(), OUTPUT, level, window);
@@ -88,7 +84,7 @@ impl Encoder {
 
     fn write(&mut self, data: &[u8]) -> io::Result<()> {
         match self {
-            Self::Gzip(encoder) => encoder.write_all(data),
+            Self::Gzip(encoder) => encoder.write(data),
             Self::Brotli(encoder) => encoder.write_all(data),
             Self::Zstd(encoder) => encoder.write_all(data),
         }
@@ -105,7 +101,7 @@ impl Encoder {
     /// What has come out so far, and has not been taken.
     fn output(&mut self) -> &mut Vec<u8> {
         match self {
-            Self::Gzip(encoder) => encoder.get_mut(),
+            Self::Gzip(encoder) => encoder.output(),
             Self::Brotli(encoder) => encoder.get_mut(),
             Self::Zstd(encoder) => encoder.get_mut(),
         }
@@ -142,10 +138,6 @@ pub(super) struct Compressed {
 }
 
 /// How far a body has come.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "it moves with each piece; a box would be one more allocation for each response"
-)]
 enum State {
     /// Nobody has asked for anything: an encoder takes memory, and whoever waits for its client needs none.
     Unasked(Encoding),
