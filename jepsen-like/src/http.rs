@@ -1,10 +1,11 @@
 //! An HTTP/1.1 client (RFC 9112) whose errors show whether a failed request may have been executed.
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
 /// Longest head of an answer, and longest line of a chunk's size.
@@ -74,7 +75,24 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn open(address: &str, deadline: Instant) -> Result<Self, Error> {
-        let stream = timeout_at(deadline, TcpStream::connect(address))
+        Self::establish(TcpStream::connect(address), deadline).await
+    }
+
+    pub(crate) async fn open_from(
+        source: Ipv4Addr,
+        address: SocketAddr,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let socket = TcpSocket::new_v4().map_err(Error::Connect)?;
+        socket.bind((source, 0).into()).map_err(Error::Connect)?;
+        Self::establish(socket.connect(address), deadline).await
+    }
+
+    async fn establish(
+        connecting: impl Future<Output = io::Result<TcpStream>>,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let stream = timeout_at(deadline, connecting)
             .await
             .map_err(|_elapsed| Error::ConnectTimeout)?
             .map_err(Error::Connect)?;

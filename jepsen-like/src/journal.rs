@@ -299,6 +299,41 @@ pub(crate) struct Survivor {
     pub(crate) is_vouched: bool,
 }
 
+/// The outcomes of the requests to servers that have an owner.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RelayResults {
+    pub(crate) paths: Vec<RelayPath>,
+    /// Wrong responses and repeated requests.
+    pub(crate) breaches: Vec<(Timestamp, String)>,
+}
+
+/// The requests through `peer` to the server of `owner`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RelayPath {
+    pub(crate) peer: usize,
+    pub(crate) owner: usize,
+    pub(crate) served: usize,
+    /// The peer whose process held each connection to the server.
+    pub(crate) connections: Vec<(Timestamp, usize)>,
+    pub(crate) losses: Vec<Loss>,
+}
+
+/// The outcomes of the reloads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReloadResults {
+    pub(crate) acknowledged: Vec<Reload>,
+    pub(crate) failures: Vec<Loss>,
+}
+
+/// Whether a new setting applied to one connection before and after its reload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reload {
+    pub(crate) peer: usize,
+    pub(crate) at: Timestamp,
+    pub(crate) was_active: bool,
+    pub(crate) is_active: bool,
+}
+
 /// One line of the file.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -322,6 +357,8 @@ enum Record {
     Completion(Completion),
     Guarded(Guard, GuardResults),
     Revoked(Revocation, RevocationResults),
+    Relays(RelayResults),
+    Reloads(ReloadResults),
     Stall(Span),
     Calm(Calm),
     Round(Round),
@@ -356,6 +393,8 @@ pub(crate) struct History {
     pub(crate) completions: Vec<Completion>,
     pub(crate) guarded: BTreeMap<Guard, GuardResults>,
     pub(crate) revoked: BTreeMap<Revocation, RevocationResults>,
+    pub(crate) relays: RelayResults,
+    pub(crate) reloads: ReloadResults,
     /// When this program did not run.
     pub(crate) stalls: Vec<Span>,
     pub(crate) calms: Vec<Calm>,
@@ -408,6 +447,8 @@ impl History {
             Record::Completion(one) => self.completions.push(one),
             Record::Guarded(guard, seen) => drop(self.guarded.insert(guard, seen)),
             Record::Revoked(kind, seen) => drop(self.revoked.insert(kind, seen)),
+            Record::Relays(all) => self.relays = all,
+            Record::Reloads(all) => self.reloads = all,
             Record::Stall(one) => self.stalls.push(one),
             Record::Calm(one) => self.calms.push(one),
             Record::Round(one) => self.rounds.push(one),
@@ -439,6 +480,7 @@ impl History {
             .chain(self.completions.into_iter().map(Record::Completion))
             .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
             .chain(self.revoked.into_iter().map(|(kind, seen)| Record::Revoked(kind, seen)))
+            .chain([Record::Relays(self.relays), Record::Reloads(self.reloads)])
             .chain(self.stalls.into_iter().map(Record::Stall))
             .chain(self.calms.into_iter().map(Record::Calm))
             .chain(self.rounds.into_iter().map(Record::Round))
@@ -510,6 +552,8 @@ impl Journal {
                 "takeovers of floating addresses",
             ),
             (history.completions.len(), "requests to the model"),
+            (history.relays.paths.iter().map(|path| path.served).sum(), "requests relayed"),
+            (history.reloads.acknowledged.len(), "reloads"),
         ];
         let done = counts.into_iter().filter(|(count, _)| *count > 0);
         done.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")

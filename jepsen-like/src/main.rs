@@ -89,6 +89,9 @@ struct RunArguments {
     /// Workloads, comma-separated [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = workload)]
     workloads: Vec<Workload>,
+    /// Workloads to leave out, comma-separated
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = workload)]
+    without: Vec<Workload>,
     /// Lasting faults on a minority at the end, one round each, as comma-separated NAME:leader or NAME:follower
     /// [default: one that the seed chooses]
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
@@ -155,7 +158,7 @@ impl RunArguments {
         } else {
             self.faults
         };
-        let workloads = if self.workloads.is_empty() {
+        let mut workloads = if self.workloads.is_empty() {
             let all = WORKLOADS.iter().map(|(workload, ..)| *workload);
             // Floating addresses need short round trips and move the run into a network namespace.
             let is_default = |workload: &Workload| {
@@ -166,6 +169,7 @@ impl RunArguments {
         } else {
             self.workloads
         };
+        workloads.retain(|workload| !self.without.contains(workload));
         let steps = usize::try_from(self.steps)?;
         let length = self.minutes.map_or(Length::Steps(steps), Length::Minutes);
         let seed = self.seed.unwrap_or_else(new_seed);

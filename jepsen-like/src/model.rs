@@ -117,6 +117,7 @@ mod tests {
 
     fn answered(question: Prompt) -> String {
         match respond(&ReceivedRequest {
+            source: ([127, 0, 0, 1], 1).into(),
             target: String::new(),
             headers: Vec::new(),
             body: question.body(),

@@ -5,7 +5,7 @@
 //! ones hang. No bytes are ever dropped from a stream. A refused link behaves like a rejecting firewall: open connections
 //! are closed, and new ones fail at once.
 
-mod owner;
+pub(crate) mod owner;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,8 @@ impl Cut {
 /// Each direction, by who sends and who receives.
 pub(crate) type Links = [[Link; PEERS_MAX]; PEERS_MAX];
 
-type Processes = Arc<Mutex<[Option<u32>; PEERS_MAX]>>;
+/// The process of each running peer.
+pub(crate) type Processes = Arc<Mutex<[Option<u32>; PEERS_MAX]>>;
 /// Until when each direction is busy with what it was given.
 type Busy = Arc<Mutex<[[Option<Instant>; PEERS_MAX]; PEERS_MAX]>>;
 type Connections = Arc<Mutex<JoinSet<()>>>;
@@ -183,6 +184,10 @@ impl Network {
             relays.spawn(relay.run(listener));
         }
         Ok(())
+    }
+
+    pub(crate) fn processes(&self) -> &Processes {
+        &self.processes
     }
 
     /// Attributes the connections of a process to a peer.

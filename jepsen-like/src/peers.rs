@@ -321,6 +321,10 @@ impl Peers {
         self.all.get(index).map(|peer| peer.home.join("data")).unwrap_or_default()
     }
 
+    pub(crate) fn startup_file(&self, index: usize) -> PathBuf {
+        self.all.get(index).map(|peer| peer.home.join("pontoon.yml")).unwrap_or_default()
+    }
+
     /// What the clock of a peer goes by.
     pub(crate) fn clock_file(&self, index: usize) -> PathBuf {
         self.all.get(index).map(|peer| peer.home.join("clock")).unwrap_or_default()

@@ -27,7 +27,7 @@ use crate::workload::guards::{self, Guard};
 use crate::workload::revocations::{self, Revocation};
 use crate::workload::{
     RunContext, Workload, budgets, certificates, changes, documents, floating, limits as limited,
-    members, provider, sessions, sets, traffic, watch,
+    members, provider, relays, reloads, sessions, sets, traffic, watch,
 };
 use crate::{calm, liveness, output, report, server, stalls};
 
@@ -95,7 +95,11 @@ impl Load {
                 Workload::Purges => revocations::start(Revocation::Purge, &mut tasks, setting),
                 Workload::Logouts => revocations::start(Revocation::Logout, &mut tasks, setting),
                 // Those that need more than a setting are started by `run` or `work`.
-                Workload::Certificates | Workload::Members | Workload::Floating => {}
+                Workload::Certificates
+                | Workload::Members
+                | Workload::Relays
+                | Workload::Reloads
+                | Workload::Floating => {}
                 Workload::Provider => {
                     for peer in 0..plan.peers {
                         tasks.spawn(provider::run(peer, setting.clone()));
@@ -301,8 +305,17 @@ async fn execute(
     let homes = sessions::servers(servers).await?;
     let revision = client.status(0).await?.revision;
     set_up(plan, setting, &homes, servers).await?;
+    let owned = if plan.has(Workload::Relays) {
+        relays::set_up(servers, setting).await?
+    } else {
+        Vec::new()
+    };
     output::progress(clock.now(), "all peers follow one leader; the load begins");
     let mut load = Load::start(plan, setting, &homes, revision);
+    relays::start(&owned, peers.network().processes(), &mut load.tasks, setting);
+    if plan.has(Workload::Reloads) {
+        reloads::start(peers, &mut load.tasks, setting)?;
+    }
     if let Some(authority) = &others.authority {
         load.tasks.spawn(certificates::run(authority.clone(), setting.clone()));
         load.tasks.spawn(certificates::watch(setting.clone()));
@@ -379,6 +392,9 @@ async fn set_up(
     }
     if plan.has(Workload::Budgets) {
         budgets::set_up(servers, setting).await?;
+    }
+    if plan.has(Workload::Reloads) {
+        reloads::set_up(servers, setting).await?;
     }
     for guard in plan.workloads.iter().filter_map(|workload| workload.guard()) {
         guards::set_up(guard, servers, setting).await?;

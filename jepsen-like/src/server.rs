@@ -1,6 +1,7 @@
 //! Mock HTTP/1.1 upstream servers, which respond through a handler function.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ const EVENTS_PAUSE: Duration = Duration::from_millis(10);
 
 /// A request that a mock server has received.
 pub(crate) struct ReceivedRequest {
+    pub(crate) source: SocketAddr,
     pub(crate) target: String,
     /// Names are in lower case.
     pub(crate) headers: Vec<(String, String)>,
@@ -58,10 +60,10 @@ pub(crate) async fn start<R: Into<Reply>>(
     let answer: Handler = Arc::new(move |asked| answer(asked).into());
     tasks.spawn(async move {
         let mut connections = JoinSet::new();
-        while let Ok((stream, _)) = listener.accept().await {
+        while let Ok((stream, source)) = listener.accept().await {
             while connections.try_join_next().is_some() {}
             if connections.len() < CONNECTIONS_MAX {
-                connections.spawn(serve(stream, answer.clone()));
+                connections.spawn(serve(stream, source, answer.clone()));
             }
         }
     });
@@ -69,12 +71,12 @@ pub(crate) async fn start<R: Into<Reply>>(
 }
 
 /// Ends with the connection, whatever ended it.
-async fn serve(stream: TcpStream, answer: Handler) {
+async fn serve(stream: TcpStream, source: SocketAddr, answer: Handler) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
     let mut stream = BufReader::new(stream);
-    while let Ok(Some(asked)) = read_request(&mut stream).await {
+    while let Ok(Some(asked)) = read_request(&mut stream, source).await {
         if send(stream.get_mut(), answer(&asked)).await.is_err() {
             return;
         }
@@ -103,7 +105,10 @@ async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
 }
 
 /// The next request; `None` at the end of the stream, or if it is malformed.
-async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Option<ReceivedRequest>> {
+async fn read_request(
+    stream: &mut BufReader<TcpStream>,
+    source: SocketAddr,
+) -> io::Result<Option<ReceivedRequest>> {
     let (mut target, mut bytes, mut length, mut chunked) = (None, 0, 0, false);
     let mut headers = Vec::new();
     loop {
@@ -141,7 +146,7 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Re
     } else {
         take(stream, length, &mut body).await?;
     }
-    Ok(target.map(|target| ReceivedRequest { target, headers, body }))
+    Ok(target.map(|target| ReceivedRequest { source, target, headers, body }))
 }
 
 async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {

@@ -31,6 +31,8 @@ fn holds(seed: &str, more: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let mut run = Command::new(own);
     run.args(["run", "--seed", seed, "--folder"]).arg(folder.path()).args(more);
+    // These are left to long runs: the faults here are too close together to judge a recovery.
+    run.args(["--without", "relays,reloads"]);
     let output = run.output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -16,6 +16,8 @@ pub(crate) mod liveness;
 pub(crate) mod members;
 pub(crate) mod provider;
 pub(crate) mod registers;
+pub(crate) mod relays;
+pub(crate) mod reloads;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
@@ -45,6 +47,8 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("budgets", "no team gets more than `onNoQuorum` allows, or far less; no text is duplicated"),
     ("plugin", "each request is served, and none without the plugin's mark"),
     ("firewall", "no forbidden request reaches the server, and every harmless one does"),
+    ("relays", "only its owner connects to a server, and every peer that reaches it serves it"),
+    ("reloads", "each reload succeeds, keeps connections open, and applies to their next request"),
     ("floating", "no floating address is on two peers at once"),
     (
         "liveness",
@@ -113,6 +117,12 @@ pub(crate) fn check_all(history: &History) -> Vec<String> {
     if has(Workload::Budgets) {
         say("budgets", budgets::check(history));
     }
+    if has(Workload::Relays) {
+        say("relays", relays::check(history));
+    }
+    if has(Workload::Reloads) {
+        say("reloads", reloads::check(history));
+    }
     if has(Workload::Floating) {
         say("floating", floating::check(&workload::floating::ADDRESSES, &history.holdings));
     }
@@ -139,6 +149,8 @@ pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
         ("sparse limits", limits::tally_sparse(&history.sparse_loads, stalls)),
         ("sessions", sessions::tally(history)),
         ("budgets", budgets::tally(history)),
+        ("relays", relays::tally(history)),
+        ("reloads", reloads::tally(history)),
         ("liveness", liveness::tally(history)),
     ];
     for (guard, seen) in &history.guarded {

@@ -13,7 +13,7 @@ const REQUEST_BYTES: u32 = 72;
 const INODE_OFFSET: usize = 84;
 
 /// The peer whose process has connected from `client` to `server`.
-pub(super) fn find(
+pub(crate) fn find(
     client: SocketAddr,
     server: SocketAddr,
     processes: &[Option<u32>],

@@ -213,7 +213,12 @@ mod tests {
     fn breaches(guard: Guard, target: &str, mark: Option<&str>, body: &str) -> bool {
         let headers = mark.iter().map(|&mark| ("x-mark".to_owned(), mark.to_owned())).collect();
         guard
-            .breach(&ReceivedRequest { target: target.to_owned(), headers, body: body.into() })
+            .breach(&ReceivedRequest {
+                source: ([127, 0, 0, 1], 1).into(),
+                target: target.to_owned(),
+                headers,
+                body: body.into(),
+            })
             .is_some()
     }
 

@@ -9,6 +9,8 @@ pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod provider;
+pub(crate) mod relays;
+pub(crate) mod reloads;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
@@ -47,6 +49,8 @@ pub(crate) enum Workload {
     Firewall,
     Purges,
     Logouts,
+    Relays,
+    Reloads,
     Floating,
 }
 
@@ -95,6 +99,8 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
     (Workload::Firewall, "firewall", "harmless and forbidden requests, while the rules change"),
     (Workload::Purges, "purges", "pages that are cached at every peer, changed and purged"),
     (Workload::Logouts, "logouts", "OIDC logins that are used at every peer and ended"),
+    (Workload::Relays, "relays", "requests through every peer to servers that another peer owns"),
+    (Workload::Reloads, "reloads", "startup files that change and are reloaded under the load"),
     (Workload::Floating, "floating", "floating addresses; only if it is named, or with --all"),
 ];
 

@@ -130,7 +130,7 @@ impl User {
 }
 
 /// The answer to a request: its target, and its body.
-fn expected(target: &[u8], body: &[u8]) -> Vec<u8> {
+pub(super) fn expected(target: &[u8], body: &[u8]) -> Vec<u8> {
     [target, b"\n", body].concat()
 }
 
