@@ -108,7 +108,7 @@ def memory(setup: argparse.Namespace) -> None:
 
 
 class Provider(http.server.BaseHTTPRequestHandler):
-    """Logs anybody in. Its code is the login's nonce, and it signs with the client's secret."""
+    """Logs anybody in as a new user. Its code is the login's nonce, and it signs with the client's secret."""
 
     def reply(self, document: dict[str, Any]) -> None:
         self.send_response_only(200)
@@ -128,7 +128,7 @@ class Provider(http.server.BaseHTTPRequestHandler):
 
         form, now = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode())), int(time.time())
         claims = {"iss": self.issuer(), "aud": "bench", "nonce": form["code"], "iat": now, "exp": now + 3600}
-        user = {"sub": "ann", "email": "ann@example.com", "groups": ["staff"]}
+        user = {"sub": form["code"], "email": "ann@example.com", "groups": ["staff"]}
         signed = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "HS256"}, claims | user])
         signature = encode(hmac.digest(SECRET.encode(), signed.encode(), "sha256"))
         self.reply({"access_token": "any", "id_token": f"{signed}.{signature}"})

@@ -72,12 +72,16 @@ def use_cache(peer: Any, number: int) -> None:
         expect("hit after a purge", is_hit(), False)
 
 
-def use_login(peer: Any, _number: int) -> None:
+def log_in(peer: Any) -> str:
     redirect, _ = get(peer, "login.test", "/")
     asked = dict(parse_qsl(urlsplit(redirect.headers["Location"]).query))
     state = redirect.headers["Set-Cookie"].split(";")[0]
     done, _ = get(peer, "login.test", f"/callback?code={asked['nonce']}&state={asked['state']}", state)
-    cookie = done.headers["Set-Cookie"].split(";")[0]
+    return str(done.headers["Set-Cookie"].split(";")[0])
+
+
+def use_login(peer: Any, _number: int) -> None:
+    cookie = log_in(peer)
     statuses = [get(peer, "login.test", target, cookie)[0].status for target in ("/", "/logout", "/")]
     expect("before, at and after the logout", statuses, [200, 200, 302])
 
