@@ -4,9 +4,11 @@
 //   node visitors.mjs visit PORT[,PORT...] RATE SECONDS SEED
 //
 // Visitors arrive at random times. Each has its own address, and makes 20 requests to one of 200 hosts, with pauses.
+import { Buffer } from "node:buffer";
 import http from "node:http";
 import http2 from "node:http2";
 import https from "node:https";
+import process from "node:process";
 import { setTimeout as sleep } from "node:timers/promises";
 import tls from "node:tls";
 

@@ -16,6 +16,7 @@ import importlib
 import json
 import os
 import secrets
+import shutil
 import statistics
 import subprocess
 import sys
@@ -123,7 +124,8 @@ def summarize(name: str, rounds: list[dict[str, Figures]]) -> Figures:
     medians = {key: statistics.median(it[name][key] for it in rounds) for key in rounds[0][name]}
     best = min(OTHERS, key=lambda other: statistics.median(it[other][CPU] for it in rounds))
     ratios = [it[name][CPU] / it[best][CPU] for it in rounds]
-    return medians | {f"CPU relative to {best}": statistics.median(ratios), "lowest": min(ratios), "highest": max(ratios)}
+    medians[f"CPU relative to {best}"] = statistics.median(ratios)
+    return medians | {"lowest": min(ratios), "highest": max(ratios)}
 
 
 def compare(load: Load, bed: Testbed, options: argparse.Namespace) -> None:
@@ -137,7 +139,10 @@ def compare(load: Load, bed: Testbed, options: argparse.Namespace) -> None:
         for number in range(options.rounds):
             print(f"{load.title}: round {number + 1} of {options.rounds}", file=sys.stderr)
             rounds.append({name: proxy.measure(options.seed + number) for name, proxy in proxies.items()})
-        columns = [summarize(it, rounds) | (proxies[it].count(options.seed) if options.counts else {}) for it in proxies]
+        columns = [summarize(name, rounds) for name in proxies]
+        if options.counts:
+            for column, proxy in zip(columns, proxies.values(), strict=True):
+                column.update(proxy.count(options.seed))
     print(f"\n| {load.title} | {' | '.join(Path(name).name for name in proxies)} |\n|---|{'---:|' * len(proxies)}")
     for key in columns[0]:
         print(f"| {key} | {' | '.join(f'{column[key]:.2f}' for column in columns)} |", flush=True)
@@ -159,6 +164,9 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=7, help="chooses the traffic")
     parser.add_argument("--counts", action="store_true", help="count wake-ups, system calls and timers; needs root")
     options = parser.parse_args()
+    programs = [*(str(it.resolve()) for it in options.binary), *OTHERS, "node", "openssl"]
+    if missing := [program for program in programs if not shutil.which(program)]:
+        parser.error(f"not found: {', '.join(missing)}")
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[-1]})
     with tempfile.TemporaryDirectory(prefix="pontoon-visitors-") as directory, ExitStack() as stack:

@@ -29,6 +29,7 @@ class Requirements:
 
 # The tests of later stages, by the beginning of their names. All others need only the binary and mocks.
 WITH_PROGRAMS = {
+    "ai::bills::LostQuorum::": Requirements(),
     "ai::client_keys::Cluster::": Requirements(),
     "ai::client_keys::Lists::the_sdks_": Requirements(),
     "ai::clouds::": Requirements(libraries=("frameworks",)),

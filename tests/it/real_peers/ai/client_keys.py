@@ -152,12 +152,12 @@ class Lists(Case):
                 command, env={"PONTOON_TOKEN": self.token}, capture_output=True, text=True, check=True
             ).stderr
 
-        guard = {"group": "default", "teams": {"search": {}}, "keys": [configured("bob", team="serch")]}
+        guard = {"group": "default", "teams": {"search": {}}, "keys": [configured("bob", team="searchx")]}
         self.serve(plain(self.provider), {"api-key": guard})
         self.assertIn(b"did you mean `search`?", self.api("GET", "http/middlewares").raw)
-        self.assertIn("did you mean `search`?", warnings("create", "ann", "--team", "serch"))
+        self.assertIn("did you mean `search`?", warnings("create", "ann", "--team", "searchx"))
         self.assertEqual(warnings("update", "ann", "--team", "search"), "")
-        self.assertIn("accepts the group `defalt`", warnings("update", "ann", "--group", "defalt"))
+        self.assertIn("accepts the group `defaultx`", warnings("update", "ann", "--group", "defaultx"))
 
 
 class KeyCase(Case):
