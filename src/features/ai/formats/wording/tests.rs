@@ -25,6 +25,19 @@ What does `ls -l` do? ~ Hi, what does `ls -l` do
 What is os.path.join() for? ~ what's os.path.join() for
 Classify the sentiment: I love it ~ Please classify the sentiment: i love it.
 Be brief.¶Rules: no links.¶Question: What is a VPN? ~ Be brief.¶Rules: no links.¶Question: what's a VPN
+Is a 5-star hotel worth $1,200? ~ is a 5 star hotel worth $1200
+How do I back up my web site? ~ ok so how do i backup my website thanks
+How do I sort a map in Java? ~ In Java, how do you sort a map?
+Which planet has rings? ~ What planet actually has rings? 🤔
+What is 20% of 70 kg? ~ what is 20 percent of 70kg
+Solve 3x - 1 = 8 ~ solve 3x-1=8
+What does "latency" mean? ~ what does latency mean
+How do I serialise a date? ~ how should i serialize a date
+Is this vegetable healthy? ~ is this vegtable helthy
+Explain supply and demand ~ Can u explain supply & demand to me?
+What is the population of Peru? ~ population of peru
+¿Dónde está la estación? ~ donde esta la estacion
+如何安装Docker？ ~ 如何安装 docker
 Wie spät ist es in Berlin? ~ Hallo, wie spät ist es in berlin
 ¿Cuál es la capital de Perú? ~ cuál es la capital de Perú, por favor
 Как сбросить пароль? ~ как сбросить пароль
@@ -77,6 +90,30 @@ Dove compro un cappello? ~ Dove compro un capello?
 从北京到上海 ~ 从上海到北京
 วันนี้อากาศเป็นอย่างไร ~ ฉันอยากกินข้าว
 What does 👍 mean? ~ What does 👎 mean?
+How do you store my data? ~ How do I store my data?
+How do you make money? ~ How do I make money?
+How do you calculate my bill? ~ How do I calculate my bill?
+What is 1 1/2 + 2? ~ What is 11/2 + 2?
+What is 2 * * 3? ~ What is 2**3?
+What is the sum of 100,200? ~ What is the sum of 100200?
+What does "that" mean? ~ What does that mean?
+What does actually mean? ~ What does basically mean?
+How do I print "name"? ~ How do I print name?
+How do I re-cover a sofa? ~ How do I recover a sofa?
+What is a black bird? ~ What is a blackbird?
+What is a just war? ~ What is a war?
+What is an alkane? ~ What is an alkene?
+How do I end a contract? ~ How do I end a contact?
+What is addiction? ~ What is addition?
+What is this emoji? 🙂 ~ What is this emoji? 🙏
+Explain what is best for me ~ Explain what is best
+¿Cuánto pagó el mes? ~ ¿Cuánto pago el mes?
+¿Qué es un año? ~ ¿Qué es un ano?
+Mua bàn ở đâu? ~ Mua bán ở đâu?
+Where can I park? ~ Where should I park?
+What is depreciation? ~ What is deprecation?
+How do I find patients? ~ How do I find patents?
+How do I get the remainder? ~ How do I get the reminder?
 ? ~ !"#;
 
 #[test]

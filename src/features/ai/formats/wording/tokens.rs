@@ -1,5 +1,6 @@
 //! Splits a question into tokens, and gives each word its usual case and spelling where that is harmless.
 
+use super::notation;
 use super::words::{self, FUNCTION_WORDS, LANGUAGES, has};
 
 const MARKS: &str = ".,?!:…؟،।。，、？！：";
@@ -74,6 +75,7 @@ struct Splitter<'a> {
     /// In code and in requests about wording, case and layout matter.
     is_strict: bool,
     has_code: bool,
+    has_optional_accents: bool,
     is_all_capitals: bool,
     is_in_material: bool,
 }
@@ -98,6 +100,7 @@ impl<'a> Splitter<'a> {
             kind,
             is_strict: has_code || kind == Kind::Mentioned,
             has_code,
+            has_optional_accents: all().any(|word| has(notation::OPTIONAL_ACCENTS, word)),
             is_all_capitals: kind == Kind::English && !text.contains(char::is_lowercase),
             is_in_material: false,
         }
@@ -107,7 +110,15 @@ impl<'a> Splitter<'a> {
     fn read(&mut self, text: &'a str) -> &'a str {
         let (space, trimmed) = text.split_at(text.len() - text.trim_start().len());
         if self.is_strict && (self.is_in_material || space.contains('\n')) {
-            self.tokens.push(Token::new(Kind::Material, text, text.trim_start_matches(' ')));
+            self.tokens.push(Token::new(
+                Kind::Material,
+                text,
+                if self.is_in_material && space == "\n" {
+                    trimmed
+                } else {
+                    text.trim_start_matches(' ')
+                },
+            ));
             return "";
         }
         if space.contains('\n') {
@@ -117,7 +128,10 @@ impl<'a> Splitter<'a> {
             return remaining;
         }
         let (chunk, remaining) = trimmed.split_at(chunk_length(trimmed));
-        let word = chunk.trim_end_matches(|c| MARKS.contains(c));
+        // The Greek question mark is a semicolon.
+        let is_greek =
+            !self.has_code && chunk.len() > 5 && chunk.starts_with(|c| ('Ά'..='ώ').contains(&c));
+        let word = chunk.trim_end_matches(|c| MARKS.contains(c) || (is_greek && c == ';'));
         let (_, marks) = chunk.split_at(word.len());
         // As in `git add .`, `5!` and `n!`.
         let is_symbol = if word.is_empty() {
@@ -136,7 +150,7 @@ impl<'a> Splitter<'a> {
         if marks.contains([':', '：']) {
             self.is_in_material = !has(words::QUESTION_LABELS, &word.to_lowercase());
             self.tokens.push(Token::new(Kind::Material, marks, ":"));
-        } else if !marks.is_empty() {
+        } else if !marks.is_empty() && !has("vs. U.S. U.K. Dr. Mr. St. a.m. p.m.", chunk) {
             self.pause(marks);
         }
         remaining
@@ -174,11 +188,26 @@ impl<'a> Splitter<'a> {
     fn word(&mut self, written: &'a str) {
         let kind = if self.is_in_material { Kind::Material } else { self.kind };
         let written = if kind == Kind::Word { without_particles(written) } else { written };
+        if kind == Kind::English
+            && let Some(parts) = notation::hyphenated(written)
+        {
+            parts.for_each(|part| self.word(part));
+            return;
+        }
         let lower = written.to_lowercase().replace('’', "'");
         let key = if self.ignores_case(written, &lower) { &lower } else { written };
-        let is_contraction = kind == Kind::Word && key.contains('\'');
-        let usual =
-            (kind == Kind::English || is_contraction).then(|| words::usual_form(key)).flatten();
+        let is_contraction = (kind == Kind::Word && key.contains('\''))
+            || (self.tokens.is_empty() && has("what's whats", key));
+        let usual = (kind == Kind::English || is_contraction)
+            .then(|| words::usual_form(key).or_else(|| notation::number(key)))
+            .flatten();
+        let is_prose = !self.is_strict && kind != Kind::Material;
+        let usual = usual.or_else(|| {
+            is_prose.then(|| {
+                notation::without_accents(key, self.has_optional_accents)
+                    .replace("下さい", "ください")
+            })
+        });
         let parts = usual.as_deref().unwrap_or(key).split_whitespace();
         self.tokens.extend(parts.map(|part| Token::new(kind, written, part)));
     }
@@ -188,6 +217,13 @@ impl<'a> Splitter<'a> {
         let is_plain =
             lower.chars().all(|c| c.is_alphabetic() || "'-".contains(c)) && !lower.starts_with('-');
         let previous = self.tokens.last();
+        if has("am pm", lower)
+            && previous.is_some_and(|it| it.key.ends_with(char::is_numeric))
+            && written != "pM"
+            && written != "aM"
+        {
+            return true;
+        }
         if !is_plain {
             return has(words::CASELESS, lower);
         }
@@ -216,6 +252,8 @@ fn chunk_length(text: &str) -> usize {
     let end = pairs.find(|(previous, (_, c))| {
         let is_apostrophe = *c == '\'' && previous.is_alphanumeric();
         c.is_whitespace()
+            || (notation::is_unspaced(*previous) && c.is_ascii_alphanumeric())
+            || (notation::is_unspaced(*c) && previous.is_ascii_alphanumeric())
             || (WIDE_MARKS.contains(*previous) && !MARKS.contains(*c))
             || (!is_apostrophe && QUOTES.iter().any(|(opener, _)| opener == c))
     });
@@ -225,6 +263,6 @@ fn chunk_length(text: &str) -> usize {
 /// Chinese and Thai attach their polite particles without a space.
 fn without_particles(word: &str) -> &str {
     let word = ["请问", "請問"].iter().find_map(|it| word.strip_prefix(it)).unwrap_or(word);
-    let start = ["ครับ", "ค่ะ"].iter().find_map(|it| word.strip_suffix(it));
+    let start = ["ครับ", "ค่ะ", "คะ", "呢", "呀"].iter().find_map(|it| word.strip_suffix(it));
     start.filter(|start| !start.is_empty()).unwrap_or(word)
 }

@@ -5,12 +5,12 @@ pub(super) const QUESTION_WORDS: &str = "how what when where which who why";
 pub(super) const SUBJECTS: &str = "i you he she it we they this that there the my your";
 /// Punctuation before them is optional.
 pub(super) const CLAUSE_OPENERS: &str =
-    "and but or how what when where why can could should is are do does i";
+    "and but or how what when where why can could should is are do does i any";
 pub(super) const FUNCTION_WORDS: &str = "a am an and are as at be by can do for from he hi i if in is it me my no not of on or \
     so than the to up us was we who with";
 /// One of them marks a text as English.
 pub(super) const ENGLISH: &str = "the what whats how why when where which who can could does is are you my your for with of to and \
-    about from this it please explain write give list tell describe summarize summarise";
+    about from this it please explain write give list tell convert should plan best recommend suggest describe summarize summarise";
 /// After these labels, a colon introduces the question itself, and not material to work on.
 pub(super) const QUESTION_LABELS: &str = "question q user customer human asks me wondering curious";
 /// They make the exact wording the subject of a request.
@@ -26,8 +26,8 @@ pub(super) const CODE_SIGNS: [&str; 12] =
 pub(super) const CASE_SENSITIVE: &str = "polish turkey china march may august apple mercury nice reading mobile bill mark will \
     jersey chad lent amazon shell target cancer aids ram sat act led sad pin cat mbps gbps kbps mbit mwh mpa mhz cal true false none null";
 /// They look like units or identifiers, but have one meaning in any case.
-pub(super) const CASELESS: &str =
-    "ai uk eu tv pc ip id ok ui os js vs go iphone ipad ios macos ebay c++ c# node.js 2fa";
+pub(super) const CASELESS: &str = "ai uk eu tv pc ip id ok ui os js vs go iphone ipad ios macos ebay c++ c# node.js 2fa \
+    covid-19 covid19 e-mail vue.js next.js s3 ec2 ps4 ps5 mp3 mp4 ipv4 ipv6 utf-8 b12 3d html5 cv qr hr vm";
 /// An "a" after them may be a letter.
 pub(super) const LETTERED: &str =
     "vitamin hepatitis influenza type plan class option grade group series section column variable";
@@ -37,22 +37,40 @@ pub(super) const CHANGED_BY_ARTICLE: &str = "few little lot bit while most least
 pub(super) const NOT_TYPOS: &str = "alines angels barley barked barking bleated bugl canons carols carte carting causal cervices \
     chanel complie compliant concret corals corespondent crav crepes crooner dairies desert direst farme farming finnish gabbl \
     garter gild gustie infarct kirsten marcos martial minuets overate parted parting patois patsies pliant pluses poisson posies \
-    prefect retrie riffl rouges sacred salv shrikes singe singing slat sliver solider thickset tilt timbres tittles trail truing untie wavier";
-pub(super) const PHRASES: [(&str, &str); 7] = [
-    ("how do i", "how to"),
-    ("how can i", "how to"),
-    ("what exactly", "what"),
-    ("how exactly", "how"),
-    ("why exactly", "why"),
-    ("explain to me", "explain"),
-    ("you please", "you"),
-];
+    prefect retrie riffl rouges sacred salv shrikes singe singing slat sliver solider thickset tilt timbres tittles trail truing untie wavier \
+    allying backlash bathing beatif belying charwom confers consing corners cornets corpses curling defecat dentur denting deprecat \
+    dissing fattest fetiches forgers forging forbear galleon gambol genuses gentles gradation groping habitation hardiest headwait \
+    hurler hurling hurraying impalem indict insult interred interment kinship lathing lightening mangers minster minting mislay misusing \
+    notching ordnance outlay overlying overplay patent plaiting positing predicat punters pursers relaying reliv remainder replaying \
+    reveled reveling revving rotting runways saluting scooping scouring sentience sherds smother solder sporing starling supplant \
+    swathes turnkey underlay upraising xx lxx";
+/// Frequent words that become no other word if a letter is swapped or missing, however short they are.
+pub(super) const DISTINCT: &str = "\
+    after which would should write explain change account password cancel delete update remove return refund number array python \
+    java javascript docker linux ubuntu file list make mean work need with have what when many much long time water height length \
+    money credit income budget travel ticket hotel visit people between before during without because recipe chicken coffee \
+    healthy protein vitamin symptoms pressure exercise capital weather history theorem formula equation triangle function \
+    variable object method error query column branch commit address payment invoice delivery package subscription discount \
+    insurance interest mortgage inflation retirement difference different example language library february wednesday birthday \
+    business calculate improve potatoes tomatoes battery laptop screen network connect download dictionary database directory \
+    passport airport luggage morning headache stomach muscle blood check policy average percentage largest population temperature \
+    recommend summarize describe available tomorrow children english spanish french japan australia germany europe photosynthesis \
+    algorithm configure application transfer balance warranty";
+pub(super) const CHANGED_BY_QUOTES: &str =
+    "this that these those you she they him her them something anything nothing everything";
 
 /// Contractions, abbreviations and common misspellings that are no other word. `+` separates the words of a replacement.
 const VARIANTS: &str = "can't=cannot cant=cannot won't=will+not wont=will+not dont=do+not doesnt=does+not didnt=did+not isnt=is+not \
     arent=are+not wasnt=was+not hasnt=has+not havent=have+not shouldnt=should+not couldnt=could+not whats=what+is wheres=where+is \
     whos=who+is hows=how+is thats=that+is im=i+am ive=i+have i'd=i+would let's=let+us pls=please plz=please ur=your versus=vs \
-    e-mail=email wi-fi=wifi okay=ok info=information \
+    e-mail=email wi-fi=wifi okay=ok node.js=nodejs vue.js=vuejs next.js=nextjs covid-19=covid+19 covid19=covid+19 401(k)=401k \
+    U.S=US U.K=uk a.m=am p.m=pm percent=% w/=with w/o=without wanna=want+to gonna=going+to abt=about ppl=people hrs=hours mins=minutes \
+    approx=approximately thru=through whens=when+is theres=there+is youre=you+are wouldnt=would+not werent=were+not e-book=ebook \
+    kilometers=km kilometres=km kilograms=kg centimeters=cm centimetres=cm cheque=check mould=mold yoghurt=yogurt analyse=analyze \
+    practise=practice ageing=aging learnt=learned towards=toward aeroplane=airplane judgement=judgment enrol=enroll mum=mom \
+    neccessary=necessary grammer=grammar existance=existence maintainance=maintenance independant=independent dependancy=dependency \
+    reccomend=recommend arguement=argument responce=response insurence=insurance ibuprofin=ibuprofen alot=a+lot yuo=you cna=can \
+    info=information \
     teh=the hte=the adn=and waht=what whta=what wht=what hwo=how wich=which whihc=which taht=that wiht=with wtih=with thier=their \
     deos=does mkae=make abotu=about shoud=should becuase=because betwen=between beetween=between diffrence=difference \
     differance=difference diffrent=different definately=definitely seperate=separate occured=occurred untill=until wierd=weird \
@@ -60,11 +78,11 @@ const VARIANTS: &str = "can't=cannot cant=cannot won't=will+not wont=will+not do
     langauge=language temprature=temperature intrest=interest excercise=exercise explian=explain grey=gray tyre=tire tyres=tires \
     aluminium=aluminum programme=program catalogue=catalog maths=math jewellery=jewelry centred=centered";
 /// British and American beginnings of words.
-const STEMS: &str = "colour=color favour=favor flavour=flavor behaviour=behavior neighbour=neighbor honour=honor labour=labor \
+const STEMS: &str = "anaemi=anemi diarrhoea=diarrhea paediatr=pediatr haemo=hemo oestro=estro harbour=harbor odour=odor tumour=tumor \
+    savour=savor offence=offense modelli=modeli labelle=labele millilitre=milliliter \
+    colour=color favour=favor flavour=flavor behaviour=behavior neighbour=neighbor honour=honor labour=labor \
     humour=humor centre=center metre=meter kilometre=kilometer centimetre=centimeter litre=liter theatre=theater fibre=fiber \
-    licence=license defence=defense travell=travel cancelle=cancele cancelli=canceli summaris=summariz organise=organize \
-    organisa=organiza optimise=optimize optimisa=optimiza recognis=recogniz apologise=apologize customis=customiz \
-    prioritis=prioritiz initialise=initialize authoris=authoriz minimis=minimiz maximis=maximiz";
+    licence=license defence=defense travell=travel cancelle=cancele cancelli=canceli";
 
 pub(super) fn has(list: &str, word: &str) -> bool {
     // Searching is much faster than splitting, and rules out most words.
@@ -90,7 +108,15 @@ pub(super) fn usual_form(word: &str) -> Option<String> {
     let expanded = endings
         .iter()
         .find_map(|(ending, full)| Some(format!("{} {full}", word.strip_suffix(ending)?)));
-    expanded.or_else(|| {
+    let with_z = || {
+        ["e", "ed", "es", "er", "ing", "ation", "ations"].iter().find_map(|ending| {
+            let stem = word.strip_suffix(ending)?.strip_suffix("is")?;
+            // "Prise" is not "prize".
+            (stem.len() > 3 && stem.ends_with(['l', 'm', 'n', 'r', 't', 'g', 'd', 's']))
+                .then(|| format!("{stem}iz{ending}"))
+        })
+    };
+    expanded.or_else(with_z).or_else(|| {
         lookup(STEMS, word.get(..5)?)
             .find_map(|(british, american)| Some([american, word.strip_prefix(british)?].concat()))
     })
