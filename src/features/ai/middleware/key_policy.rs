@@ -50,12 +50,12 @@ impl KeyPolicy {
         if !key.models.is_empty() {
             let models = ModelList(key.clone());
             check_models(&models, &mut request, next).await?;
+            request.extensions_mut().insert(models.clone());
             if request.method() == Method::GET
                 && body::path(&request).trim_end_matches('/').ends_with("/models")
             {
                 return Box::pin(list_models(&models, request, next)).await;
             }
-            request.extensions_mut().insert(models);
         }
         let limits = match team_limits {
             Some(team_limits) => Cow::Owned([&key.limits[..], team_limits].concat()),

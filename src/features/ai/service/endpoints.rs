@@ -46,7 +46,14 @@ impl Ai {
         }
         let is_allowed = |id: &str| ModelList::of(request).is_none_or(|list| list.allows(id));
         if method == Method::GET && path.ends_with("/models") {
-            let named = self.models().into_iter().filter(|id| !id.contains('*'));
+            let mut models = self.models();
+            // A target's pattern names no model, but the key's list may.
+            if let Some(ModelList(key)) = ModelList::of(request) {
+                let listed = key.models.iter().map(String::as_str);
+                models
+                    .extend(listed.filter(|id| !id.starts_with('@') && !self.order(id).is_empty()));
+            }
+            let named = models.into_iter().filter(|id| !id.contains('*'));
             return Ok(ok(&if gemini::is_client(request) {
                 json!({"models": named.map(|id| self.gemini_model(id)).collect::<Value>()})
             } else {

@@ -145,6 +145,13 @@ class Lists(Case):
             self.assertEqual(listed("few", "/v1beta/models", ("models", "name")), ["models/m"])
         self.assertEqual(call(self.peers[0].web, "GET", "/v1/models/X", None, {"X-Api-Key": "few"}).status, 404)
 
+    def test_a_key_sees_the_models_that_it_names_at_a_target_with_a_pattern(self):
+        guard = {"api-key": {"keys": [configured("ann", models=["m1", "m2*", "X", "@prompt/a"])]}}
+        for pattern, expected in {"m*": ["m1"], "*": ["X", "m1"]}.items():
+            self.serve(ai(self.provider.target(model=pattern)), guard)
+            listing = call(self.peers[0].web, "GET", "/v1/models", None, {"X-Api-Key": "ann"}).json
+            self.assertEqual([model["id"] for model in listing["data"]], expected)
+
     def test_a_misspelled_team_or_group_gets_a_warning(self):
         def warnings(*words):
             command = [PROGRAM, "ai", "key", *words, "--api", f"http://{self.peers[0].api}"]
@@ -181,6 +188,13 @@ class Changes(KeyCase):
         self.assertEqual(
             [call(self.peers[0].web, "GET", path, None, {"X-Api-Key": it}).status for it in (key, other)], [200, 404]
         )
+
+    def test_a_key_gets_no_cached_response_of_its_old_team(self):
+        self.serve(ai(self.provider.target("openai")), {"api-key": {}}, {"semantic-cache": {}})
+        key = self.command("ai", "key", "create", "cached", "--team", "old")
+        eventually(lambda: self.ask(key=key).headers["X-Cache-Status"] == "Hit")
+        self.assertEqual(self.write("PATCH", "cached", {"team": "new"}).status, 200)
+        self.assertEqual(self.ask(key=key).headers["X-Cache-Status"], "Miss")
 
     def test_put_replaces_and_a_mistake_changes_nothing(self):
         self.command("ai", "key", "create", "bob", "--model", "m", "--rate", "9/1m")

@@ -48,12 +48,16 @@ fn identity(exchange: &Exchange) -> String {
     };
     let guards =
         record.identities.iter().map(|identity| &identity.scheme).filter(is_external).count();
-    Digest::default()
+    let digest = Digest::default()
         .and(caller.key_sha256.unwrap_or_default())
         .and(serde_json::Value::from(claims).to_string())
         .and(record.username().unwrap_or_default())
-        .and(u32::try_from(guards).unwrap_or(u32::MAX).to_le_bytes())
-        .text()
+        .and(u32::try_from(guards).unwrap_or(u32::MAX).to_le_bytes());
+    // A key can change its team, and the ids in a cached response belong to the old one.
+    match &caller.team {
+        Some(team) => digest.and(team.as_bytes()).text(),
+        None => digest.text(),
+    }
 }
 
 /// All of a request but its body.
