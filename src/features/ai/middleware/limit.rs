@@ -224,7 +224,7 @@ impl Cashier {
             && Members::parse(&call.bytes)
                 .is_ok_and(|members| members.get("background") == Some(true))
         {
-            return Err(Failure::invalid("a token limit applies, and the tokens of a `background` response cannot be counted").into());
+            return Err(Failure::invalid("a budget applies, and the tokens of a `background` response cannot be counted; omit `background`").into());
         }
         let path = body::path(request);
         let names_model = !call.model.is_empty()

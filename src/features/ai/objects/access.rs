@@ -233,7 +233,9 @@ impl Access {
         }
         if self.policy.is_strict {
             let message = format!(
-                "`{raw:.160}` was not issued by this gateway; create the object again, or add it to the service's `sharedIds`"
+                "`{raw:.160}` names no object that was stored through this gateway; create the \
+                 object again, or add it to the service's `sharedIds`. To continue a translated \
+                 response, send the whole conversation"
             );
             return Err(Failure::new(403, "id_not_allowed", message));
         }
