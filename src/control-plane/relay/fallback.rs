@@ -3,7 +3,7 @@
 //! A connection that fails or stalls opens a case. The case makes its own connection attempts until the direct path works again,
 //! so it needs neither health checks nor further traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use pontoon_upstream::descriptors;
-use pontoon_upstream::peer::{Detour, Network as _, Path, Peer, Protocol};
+use pontoon_upstream::peer::{Detour, Network as _, Path, Peer, Protocol, ServerKey};
 use rand::seq::SliceRandom as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -61,6 +61,9 @@ struct Case {
     decided: CancellationToken,
     verdict: Verdict,
     detours: Vec<Detour>,
+    /// Those of the service when the verdict was last applied.
+    servers: HashSet<ServerKey>,
+    restart: Arc<Notify>,
 }
 
 #[derive(Clone, Default)]
@@ -83,9 +86,23 @@ impl Verdict {
 impl Case {
     fn apply(&mut self, service: Option<&Service>) {
         let servers = service.map(|service| service.paths.servers()).unwrap_or_default();
-        let detours =
-            servers.into_iter().filter_map(|server| server.path?.detour(self.verdict.via()?));
-        self.detours = detours.collect();
+        let paths: Vec<Path> = servers.into_iter().filter_map(|server| server.path).collect();
+        self.servers = paths.iter().map(|path| path.server().clone()).collect();
+        self.detours = paths.iter().filter_map(|path| path.detour(self.verdict.via()?)).collect();
+    }
+
+    /// Starts over if an unreachable service has a new server, which a peer may reach. A first round is never interrupted, so
+    /// frequent changes cannot prevent a verdict.
+    fn follow(&mut self, service: Option<&Service>) {
+        let previous = std::mem::take(&mut self.servers);
+        self.apply(service);
+        if matches!(self.verdict, Verdict::Unreachable)
+            && self.decided.is_cancelled()
+            && !self.servers.is_subset(&previous)
+        {
+            self.decided = CancellationToken::new();
+            self.restart.notify_one();
+        }
     }
 }
 
@@ -93,7 +110,7 @@ impl Cases {
     /// Extends the detours to the servers of a new plan.
     pub(crate) fn follow(&self, plan: &Index) {
         for (key, case) in &mut *self.0.lock() {
-            case.apply(plan.get(key));
+            case.follow(plan.get(key));
         }
     }
 
@@ -162,8 +179,9 @@ impl Relay {
             }
             let mut cases = self.0.cases.0.lock();
             let case = cases.entry(service.key()).or_insert_with_key(|key| {
-                self.0.tasks.spawn(self.clone().run_case(key.clone()));
-                Case::default()
+                let case = Case::default();
+                self.0.tasks.spawn(self.clone().run_case(key.clone(), case.restart.clone()));
+                case
             });
             if self.0.allows_fallback && path.allows_detour() && paths.iter().all(Path::is_failing)
             {
@@ -173,8 +191,20 @@ impl Relay {
         Box::pin(async move { drop(timeout(VERDICT_TIMEOUT, join_all(verdicts)).await) })
     }
 
-    async fn run_case(self, key: String) {
-        let current_paths = || self.plan().get(&key).map(doubtful_paths).unwrap_or_default();
+    async fn run_case(self, key: String, restart: Arc<Notify>) {
+        loop {
+            tokio::select! {
+                biased;
+                () = restart.notified() => {}
+                () = self.run_rounds(&key) => break,
+            }
+        }
+        self.0.cases.0.lock().remove(&key);
+    }
+
+    /// Returns when the direct path works, or the service is gone.
+    async fn run_rounds(&self, key: &str) {
+        let current_paths = || self.plan().get(key).map(doubtful_paths).unwrap_or_default();
         let (mut verdict, mut successes) = (Verdict::Direct, 0);
         for round in 0..=u32::MAX {
             let (mut paths, is_new) = (current_paths(), matches!(verdict, Verdict::Direct));
@@ -205,7 +235,7 @@ impl Relay {
                     .await
                     .map_or(Verdict::Unreachable, Verdict::Via);
             }
-            self.record(&key, &verdict);
+            self.record(key, &verdict);
             // A closed case lingers too, which limits the probes of a service with one bad server.
             sleep(INTERVAL).await;
             let paths = current_paths();
@@ -215,7 +245,6 @@ impl Relay {
                 break;
             }
         }
-        self.0.cases.0.lock().remove(&key);
     }
 
     /// A peer that reaches one of `paths`, preferably the `current` one.

@@ -356,6 +356,7 @@ def fallback(program, directory):
     services = {
         "new": shared(SHARED[0]),
         "pooled": shared(SHARED[1]),
+        "corrected": {"loadBalancer": {"servers": [{"url": f"http://{SHARED[0]}:9006"}]}},
         "checked": shared(*SHARED[2:], healthCheck={"path": "/", "interval": "1s", "timeout": "1s"}),
         "off": shared(SHARED[0], relayFallback=False),
         "loopback": {"loadBalancer": {"servers": [{"url": "http://127.0.0.1:9005"}, {"url": "http://localhost:9005"}]}},
@@ -380,6 +381,13 @@ def fallback(program, directory):
     assert fetch("a", "loopback") == 502
     run(f"ip -n c route add unreachable {SHARED[0]}")
     assert fetch("c", "new") == 502
+    # That no peer has reached the wrong port says nothing about the right one.
+    assert fetch("a", "corrected") == 502
+    edited = directory / "routes.new"
+    edited.write_text((directory / "routes.yml").read_text().replace(":9006", ":9004"))
+    edited.replace(directory / "routes.yml")
+    wait("the corrected port", lambda: all(":9004" in str(servers(peer, "corrected")) for peer in "ab"))
+    assert fetch("a", "corrected", "/source") == ADDRESSES["b"]
     block(False)
     wait("the direct paths", lambda: metric("a", "pontoon_relay_fallback_services") == 0)
     assert {fetch("a", host, "/source") for host in ["new", "pooled", "off"]} == {ADDRESSES["a"]}
