@@ -125,9 +125,9 @@ pub(super) fn authenticate<'a>(
     tokens: &'a [Token],
     headers: &HeaderMap,
 ) -> Result<&'a Token, Problem> {
-    let token = bearer(headers)
-        .and_then(|token| find(tokens, token))
-        .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
+    let given = bearer(headers).ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
+    let token = find(tokens, given)
+        .ok_or_else(|| unauthorized("the bearer token is unknown or has been revoked"))?;
     match token.expires.filter(|_| token.is_expired()) {
         Some(time) => Err(unauthorized(&format!(
             "token `{}` expired at {}: an admin can create a new one",
@@ -503,6 +503,13 @@ mod tests {
         }
         assert!(["90d", "12h", "2999-01-01"].into_iter().all(|it| expiry(it).is_ok()));
         assert!(["90", "0d", "-1h", "2001-01-01", ""].into_iter().all(|it| expiry(it).is_err()));
+    }
+
+    #[test]
+    fn a_revoked_token_is_not_reported_as_missing() {
+        let problem = |given: &HeaderMap| format!("{:?}", authenticate(&[], given).unwrap_err());
+        assert!(problem(&headers("Bearer a")).contains("unknown or has been revoked"));
+        assert!(problem(&HeaderMap::new()).contains("is needed"));
     }
 
     #[test]

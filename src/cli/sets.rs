@@ -113,9 +113,14 @@ pub(super) fn describe(report: &WatchReport) -> Vec<String> {
             report.rollback_command()
         ));
     } else if *state == WatchState::Inconclusive {
-        lines.push(
-            "The change stays. `--probe URL` tests a site that has little traffic.".to_owned(),
-        );
+        let was_failing =
+            report.evidence.iter().any(|it| it.assessment == Assessment::FailedBefore);
+        let advice = if was_failing {
+            "`pontoon tail` shows whether the site works now."
+        } else {
+            "`--probe URL` tests a site that has little traffic."
+        };
+        lines.push(format!("The change stays. {advice}"));
     }
     lines
 }

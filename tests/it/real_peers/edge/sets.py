@@ -272,6 +272,12 @@ class Watches(Sets):
         self.apply("bad", site("bad"))
         eventually(lambda: b"change_rolled_back" not in self.api("GET", "problems").raw)
 
+    def test_a_repair_is_not_mistaken_for_a_lack_of_traffic(self):
+        self.apply("repaired", site("repaired", WRONG_PORT))
+        self.everywhere(502, headers={"Host": "repaired"})
+        ran = self.pontoon("apply - --name repaired --watch 1s --probe http://repaired/", 0, site("repaired"))
+        self.assertRegex(ran.stdout, "(?s)was failing before.*The change stays. `pontoon tail`")
+
     def test_a_later_change_is_never_undone(self):
         names = ["edited", "used", "replaced"]
         revisions = {name: self.apply(name, site(name, WRONG_PORT), "watch=5m") for name in names}
