@@ -152,7 +152,7 @@ struct Create {
     #[arg(long)]
     team: Option<String>,
     /// Model that the key may request; `*` is a wildcard; repeatable [default: all]
-    #[arg(long = "model", value_name = "MODEL")]
+    #[arg(long = "model", value_name = "MODEL", value_delimiter = ',')]
     models: Vec<String>,
     /// When the key expires, such as 2027-01-31 or 2027-01-31T12:00:00Z [default: never]
     #[arg(long, value_name = "TIME")]
@@ -188,7 +188,7 @@ struct Update {
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     team: Option<String>,
     /// Model that the key may request; repeatable; replaces the whole list
-    #[arg(long = "model", value_name = "MODEL", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "model", value_name = "MODEL", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     models: Option<Vec<String>>,
     /// When the key expires, such as 2027-01-31 or 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = NonEmptyStringValueParser::new())]
