@@ -1507,6 +1507,8 @@ spec:
                           cacheWrite: {type: number}
                           cacheWriteLong: {type: number}
                           search: {type: number}
+                          units: {type: object, additionalProperties: {type: number}}
+                          tiers: {type: object, additionalProperties: {type: number}}
                           longPrompt: {type: object, properties: {above: {type: integer}, inputFactor: {type: number}, outputFactor: {type: number}}}
                       nativeFormats: {type: array, items: {type: string}}
                 retries: {type: integer}
@@ -1530,6 +1532,7 @@ spec:
                       reasoningContent: {type: boolean}
                       lateSystemMessages: {type: boolean}
                       cacheMarkers: {type: boolean}
+                      promptCaching: {type: boolean}
                       price:
                         type: object
                         properties:
@@ -1539,6 +1542,11 @@ spec:
                           cacheWrite: {type: number}
                           cacheWriteLong: {type: number}
                           search: {type: number}
+                          units: {type: object, additionalProperties: {type: number}}
+                          tiers: {type: object, additionalProperties: {type: number}}
                           longPrompt: {type: object, properties: {above: {type: integer}, inputFactor: {type: number}, outputFactor: {type: number}}}
                 serversTransport: {type: string}
                 allowListing: {type: boolean}
+                strictIds: {type: boolean}
+                sharedIds: {type: array, items: {type: string}}
+                idSecrets: {type: array, items: {type: string}}
