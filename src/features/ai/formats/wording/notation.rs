@@ -5,11 +5,11 @@ use super::words::has;
 const UNITS: &str = "% km cm mm kg mg g ml lb lbs oz ft mph am pm min GB MB TB °C °F";
 /// Without their accents, these are common words with another meaning.
 const ACCENTED: &str = "papá papás mamá sí él tú té sé dé où là dès sûr mûr dû côte côté pâte pâté tâche pêche péché país \
-    avó avô pôde pôr maçã coco cocô però metà papà àncora résumé rosé exposé inglés sábana все всё нёбо ποτέ νομός γερός";
-const PLAIN_LETTERS: [(&str, &str); 19] = [
-    ("áàã", "a"),
-    ("éèê", "e"),
-    ("íìî", "i"),
+    avó avô pôde pôr maçã coco cocô però metà papà àncora rosé exposé inglés maße maßen buße sábana все всё нёбо ποτέ νομός γερός";
+const PLAIN_LETTERS: [(&str, &str); 27] = [
+    ("áàãâą", "a"),
+    ("éèêëęě", "e"),
+    ("íìîïı", "i"),
     ("óòôõ", "o"),
     ("úùû", "u"),
     ("ä", "ae"),
@@ -24,14 +24,22 @@ const PLAIN_LETTERS: [(&str, &str); 19] = [
     ("ό", "ο"),
     ("ύ", "υ"),
     ("ώ", "ω"),
-    ("ç", "c"),
+    ("çćč", "c"),
+    ("śšş", "s"),
+    ("żźž", "z"),
+    ("ł", "l"),
+    ("ń", "n"),
+    ("ğ", "g"),
+    ("ř", "r"),
+    ("ß", "ss"),
+    ("ँ", "ं"),
     ("’", "'"),
 ];
-/// One of them marks a language whose accents are often left out. In Vietnamese or Czech, they tell too many words apart.
-pub(super) const OPTIONAL_ACCENTS: &str = "the what how where should cómo como cuál cual qué que dónde donde cuánto cuanto cuándo \
+/// One of them marks a language whose accents are often left out. In Vietnamese or Czech, they tell too many short words apart.
+pub(super) const OPTIONAL_ACCENTS: &str = "the what why how where should cómo como cuál cual qué que dónde donde cuánto cuanto cuándo \
     cuando puedo el qual onde quanto posso comment quel quelle est les pourquoi combien il wie was ich ist der die das";
 
-/// The parts of "side-effects" or "3-day", but not of "re-sign", "x-y" or "3-5".
+/// The parts of "side-effects" or "3-day", but not of "x-y" or "3-5".
 pub(super) fn hyphenated(word: &str) -> Option<impl Iterator<Item = &str>> {
     let is_word = |it: &str| it.len() > 1 && it.bytes().all(|byte| byte.is_ascii_alphabetic());
     let (first, others) = word.split_once('-')?;
@@ -60,14 +68,14 @@ pub(super) fn number(word: &str) -> Option<String> {
 
 pub(super) fn without_accents(word: &str, includes_latin: bool) -> String {
     // A final accent marks a tense: "pago" and "pagó", "mange" and "mangé".
-    let is_tense =
-        (word.ends_with(['ó', 'é']) || word.ends_with("rá")) && !has("qué café perché", word);
+    let is_tense = (word.ends_with(['ó', 'é']) || word.ends_with("rá"))
+        && !has("qué café perché résumé sauté soufflé fiancé cliché", word);
     let is_latin = word.bytes().any(|byte| byte.is_ascii_alphabetic());
     if word.is_ascii()
         || word.len() <= 2
         || is_tense
         || has(ACCENTED, word)
-        || (is_latin && !includes_latin)
+        || (is_latin && !includes_latin && word.chars().count() < 7)
     {
         return word.to_owned();
     }

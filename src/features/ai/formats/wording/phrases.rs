@@ -4,14 +4,12 @@ use super::tokens::{Kind, Token, strip_suffix};
 use super::words::{FUNCTION_WORDS, LANGUAGES, QUESTION_WORDS, has};
 
 /// Three consecutive words, and what replaces the middle one. An empty list stands for any word.
-const RULES: [(&str, &str, &str, &str); 19] = [
+const RULES: [(&str, &str, &str, &str); 17] = [
     (QUESTION_WORDS, "exactly", "", ""),
     ("", "actually basically", "", ""),
-    ("i you we", "really", "need want have do", ""),
     ("", "just", "keeps keep stopped cannot wondering", ""),
-    ("i", "just", "want need", ""),
     ("you i", "please kindly", "tell explain give show write help list get have", ""),
-    ("write give show find recommend suggest", "me", "a an the some how 3 5 10", ""),
+    ("write give show find recommend suggest", "me", "a an the some how 3 5 10 three five ten", ""),
     ("recommend suggest are list give", "some", "good tips ideas examples ways common easy", ""),
     ("check checks know tell test see determine wondering", "whether", "", "if"),
     ("prove think know says true ensure sure", "that", "there the i my it you a we", ""),
@@ -25,7 +23,7 @@ const RULES: [(&str, &str, &str, &str); 19] = [
     ("do can could would will are thank did", "u", "", "you"),
     ("what how where why", "r", "the you u my your some", "are"),
 ];
-const PHRASES: [(&str, &str); 12] = [
+const PHRASES: [(&str, &str); 16] = [
     ("how do i", "how to"),
     ("how can i", "how to"),
     ("how would i", "how to"),
@@ -38,29 +36,28 @@ const PHRASES: [(&str, &str); 12] = [
     ("i would like to", "i want to"),
     ("the the", "the"),
     ("my my", "my"),
+    ("suggest a few", "suggest some"),
+    ("recommend a few", "recommend some"),
+    ("give a few", "give some"),
+    ("am i able to", "can i"),
 ];
-/// Before them, "how do you" means anybody. "How do you store my data?" does not.
-const IMPERSONAL: &str = "make cook boil bake find calculate convert solve write create install initialize \
-    reverse sort remove clean fix tie play declare merge reset change add get center read treat undo set grow";
-/// They have one meaning as one word or two, unlike "everyday" or "blackbird".
-const COMPOUNDS: &str = "login logout signup signin setup backup checkout checkin workout website webpage username filename \
-    hostname database dataset dataframe email ebook ecommerce wifi online offline smartphone cellphone healthcare skincare \
-    childcare daycare timezone timeout timestamp runtime frontend backend dropdown checkbox popup plugin screenshot homepage \
-    heartrate powerbank giftcard roadtrip roundtrip carryon layover jetlag nonprofit nonstop nonstick coworker preorder preheat \
-    reinstall restart reboot lightbulb icecream sourdough dishwasher sunscreen weekend password voicemail touchscreen hotspot \
-    hashmap whitespace spreadsheet cashback paycheck pushups warmup lifespan lifecycle zipcode postcode cybersecurity blockchain";
+/// With them, "how do you" concerns either party, as in "How do you store my data?", and does not mean anybody.
+const PERSONAL: &str = "my me our us your yourself money paid prices fees shipping data answers information refunds returns orders \
+    payments passwords users customers feel think know like work do handle decide learn remember see view rate compare differ";
+const NUMBERS: &str = "two three four five six seven eight nine ten eleven twelve";
+/// Before them, a number is an amount, and no part of a name.
+const MEASURES: &str = "second minute hour day night week month year time people cup tbsp tsp mile km kg pound sentence paragraph";
 
 /// Applies the rules to the end of `tokens`.
 pub(super) fn unify(tokens: &mut Vec<Token<'_>>) {
     replace_word(tokens);
-    if let [.., first, second] = tokens.as_mut_slice()
-        && [first.kind, second.kind] == [Kind::English; 2]
+    // "Stop it from ringing" is "stop it ringing".
+    if let [before @ .., from, verb] = tokens.as_slice()
+        && from.is_in("from")
+        && verb.key.ends_with("ing")
+        && before.iter().rev().take(5).any(|it| it.is_in("stop prevent"))
     {
-        let joined = [first.key.as_str(), &second.key].concat();
-        if has(COMPOUNDS, &joined) || has(COMPOUNDS, joined.trim_end_matches('s')) {
-            first.key = joined;
-            tokens.pop();
-        }
+        tokens.remove(tokens.len() - 2);
     }
     for (phrase, usual) in PHRASES {
         if let Some(length) = strip_suffix(tokens, phrase).map(<[_]>::len) {
@@ -78,6 +75,14 @@ fn replace_word(tokens: &mut Vec<Token<'_>>) {
     }
     if word.kind != Kind::English || next.kind == Kind::Pause || has("mean vs or", &next.key) {
         return;
+    }
+    if let Some(index) = NUMBERS.split(' ').position(|it| it == word.key)
+        && (has(MEASURES, next.key.trim_end_matches('s'))
+            || before.last().is_some_and(|it| {
+                it.is_in("me give list name suggest recommend write top for with")
+            }))
+    {
+        word.key = (index + 2).to_string();
     }
     let rule = RULES.iter().find(|(left, middle, right, _)| {
         word.is_in(middle)
@@ -97,12 +102,10 @@ fn replace_word(tokens: &mut Vec<Token<'_>>) {
 
 /// Turns "How do you boil an egg" into "How to boil an egg", unless the question concerns either party.
 pub(super) fn make_impersonal(tokens: &mut Vec<Token<'_>>) {
-    if let Some((start, [verb, others @ ..])) = tokens.split_at_checked(3)
-        && strip_suffix(start, "how do you").is_some()
-        && verb.is_in(IMPERSONAL)
-        && !others.iter().any(|it| {
-            it.is_in("my me our us your yourself money paid prices fees shipping data answers")
-        })
+    if let Some((start, others @ [_, _, ..])) = tokens.split_at_checked(3)
+        && (strip_suffix(start, "how do you").is_some()
+            || strip_suffix(start, "how can you").is_some())
+        && !others.iter().any(|it| it.is_in(PERSONAL))
     {
         tokens.splice(1..3, [Token::new(Kind::English, "to", "to")]);
     }
@@ -110,12 +113,34 @@ pub(super) fn make_impersonal(tokens: &mut Vec<Token<'_>>) {
 
 /// Turns "In Python, how do I…" into "How do I… in Python", if that is the whole text.
 pub(super) fn move_topic(tokens: &mut [Token<'_>]) {
-    if let [preposition, _, question, others @ ..] = &*tokens
-        && preposition.is_in("in on")
-        && question.is_in("how what")
-        && others.iter().all(|it| it.kind == Kind::English)
+    let has_topic = tokens
+        .first()
+        .is_some_and(|it| it.is_in("in on at for with without as if after before during using"))
+        || matches!(&*tokens, [when, verb, ..] if when.is_in("when while") && (verb.key == "i" || verb.key.ends_with("ing")));
+    if !has_topic || tokens.iter().any(|it| it.kind != Kind::English) {
+        return;
+    }
+    let question = tokens
+        .iter()
+        .position(|it| it.is_in(QUESTION_WORDS) && it.key != "when")
+        .or_else(|| tokens.iter().position(|it| it.is_in("can should do does is are")));
+    if let Some(start @ 2..) = question {
+        tokens.rotate_left(start);
+    }
+}
+
+/// Turns "Why does it not start" into "Why doesn't it start", if it is one clause.
+pub(super) fn move_negation(tokens: &mut [Token<'_>]) {
+    if let [why, _, clause @ ..] = tokens
+        && why.is_in("why")
+        && let Some(end) = clause.iter().take(5).position(|it| it.is_in("not"))
+        && !clause.iter().any(|it| it.is_in("really just usually always only"))
+        && let Some(subject) = clause.get_mut(..=end)
+        && !subject
+            .iter()
+            .any(|it| it.is_in("all some every many who that when if and but to is are do does"))
     {
-        tokens.rotate_left(2);
+        subject.rotate_right(1);
     }
 }
 

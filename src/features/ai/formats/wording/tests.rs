@@ -38,6 +38,15 @@ Explain supply and demand ~ Can u explain supply & demand to me?
 What is the population of Peru? ~ population of peru
 ¿Dónde está la estación? ~ donde esta la estacion
 如何安装Docker？ ~ 如何安装 docker
+Why does my thermostat click? ~ why is my thermastat clicking
+Why doesn't the boiler start? ~ Why does the boiler not start? 😕
+How do I descale a kettle? ~ how do i descale my ketle
+Is my dog's flea collar safe? ~ is my dogs fleacollar really safe
+What does error E404 mean on a MX-5? ~ what does error e404 mean on the mx5
+Can I swim after a tattoo? ~ After a tattoo, can I swim?
+Do I have to water each seedling? ~ Do I need to water every seedling?
+List two rumours about Kubernetes ~ list 2 rumors about kuberentes
+How do I log in to my bank? ~ how do i login to my bank
 Wie spät ist es in Berlin? ~ Hallo, wie spät ist es in berlin
 ¿Cuál es la capital de Perú? ~ cuál es la capital de Perú, por favor
 Как сбросить пароль? ~ как сбросить пароль
@@ -114,6 +123,66 @@ Where can I park? ~ Where should I park?
 What is depreciation? ~ What is deprecation?
 How do I find patients? ~ How do I find patents?
 How do I get the remainder? ~ How do I get the reminder?
+Why is he cooking? ~ Why does he cooking?
+Why don't all birds fly? ~ Why do all birds not fly?
+Can I eat just eggs? ~ Can I eat eggs?
+What is my balance? ~ What is a balance?
+How do I reset my PIN? ~ How do I reset her PIN?
+What does each do in Ruby? ~ What does every do in Ruby?
+Why is it not really safe? ~ Why is it not safe?
+No, more salt is needed ~ No more salt is needed
+How do I list even numbers? ~ How do I list numbers?
+After dinner, can I swim? ~ Can I swim before dinner?
+How do I keep it from running? ~ How do I keep it running?
+Explain prednisone ~ Explain prednisolone
+Explain hydroxyzine ~ Explain hydralazine
+Explain Celebrex ~ Explain Celexa
+Explain clonidine ~ Explain klonopin
+Explain citalopram ~ Explain escitalopram
+Explain quinine ~ Explain quinidine
+Explain lorazepam ~ Explain loprazolam
+Explain sulfate ~ Explain sulfite
+Explain butene ~ Explain butyne
+Explain octane ~ Explain octyne
+Explain hexanol ~ Explain hexanal
+Explain cytosine ~ Explain cysteine
+Explain fluoxetine ~ Explain duloxetine
+Explain mysql ~ Explain mssql
+Explain print ~ Explain printf
+Explain count ~ Explain counta
+Explain container ~ Explain containerd
+Explain scale ~ Explain scala
+Explain tree ~ Explain trie
+Explain react ~ Explain preact
+Explain mount ~ Explain umount
+Explain Austria ~ Explain Australia
+Explain niger ~ Explain nigeria
+Explain Colombia ~ Explain Columbia
+Explain Kirsten ~ Explain Kristen
+Explain brain ~ Explain Brian
+Explain Frances ~ Explain Francis
+Explain Slovakia ~ Explain Slovenia
+Explain MB ~ Explain mb
+Explain MW ~ Explain mw
+Explain AM7 ~ Explain am7
+Explain CO ~ Explain co
+Explain US ~ Explain us
+Explain v1.2 ~ Explain v12
+Explain AB- ~ Explain AB
+Explain re-cover ~ Explain recover
+Explain co-op ~ Explain coop
+Explain a typical cell ~ Explain atypical cell
+Explain green house ~ Explain greenhouse
+Explain every day ~ Explain everyday
+Explain in dependent ~ Explain independent
+Explain filling ~ Explain filing
+Explain four ~ Explain for
+Explain 1 2 ~ Explain 12
+Explain 5 mg ~ Explain 5 mcg
+Explain two ~ Explain three
+Explain trial ~ Explain trail
+Explain manager ~ Explain manger
+Explain microgram ~ Explain milligram
 ? ~ !"#;
 
 #[test]

@@ -88,7 +88,18 @@ impl<'a> Splitter<'a> {
             .zip(all().skip(1))
             .any(|(word, next)| has("in into to", word) && has(LANGUAGES, next));
         let has_code = words::CODE_SIGNS.iter().any(|sign| text.trim().contains(sign));
-        let kind = if names_language || all().any(|word| has(words::WORDING_TASKS, word)) {
+        // Not "What should I say to him", nor "the correct way".
+        let has_task = all().zip(all().skip(1).chain([""])).any(|(word, next)| {
+            has(words::WORDING_TASKS, word)
+                && (text.contains([':', '\n'])
+                    || !matches!(
+                        (word, next),
+                        ("say", "to" | "in" | "at" | "when" | "if" | "about")
+                            | ("correct", "way")
+                            | ("word", "document")
+                    ))
+        });
+        let kind = if names_language || has_task {
             Kind::Mentioned
         } else if !has_code && all().any(|word| has(words::ENGLISH, word)) {
             Kind::English
@@ -131,7 +142,10 @@ impl<'a> Splitter<'a> {
         // The Greek question mark is a semicolon.
         let is_greek =
             !self.has_code && chunk.len() > 5 && chunk.starts_with(|c| ('Ά'..='ώ').contains(&c));
-        let word = chunk.trim_end_matches(|c| MARKS.contains(c) || (is_greek && c == ';'));
+        let word = chunk.trim_end_matches(|c| {
+            MARKS.contains(c)
+                || ((is_greek || self.kind == Kind::English && !remaining.is_empty()) && c == ';')
+        });
         let (_, marks) = chunk.split_at(word.len());
         // As in `git add .`, `5!` and `n!`.
         let is_symbol = if word.is_empty() {
@@ -150,7 +164,9 @@ impl<'a> Splitter<'a> {
         if marks.contains([':', '：']) {
             self.is_in_material = !has(words::QUESTION_LABELS, &word.to_lowercase());
             self.tokens.push(Token::new(Kind::Material, marks, ":"));
-        } else if !marks.is_empty() && !has("vs. U.S. U.K. Dr. Mr. St. a.m. p.m.", chunk) {
+        } else if !marks.is_empty()
+            && !has("vs. U.S. U.K. Dr. Mrs. Ms. Mt. Jr. etc. approx. oz. Mr. St. a.m. p.m.", chunk)
+        {
             self.pause(marks);
         }
         remaining

@@ -10,7 +10,8 @@ pub(super) const FUNCTION_WORDS: &str = "a am an and are as at be by can do for 
     so than the to up us was we who with";
 /// One of them marks a text as English.
 pub(super) const ENGLISH: &str = "the what whats how why when where which who can could does is are you my your for with of to and \
-    about from this it please explain write give list tell convert should plan best recommend suggest describe summarize summarise";
+    about from this it please explain write give list tell convert should plan best recommend suggest describe summarize summarise \
+    need have did get make than vs versus without between any";
 /// After these labels, a colon introduces the question itself, and not material to work on.
 pub(super) const QUESTION_LABELS: &str = "question q user customer human asks me wondering curious";
 /// They make the exact wording the subject of a request.
@@ -33,29 +34,10 @@ pub(super) const LETTERED: &str =
     "vitamin hepatitis influenza type plan class option grade group series section column variable";
 pub(super) const CHANGED_BY_ARTICLE: &str = "few little lot bit while most least last next first second third half quarter \
     hundred thousand million number time space question people minor major record prison work paper glass iron chicken";
-/// Beginnings of words that look like a typo of another word, such as "causal" and "casual".
-pub(super) const NOT_TYPOS: &str = "alines angels barley barked barking bleated bugl canons carols carte carting causal cervices \
-    chanel complie compliant concret corals corespondent crav crepes crooner dairies desert direst farme farming finnish gabbl \
-    garter gild gustie infarct kirsten marcos martial minuets overate parted parting patois patsies pliant pluses poisson posies \
-    prefect retrie riffl rouges sacred salv shrikes singe singing slat sliver solider thickset tilt timbres tittles trail truing untie wavier \
-    allying backlash bathing beatif belying charwom confers consing corners cornets corpses curling defecat dentur denting deprecat \
-    dissing fattest fetiches forgers forging forbear galleon gambol genuses gentles gradation groping habitation hardiest headwait \
-    hurler hurling hurraying impalem indict insult interred interment kinship lathing lightening mangers minster minting mislay misusing \
-    notching ordnance outlay overlying overplay patent plaiting positing predicat punters pursers relaying reliv remainder replaying \
-    reveled reveling revving rotting runways saluting scooping scouring sentience sherds smother solder sporing starling supplant \
-    swathes turnkey underlay upraising xx lxx";
-/// Frequent words that become no other word if a letter is swapped or missing, however short they are.
-pub(super) const DISTINCT: &str = "\
-    after which would should write explain change account password cancel delete update remove return refund number array python \
-    java javascript docker linux ubuntu file list make mean work need with have what when many much long time water height length \
-    money credit income budget travel ticket hotel visit people between before during without because recipe chicken coffee \
-    healthy protein vitamin symptoms pressure exercise capital weather history theorem formula equation triangle function \
-    variable object method error query column branch commit address payment invoice delivery package subscription discount \
-    insurance interest mortgage inflation retirement difference different example language library february wednesday birthday \
-    business calculate improve potatoes tomatoes battery laptop screen network connect download dictionary database directory \
-    passport airport luggage morning headache stomach muscle blood check policy average percentage largest population temperature \
-    recommend summarize describe available tomorrow children english spanish french japan australia germany europe photosynthesis \
-    algorithm configure application transfer balance warranty";
+/// The dictionary lacks them, and they look like a typo or a compound of other words.
+pub(super) const TECHNICAL: &str = "redis async mutex struct const uniq chown chroot rsync fsync sprintf scala numpy conda \
+    nosql systemd journald dockerd containerd tumblr flickr grindr iterm trie inode uint unmount umount umask typeof readline \
+    vaping inline slideshow";
 pub(super) const CHANGED_BY_QUOTES: &str =
     "this that these those you she they him her them something anything nothing everything";
 
@@ -68,21 +50,16 @@ const VARIANTS: &str = "can't=cannot cant=cannot won't=will+not wont=will+not do
     approx=approximately thru=through whens=when+is theres=there+is youre=you+are wouldnt=would+not werent=were+not e-book=ebook \
     kilometers=km kilometres=km kilograms=kg centimeters=cm centimetres=cm cheque=check mould=mold yoghurt=yogurt analyse=analyze \
     practise=practice ageing=aging learnt=learned towards=toward aeroplane=airplane judgement=judgment enrol=enroll mum=mom \
-    neccessary=necessary grammer=grammar existance=existence maintainance=maintenance independant=independent dependancy=dependency \
-    reccomend=recommend arguement=argument responce=response insurence=insurance ibuprofin=ibuprofen alot=a+lot yuo=you cna=can \
-    info=information \
-    teh=the hte=the adn=and waht=what whta=what wht=what hwo=how wich=which whihc=which taht=that wiht=with wtih=with thier=their \
-    deos=does mkae=make abotu=about shoud=should becuase=because betwen=between beetween=between diffrence=difference \
-    differance=difference diffrent=different definately=definitely seperate=separate occured=occurred untill=until wierd=weird \
-    goverment=government enviroment=environment resturant=restaurant tommorow=tomorrow calender=calendar recipie=recipe \
-    langauge=language temprature=temperature intrest=interest excercise=exercise explian=explain grey=gray tyre=tire tyres=tires \
+    alot=a+lot yuo=you cna=can info=information teh=the hte=the adn=and wht=what hwo=how wich=which fro=for \
+    shoud=should shuold=should waht=what whta=what calender=calendar \
+    1st=first 2nd=second 3rd=third tablespoon=tbsp tablespoons=tbsp teaspoon=tsp teaspoons=tsp ounces=oz lbs=lb milligrams=mg \
+    millimeters=mm milliliters=ml yrs=years yr=year secs=seconds avg=average govt=government bday=birthday cuz=because A/C=AC \
+    amongst=among burnt=burned racquet=racket doughnut=donut pyjamas=pajamas kerb=curb plough=plow cosy=cozy adviser=advisor \
+    adaptor=adapter omelette=omelet chilli=chili draught=draft disc=disk whisky=whiskey grey=gray tyre=tire tyres=tires \
     aluminium=aluminum programme=program catalogue=catalog maths=math jewellery=jewelry centred=centered";
 /// British and American beginnings of words.
-const STEMS: &str = "anaemi=anemi diarrhoea=diarrhea paediatr=pediatr haemo=hemo oestro=estro harbour=harbor odour=odor tumour=tumor \
-    savour=savor offence=offense modelli=modeli labelle=labele millilitre=milliliter \
-    colour=color favour=favor flavour=flavor behaviour=behavior neighbour=neighbor honour=honor labour=labor \
-    humour=humor centre=center metre=meter kilometre=kilometer centimetre=centimeter litre=liter theatre=theater fibre=fiber \
-    licence=license defence=defense travell=travel cancelle=cancele cancelli=canceli";
+const STEMS: &str = "oestro=estro oesoph=esoph sulph=sulf odour=odor fibre=fiber mould=mold sceptic=skeptic \
+    offence=offense licence=license defence=defense enrolm=enrollm instalm=installm";
 
 pub(super) fn has(list: &str, word: &str) -> bool {
     // Searching is much faster than splitting, and rules out most words.
@@ -102,7 +79,11 @@ pub(super) fn usual_form(word: &str) -> Option<String> {
     }
     if let Some(subject) = word.strip_suffix("'s") {
         let is_verb = has(QUESTION_WORDS, subject) || has("it that there here", subject);
-        return is_verb.then(|| format!("{subject} is"));
+        return if is_verb {
+            Some(format!("{subject} is"))
+        } else {
+            super::spelling::american(subject).map(|it| it + "'s")
+        };
     }
     let endings = [("n't", "not"), ("'re", "are"), ("'m", "am"), ("'ve", "have"), ("'ll", "will")];
     let expanded = endings
@@ -116,7 +97,7 @@ pub(super) fn usual_form(word: &str) -> Option<String> {
                 .then(|| format!("{stem}iz{ending}"))
         })
     };
-    expanded.or_else(with_z).or_else(|| {
+    expanded.or_else(with_z).or_else(|| super::spelling::american(word)).or_else(|| {
         lookup(STEMS, word.get(..5)?)
             .find_map(|(british, american)| Some([american, word.strip_prefix(british)?].concat()))
     })
