@@ -65,7 +65,7 @@ pub(crate) struct Access {
     edits: Vec<Edit>,
 }
 
-/// The same for an id of another owner as for an invented one.
+/// Does not distinguish the id of another owner from an invented one.
 pub(crate) fn not_found(id: &str) -> Failure {
     Failure::new(
         404,
