@@ -38,7 +38,7 @@ use crate::statistics::Kind;
 const ANSWER_BYTES_MAX: usize = 512 << 10;
 /// A longer question matches only an identical request.
 const QUESTION_BYTES_MAX: usize = 16 << 10;
-const DISTANCE_MAX: f32 = 0.25;
+const DISTANCE_MAX: f32 = 0.35;
 
 /// Serves repeated or similar model requests from a cache.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -51,7 +51,7 @@ pub(super) struct Options {
     /// Chat model that decides on proposed entries with other differences, under the name of a provider. It
     /// receives both messages. Default: none, they are misses. Pontoon extension.
     verifier: BTreeMap<String, remote_model::Options>,
-    /// Maximum cosine distance of a proposed entry. Default: 0.25.
+    /// Maximum cosine distance of a proposed entry. Default: 0.35.
     max_distance: Option<f32>,
     /// Lifetime of an entry; 0 never expires. Default: 1h.
     ttl: Option<value::Duration>,
