@@ -49,7 +49,8 @@ def routes(home: Path, upstream: int) -> dict[str, Any]:
     server = f"http://127.0.0.1:{upstream}"
     routers: dict[str, Any] = {}
     services: dict[str, Any] = {"app": {"loadBalancer": {"servers": [{"url": server}]}}}
-    for name, chain in (CHAINS | {f"idle{number}": [] for number in range(IDLE_ROUTERS)}).items():
+    for name in (*CHAINS, *(f"idle{number}" for number in range(IDLE_ROUTERS))):
+        chain = CHAINS.get(name, [])
         routers[name] = {"rule": f"Host(`{name}.test`) && PathPrefix(`/`)", "service": "app", "middlewares": chain}
         routers[f"{name}-tls"] = {**routers[name], "tls": {}}
     for name in ("whole", "burst"):

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pontoon_ai_formats::{Answer, Call, Failure, Format};
 use pontoon_http::Exchange;
-use pontoon_service::ai::{self, Price, Provider};
+use pontoon_service::ai;
 use serde_json::Value;
 
 use crate::gateway::Gateway;
@@ -23,22 +23,19 @@ pub(crate) struct Auxiliary {
 }
 
 impl Auxiliary {
-    /// Without `price`, the provider's list price applies.
+    /// Uses the target's provider, URL and price. Without a price, the provider's list price applies.
     pub(crate) fn new(
         gateway: Arc<Gateway>,
         middleware: &str,
-        provider: Provider,
-        url: &str,
         model: &str,
-        price: Option<Price>,
+        target: &ai::Target,
     ) -> Self {
-        let target = ai::Target { provider, price, ..ai::Target::default() };
         let profile = Profile {
             id: middleware.into(),
             model: model.to_owned(),
-            provider: provider::conventional_name(provider),
-            url: url.into(),
-            catalog: Arc::new(Catalog::new(middleware, &target, &BTreeMap::new())),
+            provider: provider::conventional_name(target.provider),
+            url: target.base_url.as_str().into(),
+            catalog: Arc::new(Catalog::new(middleware, target, &BTreeMap::new())),
         };
         Self { gateway, profile }
     }

@@ -109,7 +109,13 @@ impl Ai {
                 return Err(BuildError::option("ai.targets", format!("duplicate name `{called}`")));
             }
             warnings.extend(bedrock::warning(&target));
-            match Target::new(target, account, options, name, transport.clone(), gateway.clone()) {
+            let parent = target::Parent {
+                name,
+                options,
+                transport: transport.clone(),
+                gateway: gateway.clone(),
+            };
+            match Target::new(target, account, parent) {
                 Ok(target) => targets.push(Arc::new(target)),
                 Err(problem) => warnings.push(format!("target `{called}` is skipped: {problem}")),
             }

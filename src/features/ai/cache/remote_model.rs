@@ -11,7 +11,7 @@ use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_http::Exchange;
 use pontoon_identity::client;
-use pontoon_service::ai::{Price, Provider};
+use pontoon_service::ai::{Price, Provider, Target};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -170,10 +170,14 @@ impl RemoteModel {
             billing: Auxiliary::new(
                 gateway.clone(),
                 middleware,
-                provider,
-                url,
                 &options.model,
-                options.price.clone(),
+                &Target {
+                    provider,
+                    base_url: url.to_owned(),
+
+                    price: options.price.clone(),
+                    ..Target::default()
+                },
             ),
             options,
         })))

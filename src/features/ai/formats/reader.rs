@@ -149,7 +149,7 @@ pub(crate) struct Reader {
     /// The arguments of that call, if the client's format can carry only a JSON object.
     object_arguments: Option<String>,
     has_malformed_call: bool,
-    /// OpenAI's formats mark a refusal by the type of its text, and report a normal stop.
+    /// `OpenAI`'s formats mark a refusal by the type of its text, and report a normal stop.
     pub(crate) has_refused: bool,
     /// Why the deltas and the stop do not represent the whole response.
     pub(crate) loss: Option<Failure>,

@@ -18,7 +18,7 @@ use crate::usage::{Reported, Usage, count};
 const RUNS_MAX: usize = 1024;
 /// How audio counts against limits on tokens, if the provider reports only its duration.
 const TOKENS_PER_SECOND: u64 = 10;
-/// Stands for the model of OpenAI's image tool where the request leaves the choice to the provider.
+/// Stands for the model of `OpenAI`'s image tool where the request leaves the choice to the provider.
 const DEFAULT_IMAGE_MODEL: &str = "image_generation";
 /// Output without any of these has nothing for [`ToolCalls`], and need not be parsed.
 const OUTPUT_MARKERS: [&str; 5] = [

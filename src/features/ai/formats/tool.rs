@@ -40,7 +40,7 @@ pub(crate) enum Form {
     /// Under the name that [`portable_name`] has replaced, which may be that of another alias.
     Renamed,
     Function,
-    FreeForm,
+    Custom,
     Search,
 }
 
@@ -149,7 +149,7 @@ impl<'a> Tools<'a> {
             "" | "custom" if has("input_schema") || has("parameters") || has("function") => {
                 Some(Form::Function)
             }
-            "custom" if tool["name"].is_string() => Some(Form::FreeForm),
+            "custom" if tool["name"].is_string() => Some(Form::Custom),
             TOOL_SEARCH if tool["execution"] == "client" => Some(Form::Search),
             // The provider would search the request's deferred tools, which are all offered.
             kind if kind.starts_with(TOOL_SEARCH) => None,
@@ -174,7 +174,7 @@ impl<'a> Tools<'a> {
             [&tool["parameters"], &tool["input_schema"]].into_iter().find(|it| it.is_object());
         let mut schema = match schema {
             Some(schema) => schema.clone(),
-            None if form == Form::FreeForm => free_form_schema(&tool["format"]),
+            None if form == Form::Custom => free_form_schema(&tool["format"]),
             None => json!({"properties": {}}),
         };
         json::set(&mut schema, "type", "object");

@@ -122,7 +122,7 @@ pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
     match (writer.format, &progress.failure) {
         (Format::Responses, _) => responses::answer::write_end(writer, progress),
         (Format::Gemini, Some(failure)) => {
-            writer.out.extend_from_slice(&sse::bare_error(&failure.body(Format::Gemini)))
+            writer.out.extend_from_slice(&sse::bare_error(&failure.body(Format::Gemini)));
         }
         (format, Some(failure)) => writer.event(&failure.body(format)),
         (Format::Messages, None) => messages::answer::write_end(writer, progress),

@@ -15,7 +15,7 @@ use pontoon_http::{Exchange, Request, Response};
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{OnFailure, hub_names};
 use pontoon_middleware::{Next, Shared};
-use pontoon_service::ai::{Price, Provider};
+use pontoon_service::ai::{Price, Provider, Target};
 use pontoon_template::Template;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -198,10 +198,14 @@ impl Judge {
         let billing = Auxiliary::new(
             place.gateway.clone(),
             &place.name,
-            provider,
-            endpoint,
             model,
-            price.clone(),
+            &Target {
+                provider,
+                base_url: endpoint.clone(),
+
+                price: price.clone(),
+                ..Target::default()
+            },
         );
         Ok(Self {
             place,

@@ -11,7 +11,7 @@ use crate::model_list::ModelList;
 use crate::objects::Access;
 use crate::{body, passed};
 
-/// Checks each of `requests`, which has its body in `params` (Anthropic) or `body` (OpenAI).
+/// Checks each of `requests`, which has its body in `params` (Anthropic) or `body` (`OpenAI`).
 fn check_requests<'a>(
     requests: impl Iterator<Item = &'a [u8]>,
     models: Option<&ModelList>,

@@ -53,7 +53,7 @@ impl Page {
                     })?;
                 }
                 "after" | "after_id" | "before_id" | "page" => {
-                    (page.parameter, page.cursor) = (name, value)
+                    (page.parameter, page.cursor) = (name, value);
                 }
                 "ids" | "ids[]" => page.ids.push(value),
                 _ => page.filters.push((name, value)),

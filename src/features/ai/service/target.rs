@@ -87,16 +87,22 @@ async fn before<T>(
     .await
 }
 
+/// The service that a target belongs to.
+pub(super) struct Parent<'a> {
+    pub name: &'a str,
+    pub options: &'a ai::Ai,
+    pub transport: Arc<Transport>,
+    pub gateway: Arc<Gateway>,
+}
+
 impl Target {
     /// `options.name` is set.
     pub(super) fn new(
         options: ai::Target,
         account: Account,
-        all: &ai::Ai,
-        service: &str,
-        transport: Arc<Transport>,
-        gateway: Arc<Gateway>,
+        parent: Parent<'_>,
     ) -> Result<Self, String> {
+        let Parent { name: service, options: all, transport, gateway } = parent;
         let token =
             credentials::token(options.token.expose(), &options.token_file, &options.token_env)?;
         let uses_own = |provider| options.provider == provider && token.is_empty();

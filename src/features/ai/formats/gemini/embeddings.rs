@@ -1,4 +1,4 @@
-//! Translates embeddings between OpenAI's API and Google's.
+//! Translates embeddings between `OpenAI`'s API and Google's.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ use crate::translate::Translation;
 
 /// Gemini's limit for one batch.
 const BATCH_MAX: usize = 100;
-/// OpenAI's limit for one request.
+/// `OpenAI`'s limit for one request.
 const INPUTS_MAX: usize = 2048;
 const DIMENSIONS: &str = "outputDimensionality";
 const SETTINGS: [&str; 4] = ["taskType", "title", DIMENSIONS, "autoTruncate"];

@@ -70,7 +70,7 @@ fn check_item(reader: &mut Reader, item: &Value) {
         }
         // A translated request has no namespaces.
         "function_call" if !reader.is_translating() && item["namespace"].is_string() => {
-            reader.unsupported("namespace")
+            reader.unsupported("namespace");
         }
         "function_call" => {}
         // The provider has run these tools, and the text that follows uses their results.
@@ -135,7 +135,7 @@ impl<'a> Items<'a> {
         let prefix = match kind {
             Kind::Text => "msg",
             Kind::Reasoning => "rs",
-            Kind::Call { .. } if self.form(kind) == Form::FreeForm => "ctc",
+            Kind::Call { .. } if self.form(kind) == Form::Custom => "ctc",
             Kind::Call { .. } if self.form(kind) == Form::Search => "tsc",
             Kind::Call { .. } => "fc",
         };
@@ -179,7 +179,7 @@ impl<'a> Items<'a> {
                     alias.map_or((name, None), |it| (&it.name, it.namespace.as_ref()));
                 compact(if self.form(kind) == Form::Search {
                     json!({"id": id, "type": "tool_search_call", "status": status, "call_id": call, "execution": "client", "arguments": object_of(&text.as_str().into())})
-                } else if self.form(kind) == Form::FreeForm {
+                } else if self.form(kind) == Form::Custom {
                     json!({"id": id, "type": "custom_tool_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "input": free_form_input(text)})
                 } else {
                     json!({"id": id, "type": "function_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "arguments": text})
@@ -304,7 +304,7 @@ fn between_blocks(writer: &mut Writer, progress: &Progress, is_last: bool) {
     let (Delta { kind, text, .. }, context) = (&block, writer.context.clone());
     let (items, (of_text, of_part)) =
         (Items { progress, context: context.as_deref() }, names(kind));
-    if items.form(kind) == Form::FreeForm {
+    if items.form(kind) == Form::Custom {
         let input = free_form_input(text);
         emit_inside(writer, progress, "custom_tool_call_input.delta", json!({"delta": input}));
         emit_inside(writer, progress, "custom_tool_call_input.done", json!({"input": input}));
