@@ -38,7 +38,7 @@ SERVER_PORTS = [25911, 25912, 25913]
 CA_PORT = 25914
 PEERS = {f"edge-{number}": f"{HOST}:{25920 + number}" for number in (1, 2, 3)}
 URLS = [f"http://{HOST}:{port}" for port in SERVER_PORTS]
-# `Kind::ALL` in cluster/state/records.rs.
+# `Kind::ALL` in cluster/state/records.rs, as of format 3.
 RECORD_KINDS = 11
 CHAT = json.dumps({"model": "a", "max_tokens": 1, "messages": [{"role": "user", "content": "a"}]})
 QUOTA = {"totalTokenLimit": {"limit": 1000, "period": "720h"}, "sourceCriterion": {"global": True}}

@@ -78,7 +78,7 @@ impl Unpriced {
             title: format!("The cost limit of {middleware} misses use that has no price"),
             subject: Subject::Middleware(middleware),
             detail: format!("No price is known for {}.", listed.join(", ")),
-            hint: "Give the model a `price` (`{}` if it is free), or list it in the limit's `prices`. \
+            hint: "Give the model a `price` (`{input: 0}` if it is free), or list it in the limit's `prices`. \
                    `pontoon ai usage --by providerModel,tier,unit` lists the amounts.",
             grace: Duration::ZERO,
         };
