@@ -36,8 +36,7 @@ MANY_WORKERS = 32
 
 
 def make_proxy(setup: argparse.Namespace, name: str, workers: int) -> Any:
-    # Under Valgrind, traffic is too light for the access log to buffer by itself.
-    template = configs.pontoon(log=deployed.log_of(setup, name), buffered=True)
+    template = configs.pontoon(log=deployed.log_of(setup, name))
     [proxy] = deployed.make_proxies(setup, {name: (template, deployed.command_of(setup.pontoon))})
     proxy.a = argparse.Namespace(threads=workers, proxy_cpus=setup.all_cpus, load_cpus=setup.all_cpus)
     return proxy

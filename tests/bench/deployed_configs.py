@@ -75,7 +75,7 @@ def log_format(column: int) -> str:
 
 
 def pontoon(
-    *, log: str | None, headers: bool = True, http3: bool = False, buffered: bool = False, fields: bool = True
+    *, log: str | None, headers: bool = True, http3: bool = False, fields: bool = True
 ) -> str:
     """`log` is the path of the access log, which must be outside the directory that the file provider watches."""
     middlewares: dict[str, Any] = {"limit": {"rateLimit": {"average": RATE, "burst": RATE}}}
@@ -109,7 +109,7 @@ def pontoon(
     }
     if log:
         dropped = {} if fields else {"fields": {"defaultMode": "drop"}}
-        whole["accessLog"] = {"filePath": log, "format": "json", "bufferingSize": 100 if buffered else 0, **dropped}
+        whole["accessLog"] = {"filePath": log, "format": "json", **dropped}
     return json.dumps(whole, indent=1)
 
 

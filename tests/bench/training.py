@@ -20,8 +20,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-# It has no type annotations, so the type checker must not follow the import.
+# They have no type annotations, so the type checker must not follow the imports.
 peers: Any = importlib.import_module("peers")
+proxybench: Any = importlib.import_module("proxybench")
 
 MIDDLEWARES: dict[str, Any] = {
     "ban": {"ban": {"status": ["401"]}},
@@ -58,7 +59,7 @@ def routes(home: Path, upstream: int) -> dict[str, Any]:
         routers[name] = {"rule": f"Host(`{name}.test`)", "service": name}
     return {
         "http": {"routers": routers, "services": services, "middlewares": MIDDLEWARES},
-        "tls": {"certificates": [{"certFile": f"{home}/cert", "keyFile": f"{home}/key"}]},
+        "tls": {"certificates": [{"certFile": f"{home}/cert.pem", "keyFile": f"{home}/key.pem"}]},
     }
 
 
@@ -87,14 +88,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path)
     binary = str(parser.parse_args().binary.resolve())
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x -keyout key -out cert"
     for log_format, io_uring in (("common", "false"), ("json", "true")):
         print(f"training with the log format {log_format}", flush=True)
         os.environ["PONTOON_IO_URING"] = io_uring
         with tempfile.TemporaryDirectory(prefix="pontoon-training-") as directory, ExitStack() as stack:
             home, upstream = Path(directory), peers.Backend(directory)
             stack.callback(upstream.end)
-            subprocess.run(request.split(), cwd=home, check=True, capture_output=True)
+            proxybench.make_cert(argparse.Namespace(workdir=directory))
             (home / "routes.json").write_text(json.dumps(routes(home, upstream.port)))
             startup = f"providers: {{file: {{filename: {home}/routes.json}}}}\naccessLog: {{format: {log_format}}}\n"
             peer = peers.alone(binary, directory, startup)

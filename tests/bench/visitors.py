@@ -31,8 +31,9 @@ from typing import Any
 import visitors_configs as configs
 from visitors_configs import Load
 
-# It has no type annotations, so the type checker must not follow the import.
+# They have no type annotations, so the type checker must not follow the imports.
 peers: Any = importlib.import_module("peers")
+proxybench: Any = importlib.import_module("proxybench")
 
 TRAFFIC = ["node", str(Path(__file__).resolve().with_name("visitors.mjs"))]
 LOADS = {
@@ -149,9 +150,7 @@ def compare(load: Load, bed: Testbed, options: argparse.Namespace) -> None:
 
 
 def write_keys(directory: Path) -> None:
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x -keyout key -out cert"
-    subprocess.run(request.split(), cwd=directory, check=True, capture_output=True)
-    (directory / "both").write_text((directory / "cert").read_text() + (directory / "key").read_text())
+    proxybench.make_cert(argparse.Namespace(workdir=directory))
     (directory / "secret").touch(0o600)
     (directory / "secret").write_text(secrets.token_hex(32))
 

@@ -40,7 +40,7 @@ def pontoon(node: Node) -> list[str]:
     if node.load.gzip:
         middlewares["gzip"] = {"compress": {"includedContentTypes": ["text/html"]}}
     router = {"service": "site", "tls": {}, "middlewares": list(middlewares)}
-    certificate = {"certFile": f"{node.keys}/cert", "keyFile": f"{node.keys}/key"}
+    certificate = {"certFile": f"{node.keys}/cert.pem", "keyFile": f"{node.keys}/key.pem"}
     routes = {
         "tls": {"stores": {"default": {"defaultCertificate": certificate}}},
         "http": {
@@ -81,7 +81,7 @@ def nginx(node: Node) -> list[str]:
         events {{ worker_connections 1000; }}
         http {{
             http2 on; server_names_hash_max_size 4096; {temporary}
-            ssl_certificate {node.keys}/cert; ssl_certificate_key {node.keys}/key;
+            ssl_certificate {node.keys}/cert.pem; ssl_certificate_key {node.keys}/key.pem;
             proxy_http_version 1.1; proxy_max_temp_file_size 0; proxy_buffers 16 16k; proxy_buffer_size 16k;
             proxy_set_header Host $host; proxy_set_header Connection "";
             proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-Ip $remote_addr;
@@ -113,7 +113,7 @@ def haproxy(node: Node) -> list[str]:
             http-reuse always
             option forwardfor
         frontend secure
-            bind 127.0.0.1:{node.port} ssl crt {node.keys}/both alpn h2,http/1.1
+            bind 127.0.0.1:{node.port} ssl crt {node.keys}/both.pem alpn h2,http/1.1
             {log}
             {gzip}
             stick-table type ip size 64k expire 10s store http_req_rate(1s)
