@@ -1,4 +1,4 @@
-//! Compares two sequences of tokens in order, and passes over their harmless differences.
+//! Compares two sequences of tokens in order, and ignores their harmless differences.
 
 use super::spelling;
 use super::tokens::{Kind, Token};
@@ -94,7 +94,7 @@ impl Context<'_> {
             .then_some((1, 1))
     }
 
-    /// Passes over the first of `tokens` if the others mean the same without it.
+    /// Skips the first of `tokens` if the others mean the same without it.
     fn omission(&self, tokens: &[Token<'_>], others: &[Token<'_>]) -> Option<(usize, usize)> {
         let ([one, next, tail @ ..], [other, ..]) = (tokens, others) else { return None };
         let follows = |list| has(list, self.previous);
