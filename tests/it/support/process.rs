@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 /// Longest wait for the program to accept connections.
 const START_MAX: Duration = Duration::from_secs(20);
+const IDLE_WAIT_MAX: Duration = Duration::from_mins(1);
+const IDLE_SAMPLES: u32 = 5;
 
 /// The program that the tests are about.
 pub(crate) fn pontoon() -> &'static Path {
@@ -72,6 +74,25 @@ impl Process {
             }
             tick.tick().await;
         }
+    }
+
+    /// Waits until all of its threads sleep, several times in a row. A thread that waits for a busy CPU or disk does not sleep.
+    pub(crate) async fn wait_until_idle(&self) -> Result<(), String> {
+        let threads = format!("/proc/{}/task", self.child.id().ok_or("the program has exited")?);
+        let is_working = |thread: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(thread.path().join("status"));
+            status.is_ok_and(|status| !status.contains("State:\tS"))
+        };
+        let (deadline, mut idle_samples) = (Instant::now() + IDLE_WAIT_MAX, 0);
+        while idle_samples < IDLE_SAMPLES {
+            if Instant::now() > deadline {
+                return Err(format!("the program does not become idle: {}", self.output()));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let threads = std::fs::read_dir(&threads).map_err(|error| error.to_string())?;
+            idle_samples = if threads.flatten().any(is_working) { 0 } else { idle_samples + 1 };
+        }
+        Ok(())
     }
 
     /// What it has printed.
