@@ -30,6 +30,7 @@ pub mod named_files;
 mod object_report;
 mod objects;
 mod reconfigured;
+mod replaced;
 mod report;
 mod routers;
 mod settings;

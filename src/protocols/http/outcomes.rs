@@ -161,6 +161,11 @@ impl Outcomes {
     }
 }
 
+/// Stops reporting objects that have been replaced. Open connections can keep them alive for hours.
+pub fn forget(is_replaced: impl Fn(&Subject) -> bool) {
+    TRACKED.lock().retain(|it| it.upgrade().is_some_and(|it| !is_replaced(&it.subject)));
+}
+
 /// All that fail most of their requests on this peer: authenticators, then servers, then routers.
 pub fn failing() -> Vec<Failing> {
     let all = TRACKED.lock().clone();
@@ -172,7 +177,7 @@ pub fn failing() -> Vec<Failing> {
     };
     let mut failing: Vec<_> = all.iter().filter_map(Weak::upgrade).filter_map(judge).collect();
     failing.sort_by(|one, other| one.subject.cmp(&other.subject));
-    // Requests in flight keep a replaced object alive.
+    // An object can have its first failure after it was replaced.
     failing.dedup_by(|one, other| one.subject == other.subject);
     failing
 }

@@ -16,6 +16,7 @@ use pontoon_base::task::Group;
 use pontoon_cluster::{Documents, Revision};
 use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status, compile};
 use pontoon_config::reason::Reason;
+use pontoon_http::outcomes;
 use pontoon_plan::{self as plan, Plan};
 use pontoon_service::health::Checker;
 use tokio::sync::watch;
@@ -301,6 +302,8 @@ impl Follower {
         };
         let (took, before) = (started.elapsed(), self.shown.now.load_full());
         self.obeyed.enforce(&stored, &compiled.report);
+        // This comes first, because the new objects report under the same names once they get requests.
+        outcomes::forget(|subject| before.compiled.is_replaced_in(&compiled, subject));
         self.plan.store(compiled.plan.clone());
         self.tasks.spawn(retire(before.compiled.plan.clone()));
         self.watch_health(&compiled.checkers);

@@ -278,6 +278,18 @@ class Watches(Sets):
         ran = self.pontoon("apply - --name repaired --watch 1s --probe http://repaired/", 0, site("repaired"))
         self.assertRegex(ran.stdout, "(?s)was failing before.*The change stays. `pontoon tail`")
 
+    def test_a_change_is_judged_while_a_stream_holds_the_router_that_failed_earlier(self):
+        host = {"Host": "twice"}
+        self.apply("twice", site("twice"))
+        with self.stream("/events", host) as (_, read_until):
+            read_until(b"data: one")
+            self.assertEqual([self.get("/status/503", headers=host).status for _ in range(3)], [503] * 3)
+            self.problem("twice@cluster")
+            self.apply("twice", site("twice", priority=50))
+            self.visit("twice")
+            revision = self.apply("twice", site("twice", WRONG_PORT), "watch=5m")
+            self.assertEqual(self.verdict("twice", revision)["state"], "rolledBack")
+
     def test_a_later_change_is_never_undone(self):
         names = ["edited", "used", "replaced"]
         revisions = {name: self.apply(name, site(name, WRONG_PORT), "watch=5m") for name in names}
