@@ -1,12 +1,15 @@
 //! `pontoon cluster join, leave, remove, promote, demote, transfer, drain, undrain`: the members and their roles.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, escape};
-use super::output;
+use super::{output, server};
+
+const SERVICES_SHOWN_MAX: usize = 20;
 
 /// Asks a peer for a change, and says what has become of it.
 pub(super) fn change(api: &Api, call: &str, name: Option<&str>) -> anyhow::Result<ExitCode> {
@@ -54,7 +57,39 @@ pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
         "New clients go to other peers where the DNS responder, a floating address or `/ready/fit` steers them. Wait for the TTL \
          before you stop it.",
     );
+    // The drain has succeeded, so a failure of this check must not fail the command.
+    let warning = match server::all(api, None) {
+        Ok(servers) => dependency_warning(&servers, name),
+        Err(error) => Some(format!("cannot check which services depend on {name}: {error}")),
+    };
+    if let Some(warning) = warning {
+        output::note(&format!("warning: {}", output::one_line(&warning)));
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the services whose working servers all belong to `peer`, or are relayed by it.
+fn dependency_warning(servers: &[Value], peer: &str) -> Option<String> {
+    let suffix = format!("#{peer}");
+    let is_working = |server: &&Value| {
+        let is_false = |field: &str| server.get(field).and_then(Value::as_bool) == Some(false);
+        text(server, "state") == Some("ready") && !is_false("configured") && !is_false("healthy")
+    };
+    let mut services = BTreeMap::<_, bool>::new();
+    for server in servers.iter().filter(is_working) {
+        let is_owned = text(server, "server").is_some_and(|name| name.ends_with(&suffix));
+        let key = (text(server, "service"), text(server, "protocol"));
+        *services.entry(key).or_insert(true) &= is_owned || text(server, "via") == Some(peer);
+    }
+    services.retain(|_, is_dependent| *is_dependent);
+    let names: Vec<_> = services.keys().filter_map(|key| key.0).take(SERVICES_SHOWN_MAX).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "{} may fail when {peer} stops, because each working server is reached through it: {} (see `pontoon server list`)",
+            output::plural(services.len(), "service"),
+            names.join(", ")
+        )
+    })
 }
 
 pub(super) fn undrain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
@@ -65,4 +100,30 @@ pub(super) fn undrain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
 
 fn text<'a>(answer: &'a Value, name: &str) -> Option<&'a str> {
     answer.get(name).and_then(Value::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::dependency_warning;
+
+    #[test]
+    fn only_a_working_server_elsewhere_prevents_the_warning() {
+        let owned = json!({"service": "shop", "server": "http://app#a", "state": "ready"});
+        for (field, value, is_warned) in [
+            ("healthy", json!(true), false),
+            ("via", json!("b"), false),
+            ("via", json!("a"), true),
+            ("healthy", json!(false), true),
+            ("configured", json!(false), true),
+            ("state", json!("drain"), true),
+            ("protocol", json!("tcp"), true),
+        ] {
+            let mut other = json!({"service": "shop", "server": "http://app", "state": "ready"});
+            other.as_object_mut().unwrap().insert(field.to_owned(), value);
+            let servers = [owned.clone(), other];
+            assert_eq!(dependency_warning(&servers, "a").is_some(), is_warned, "{servers:?}");
+        }
+    }
 }

@@ -80,7 +80,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 /// All pages.
-fn all(api: &Api, service: Option<&str>) -> anyhow::Result<Vec<Value>> {
+pub(super) fn all(api: &Api, service: Option<&str>) -> anyhow::Result<Vec<Value>> {
     const PAGE: usize = 1000;
     let service = service.map(|name| format!("&service={}", escape(name))).unwrap_or_default();
     let mut servers = Vec::new();

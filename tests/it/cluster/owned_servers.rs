@@ -27,6 +27,12 @@ async fn the_path_is_shown_and_a_removed_member_loses_it() {
     let url = "http://localhost/owned";
     let explained = text(&peers.cli(2, &["explain", url, "--entry-point=web"]).await);
     assert!(explained.contains(&path), "{explained}");
+    let drained = eventually("the drain", || async {
+        Some(peers.cli(0, &["cluster", "drain", "edge-1"]).await).filter(|it| it.status.success())
+    })
+    .await;
+    let warning = String::from_utf8_lossy(&drained.stderr);
+    assert!(warning.contains("is reached through it: owned@cluster"), "{warning}");
 
     eventually("the removal", || async {
         peers.cli(0, &["cluster", "remove", "edge-3"]).await.status.success().then_some(())

@@ -34,7 +34,8 @@ const act = (wish, peer) => withToken(async () => {
 const button = (wish, text, peer) => h('button', {onclick: () => act(wish, peer), 'aria-label': `${text}: ${peer.name}`}, text);
 
 const drain = ({name}) => withToken(async () => {
-  const text = 'It leaves the DNS answers, gives up its floating addresses and fails /ready/fit. It keeps running and voting.';
+  const text = 'It leaves the DNS answers, gives up its floating addresses and fails /ready/fit. It keeps running, voting and relaying. '
+    + 'A site whose servers only this peer reaches will fail when you stop it.';
   if (await dialog(`Drain ${name}?`, h('p', {}, text), [['', 'Cancel'], ['do', 'Drain it', 'main']]) !== 'do') return;
   await send('POST', 'cluster/drain', undefined, {name});
   toast(`${name} is drained.`);
