@@ -387,14 +387,7 @@ fn parse_restrictions(words: &[&str]) -> Result<(Option<i64>, TokenLimits), Stri
 }
 
 fn unhex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
-    Some(bytes)
+    pontoon_base::hex::decode(text)?.try_into().ok()
 }
 
 #[cfg(test)]

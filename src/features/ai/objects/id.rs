@@ -82,9 +82,7 @@ fn split_prefix(id: &str) -> (&str, &str) {
 
 /// The inverse of [`hex::lower`].
 pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Vec<u8> = (0..text.len()).step_by(2).map(byte).collect::<Option<_>>()?;
-    (hex::lower(&bytes) == text).then_some(bytes)
+    hex::decode(text).filter(|bytes| hex::lower(bytes) == text)
 }
 
 fn cipher(key: &OwnerKey) -> (LessSafeKey, Nonce) {

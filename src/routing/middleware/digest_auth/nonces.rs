@@ -95,10 +95,7 @@ impl Nonces {
             return None;
         }
         let (id, signature) = nonce.split_at_checked(32)?;
-        let mut given = [0; 16];
-        for (byte, pair) in given.iter_mut().zip(signature.as_bytes().chunks(2)) {
-            *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-        }
+        let given = hex::decode(signature)?;
         let expected = hmac::sign(&self.key, id.as_bytes());
         let expected = expected.as_ref().get(..16)?;
         let same: bool = subtle::ConstantTimeEq::ct_eq(expected, &given[..]).into();
