@@ -16,9 +16,10 @@ class Browser:
         (commands, self.commands), (replies, answers) = os.pipe(), os.pipe()
         profile = case.enterContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
         options = ["--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe"]
+        options += ["--no-first-run", "--disable-sync", "--disable-component-update", "--disable-background-networking"]
         options += [f"--user-data-dir={profile}", f"--host-resolver-rules={RULES}", "--no-proxy-server"]
         redirected = ["sh", "-c", 'exec chromium "$@" 3<&0 4>&1 >/dev/null 2>&1', "sh", *options]
-        process = subprocess.Popen(redirected, stdin=commands, stdout=answers)
+        process = subprocess.Popen(redirected, stdin=commands, stdout=answers, env={**os.environ, "HOME": profile})
         os.close(commands), os.close(answers)
         self.replies, self.rest, self.numbers = replies, b"", itertools.count(1)
         case.addCleanup(lambda: (os.close(self.commands), process.terminate(), process.wait(), os.close(replies)))
@@ -36,8 +37,12 @@ class Browser:
                 return reply.get("result", {})
 
     def open(self, url):
-        target = self.call("Target.createTarget", url=url)["targetId"]
-        return Tab(self, self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"])
+        target = self.call("Target.createTarget", url="about:blank")["targetId"]
+        tab = Tab(self, self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"])
+        # The renderer has started once it evaluates a script.
+        tab.wait_for("a document", lambda: tab.run("document.readyState") == "complete")
+        tab.go(url)
+        return tab
 
     def cookies(self, domain):
         return [cookie for cookie in self.call("Storage.getCookies")["cookies"] if cookie["domain"] == domain]
@@ -57,18 +62,21 @@ class Tab:
     def text(self):
         return self.run("document.body?.innerText") or ""
 
-    def shows(self, words):
+    def wait_for(self, what, look):
         try:
-            eventually(lambda: words in self.text())
+            eventually(look)
         except AssertionError:
-            raise AssertionError(f"{self.run('location.href')} lacks {words!r}: {self.text()}") from None
+            raise AssertionError(f"{self.run('location.href')} lacks {what}: {self.text()}") from None
+
+    def shows(self, words):
+        self.wait_for(repr(words), lambda: words in self.text())
 
     def press(self, label):
         buttons = "[...document.querySelectorAll('dialog button'), ...document.querySelectorAll('button')]"
         found = f"{buttons}.find(it => it.textContent.trim() === {json.dumps(label)})"
-        eventually(lambda: self.run(f"(it => (it?.click(), !!it))({found})"))
+        self.wait_for(f"the button {label!r}", lambda: self.run(f"(it => (it?.click(), !!it))({found})"))
 
     def fill(self, **fields):
         for name, value in fields.items():
             script = f"(it => !!it && !!(it.value = {json.dumps(value)}))(document.querySelector('[name={name}]'))"
-            eventually(lambda script=script: self.run(script))
+            self.wait_for(f"the field {name!r}", lambda script=script: self.run(script))
