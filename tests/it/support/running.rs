@@ -66,14 +66,15 @@ pub(crate) fn write_certificate(folder: &Path) -> rustls::pki_types::Certificate
 pub(crate) fn free_port() -> u16 {
     // Tests run in many processes. An abstract socket reserves the number among them until this process ends.
     static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
-    let first = rand::random_range(10_000..30_000);
+    // Chromium refuses to connect to port 10080.
+    let first = rand::random_range(10_100..30_000);
     let reserve = |port: u16| {
         let name = UnixAddr::from_abstract_name(format!("pontoon-test-port-{port}"))?;
         RESERVATIONS.lock().push(UnixDatagram::bind_addr(&name)?);
         TcpListener::bind(("127.0.0.1", port))?;
         UdpSocket::bind(("127.0.0.1", port))
     };
-    (first..30_000).chain(10_000..first).find(|port| reserve(*port).is_ok()).expect("a free port")
+    (first..30_000).chain(10_100..first).find(|port| reserve(*port).is_ok()).expect("a free port")
 }
 
 /// The path in `variable`. A test that calls this has `#[ignore = "needs VARIABLE"]`; `tests/run` runs it if the variable is set.

@@ -1,5 +1,5 @@
 """Peers of the program that PONTOON names, for one file of tests."""
-import http.client, json, os, random, re, subprocess, tempfile, time, unittest
+import http.client, json, os, random, re, socket, subprocess, tempfile, time, unittest
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,6 +13,20 @@ def eventually(look, seconds=30):
         assert time.monotonic() < end, "waited in vain"
         time.sleep(0.05)
     return found
+
+
+def free_port():
+    """Reserved like `free_port` of the Rust tests, and below the range from which other tests' sockets get their ports."""
+    for port in random.sample(range(10_100, 30_000), 100):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
+            try:
+                reservation.bind(f"\0pontoon-test-port-{port}")
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+            reservation.detach()  # It stays open until this process ends.
+            return port
+    raise AssertionError("no free port")
 
 
 def said(text="Hi", **more):

@@ -1,7 +1,7 @@
 """SmolLM2 in llama-server, asked in each of its formats by clients of all: LLAMA_SERVER and MODEL name them."""
-import os, socket, subprocess, unittest
+import os, subprocess, unittest
 
-from harness import Case, ai, call, eventually, said
+from harness import Case, ai, call, eventually, free_port, said
 
 TEMPLATE = (
     "{% if tools %}<|im_start|>system\nTools: {{ tools | tojson }}<|im_end|>\n{% endif %}"
@@ -13,8 +13,7 @@ TEMPLATE = (
 
 class RealModel(Case):
     def start_server(self, *more):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         command = [os.environ["LLAMA_SERVER"], "-m", os.environ["MODEL"], "--host", "127.0.0.1", "--port", str(port), "-c", "1024", "-t", "1", "-np", "1", "--jinja", *more]
         server = self.enterContext(subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
         self.addCleanup(server.kill)

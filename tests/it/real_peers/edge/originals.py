@@ -5,7 +5,6 @@ To record that file again, with the plugins' sources below DIRECTORY/plugins-loc
 """
 
 import json
-import socket
 import subprocess
 import sys
 import time
@@ -13,7 +12,7 @@ import unittest
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-from support import APP, ENTRY_POINTS, JSON, Case, Server, declare, eventually, request
+from support import APP, ENTRY_POINTS, JSON, Case, Server, declare, eventually, free_port, request
 
 EXPECTED = Path(__file__).with_name("originals.json")
 MODULES = {
@@ -370,8 +369,7 @@ def record(traefik, folder):
             "middlewares": {"m": {"plugin": {plugin: options}}},
         }
         (folder / "dynamic.yml").write_text(json.dumps({"http": http}))
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            address = f"127.0.0.1:{free.getsockname()[1]}"
+        address = f"127.0.0.1:{free_port()}"
         startup = {
             "global": {"checkNewVersion": False, "sendAnonymousUsage": False},
             "entryPoints": {"web": {**ENTRY_POINTS["web"], "address": address}},

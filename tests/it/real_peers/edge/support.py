@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import harness
 
-eventually = harness.eventually
+eventually, free_port = harness.eventually, harness.free_port
 PAGE = b"<html><head><title>app</title></head><body>hello world</body></html>"
 # Requests from 127.0.0.1 can name any client. Those from other loopback addresses cannot.
 ENTRY_POINTS = {
@@ -128,11 +128,6 @@ def request(address, target="/", client=None, headers=(), method="GET", body=Non
     return SimpleNamespace(
         status=response.status, headers=response.headers, body=body, json=json.loads(body) if is_json else None
     )
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def listens(port):
