@@ -27,13 +27,20 @@ def check(stage: str, name: str, command: str, directory: Path = ROOT) -> Test:
     return Test(stage, name, command.split(), directory, scheduling=Scheduling.BACKGROUND, lock=lock)
 
 
+def simulation_clippy() -> Test:
+    """Lints against the dependencies that the simulation's build has compiled. `cargo clippy` would check all again."""
+    command = f"cargo rustc -q --test simulation -- -D warnings {workspace_lints()}"
+    test = check("simulation", "clippy", command, SIMULATION)
+    test.environment["RUSTC_WORKSPACE_WRAPPER"] = "clippy-driver"
+    return test
+
+
 def tests() -> list[Test]:
-    clippy = "cargo clippy -q --workspace --all-targets -- -D warnings"
     return [
         check("lint", "rustfmt", "cargo fmt --all --check"),
         check("lint", "rustfmt-simulation", "cargo fmt --check", SIMULATION),
-        check("lint", "clippy", clippy),
+        check("lint", "clippy", "cargo clippy -q --workspace --all-targets -- -D warnings"),
         *(check("lint", linter, f"tests/lint {linter}") for linter in SCRIPT_LINTERS),
         check("features", "no-default-features", "cargo check -q -p pontoon --no-default-features"),
-        check("simulation", "clippy", f"{clippy} {workspace_lints()}", SIMULATION),
+        simulation_clippy(),
     ]
