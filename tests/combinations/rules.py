@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from .client import Reply
 from .origin import SECRET
 from .people import STRANGER, USERS
-from .routes import Route, alone
+from .routes import Place, Route, alone
 from .samples import MAINTENANCE, Sample
 from .script import PREFLIGHT, REPEAT, REPEATED_CALL, SHARED, Step
 
@@ -141,8 +141,13 @@ class Judge:
         is_exempt = any(sample.changes == "path" or sample is MAINTENANCE for sample in self.route.samples)
         call = self.replies.get(REPEATED_CALL, Reply())
         if '"choices"' in call.body and not is_exempt:
-            hits_alone = any("x-cache-id" in solo[REPEATED_CALL].headers for _, solo in self.parts)
-            if hits_alone and "x-cache-id" not in call.headers:
+            caches = {sample for sample, solo in self.parts if "x-cache-id" in solo[REPEATED_CALL].headers}
+            is_outermost = any(sample in caches and place < Place.CHILD_SERVICE for sample, place in self.route.links)
+            # Before the change, the sample of `failover` serves from its fallback.
+            if "failover" in self.route.services[0 if is_outermost else 1 :]:
+                if "x-cache-id" in call.headers:
+                    yield REPEATED_CALL.name, f"the response of a fallback is cached: {call}"
+            elif caches and "x-cache-id" not in call.headers:
                 yield REPEATED_CALL.name, f"the model is called again: {call}"
 
     def sample(self) -> Iterator[tuple[str, str]]:
