@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pontoon_limits::quota::Budgets;
 
 use super::cache::Cache;
 use super::keys::Keys;
 use super::keys::audience::Audiences;
 use super::objects;
+use super::peers::KeySource;
 use super::statistics::Statistics;
 use super::targets::Targets;
 use super::unpriced::Unpriced;
@@ -22,6 +24,8 @@ pub struct Gateway {
     pub keys: arc_swap::ArcSwap<Keys>,
     pub statistics: Statistics,
     pub targets: Targets,
+    /// `None` until the feature has started.
+    pub(crate) key_source: Mutex<Option<KeySource>>,
     pub(crate) objects: objects::Store,
     pub(crate) ledger: Ledger,
     pub(crate) unpriced: Unpriced,

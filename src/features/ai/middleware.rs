@@ -33,6 +33,10 @@ use crate::gateway::Gateway;
 pub struct Middlewares(pub Arc<Gateway>);
 
 impl Builder for Middlewares {
+    fn catch_up(&self) {
+        crate::peers::refresh_keys(&self.0);
+    }
+
     fn names(&self) -> Vec<String> {
         hub_names::GATEWAY.map(str::to_owned).into()
     }

@@ -46,9 +46,9 @@ pub(crate) fn set_limits(startup: &Startup) {
 /// Takes keys and budgets from the store, and goes on in `tasks`.
 pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica, tasks: &Group) {
     set_limits(startup);
-    let mut follower = Follower { gateway: gateway.clone(), replica: replica.clone(), keys: None };
-    follower.catch_up();
-    tasks.spawn_until_stopped(follower.run());
+    *gateway.key_source.lock() = Some(KeySource { replica: replica.clone(), revision: None });
+    refresh_keys(gateway);
+    tasks.spawn_until_stopped(follow_keys(gateway.clone(), replica.clone()));
     tasks.spawn_until_stopped(sweep(gateway.clone()));
     tasks.spawn(usage::keep_stored(
         gateway.clone(),
@@ -92,29 +92,30 @@ pub(crate) async fn summary(gateway: &Gateway, replica: &Replica) -> Gathered<Su
     Gathered { value: summary, missing }
 }
 
-struct Follower {
-    gateway: Arc<Gateway>,
+/// Where [`Gateway::keys`] comes from.
+pub(crate) struct KeySource {
     replica: Replica,
     /// Revision of the document that is in force.
-    keys: Option<Revision>,
+    revision: Option<Revision>,
 }
 
-impl Follower {
-    async fn run(mut self) {
-        let mut applied = self.replica.watch();
-        applied.mark_changed();
-        while applied.changed().await.is_ok() {
-            self.catch_up();
-        }
+/// When it returns, requests see every change of a key that this peer had applied.
+pub(crate) fn refresh_keys(gateway: &Gateway) {
+    let mut source = gateway.key_source.lock();
+    let Some(KeySource { replica, revision }) = &mut *source else { return };
+    let current = replica.document(KEYS).map(|document| document.revision);
+    if std::mem::replace(revision, current) != current {
+        let built = keys(replica).iter().filter_map(|key| key.build(KEY_OWNER).ok()).collect();
+        gateway.keys.store(Arc::new(built));
     }
+}
 
-    fn catch_up(&mut self) {
-        let revision = self.replica.document(KEYS).map(|document| document.revision);
-        if std::mem::replace(&mut self.keys, revision) != revision {
-            self.gateway.keys.store(Arc::new(
-                keys(&self.replica).iter().filter_map(|key| key.build(KEY_OWNER).ok()).collect(),
-            ));
-        }
+/// `Builder::catch_up` is not called during a compilation, and a revocation must not wait for one.
+async fn follow_keys(gateway: Arc<Gateway>, replica: Replica) {
+    let mut applied = replica.watch();
+    applied.mark_changed();
+    while applied.changed().await.is_ok() {
+        refresh_keys(&gateway);
     }
 }
 

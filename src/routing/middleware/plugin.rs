@@ -63,6 +63,10 @@ pub trait Builder: Send + Sync {
     fn build_ban(&self, _: &Ban, _: &BuildContext<'_>) -> Option<Result<Shared, BuildError>> {
         None
     }
+
+    /// Updates what its middlewares read from replicated state. It runs before this peer reports a revision as active,
+    /// so it must be quick when that state is unchanged.
+    fn catch_up(&self) {}
 }
 
 /// What `plugin` can name. The control plane fills it; compiling only reads it.
@@ -129,6 +133,11 @@ impl Registry {
         let nearest = nearest_of(name, known.iter().map(String::as_str));
         let hint = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
         BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}"))
+    }
+
+    /// Calls [`Builder::catch_up`] of all builders.
+    pub fn catch_up(&self) {
+        self.builders.iter().for_each(|builder| builder.catch_up());
     }
 
     /// Has all `plugin` middlewares built anew: something was loaded, or cannot be.

@@ -220,6 +220,7 @@ impl Follower {
             drop(tokio::task::spawn_blocking(move || store.inventory()).await);
         }
         self.answers.follow(self.store.inventory().state());
+        self.settings.plugins.catch_up();
         self.full_records.follow(&self.store.replica().records());
         let hold = match &mut self.recovery {
             Some(recovery) => recovery.hold(&stored, &self.settings).await,

@@ -178,6 +178,18 @@ class KeyCase(Case):
 
 
 class Changes(KeyCase):
+    def test_an_acknowledged_change_is_in_effect(self):
+        # These make the peer slow to load its keys.
+        for number in range(20):
+            large = {"name": f"large-{number}", "models": [f"m{n}" for n in range(400)]}
+            self.assertEqual(self.api("POST", "ai/keys", large).status, 201)
+        for _ in range(30):
+            key = self.api("POST", "ai/keys", {"name": "brief"}).json["key"]
+            self.assertEqual(self.ask(key=key).status, 200)
+            for method, body, status in [("PATCH", {"models": ["other"]}, 403), ("DELETE", None, 401)]:
+                self.assertTrue(self.write(method, "brief", body).json["applied"])
+                self.assertEqual(self.ask(key=key).status, status)
+
     def test_a_key_keeps_its_objects_in_another_team(self):
         self.provider.does(
             reply=lambda _: ({}, {"id": "resp_1", "object": "response", "status": "completed", "output": []})
