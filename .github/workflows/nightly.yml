@@ -9,6 +9,11 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/change.yml
+    with:
+      stages: --all
+
   faults:
     runs-on: ubuntu-24.04
     timeout-minutes: 240

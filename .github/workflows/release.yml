@@ -10,6 +10,8 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/change.yml
+    with:
+      stages: --all
 
   package:
     runs-on: ubuntu-24.04

@@ -2,6 +2,7 @@
 
   tests/run                         lint, unit and it: no root, and no third-party programs
   tests/run --all                   all stages; needs root on Debian 12, and installs packages
+  tests/run --ci                    likewise, without features and release
   tests/run STAGE... [FILTER...]    the tests of these stages whose names contain a FILTER
   tests/run unit CRATE [FILTER...]  builds and runs only the tests of one crate, such as `middleware`
 
@@ -13,7 +14,9 @@ stages:
   simulation  a cluster on simulated time, network and disks
   peers       black-box tests with third-party programs or namespaces; needs root
   faults      fault injection in a cluster (jepsen-like); needs root
-  upgrade     clusters that mix this release with earlier ones
+  upgrade     clusters that mix this release with the previous one
+  previous    the previous release's tests that have changed since and need no build; needs root
+  release     what is slow and seldom affected, and the rest of the previous release's tests; needs root
 
 A test whose input is missing is reported as skipped. These variables name the inputs:
   PONTOON_TEST_CRS           directory with the OWASP Core Rule Set 4.28.0
@@ -21,6 +24,7 @@ A test whose input is missing is reported as skipped. These variables name the i
   PONTOON_TEST_MODEL         GGUF model; by default tests/peers downloads one
   PONTOON_TEST_PREVIOUS      binary of the previous release; by default tests/previous builds it
   PONTOON_TEST_OLDER         binary of the release before that, likewise
+  PONTOON_TEST_OLDEST        binary of the first release, likewise
   PONTOON_TEST_RELEASES      directory with those binaries as COMMIT.xz, to spare their builds
 
 Linters and Python libraries are downloaded into ${XDG_CACHE_HOME:-~/.cache}/pontoon.
@@ -34,13 +38,13 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from . import drills, linters, python, rust, setup
-from .model import DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test
+from . import drills, linters, previous, python, rust, setup
+from .model import CI_STAGES, DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test
 from .pool import CORES, TIMEOUT_SECONDS, Pool
 from .report import Report
 
 # The stages that start the binary.
-BLACK_BOX = {"it", "peers", "faults", "upgrade"}
+BLACK_BOX = {"it", "peers", "faults", "upgrade", "previous", "release"}
 
 
 def positive(text: str) -> int:
@@ -54,6 +58,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("words", nargs="*", metavar="STAGE | FILTER")
     add("--all", dest="stages", action="store_const", const=STAGES, default=[], help="run all stages")
+    add("--ci", dest="stages", action="store_const", const=CI_STAGES, help="run what each change must pass")
     add("--remaining", dest="stages", action="store_const", const=REMAINING_STAGES, help="run what --all adds")
     add("--list", action="store_true", help="build, and print the selected tests instead of running them")
     add("--no-skips", action="store_true", help="fail if a test is skipped")
@@ -79,7 +84,8 @@ def select(options: argparse.Namespace, workspace: rust.Workspace) -> Selection:
 def build(selection: Selection, workspace: rust.Workspace) -> list[Test]:
     is_needed = {"unit", *BLACK_BOX}.intersection(selection.stages)
     checks = [rust.simulation(), *linters.tests(), *drills.tests(workspace.binary)]
-    return checks + list(workspace.build(selection) if is_needed else [])
+    built = list(workspace.build(selection)) if is_needed else []
+    return checks + built + previous.tests(selection, workspace.binary, built)
 
 
 def list_tests(selection: Selection, workspace: rust.Workspace) -> None:

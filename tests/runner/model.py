@@ -12,8 +12,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pontoon"
 DEFAULT_STAGES = ["lint", "unit", "it"]
-REMAINING_STAGES = ["features", "simulation", "peers", "faults", "upgrade"]
+REMAINING_STAGES = ["features", "simulation", "peers", "faults", "upgrade", "previous", "release"]
 STAGES = DEFAULT_STAGES + REMAINING_STAGES
+CI_STAGES = [stage for stage in STAGES if stage not in ("features", "release")]
+# The commit of each earlier release, by the variable that names its binary.
+RELEASES = {"PONTOON_TEST_PREVIOUS": "b62b4d8", "PONTOON_TEST_OLDER": "90f36d9", "PONTOON_TEST_OLDEST": "6fac873"}
 
 
 class SetupError(Exception):
@@ -44,6 +47,8 @@ class Test:
     scheduling: Scheduling = Scheduling.SHARED
     # Tests with the same lock run one at a time.
     lock: str = ""
+    # A test of the previous release that is listed as outdated.
+    may_fail: bool = False
     # For a build: returns the tests that it has made, given its output.
     discover: Callable[[str], list[Test]] | None = None
 

@@ -39,6 +39,10 @@ class Result:
     seconds: float
     cpu_seconds: float
 
+    @property
+    def fails_run(self) -> bool:
+        return bool(self.failure) and not self.test.may_fail
+
 
 class Load:
     def __init__(self) -> None:

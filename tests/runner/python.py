@@ -32,38 +32,38 @@ WITH_PROGRAMS = {
     "ai::bills::LostQuorum::": Requirements(),
     "ai::client_keys::Cluster::": Requirements(),
     "ai::client_keys::Lists::the_sdks_": Requirements(),
-    "ai::clouds::": Requirements(libraries=("frameworks",)),
-    "ai::cache_checks::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
-    "ai::frameworks::": Requirements(libraries=("frameworks",)),
+    "ai::clouds::": Requirements(libraries=("frameworks",), stage="release"),
+    "ai::cache_checks::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
+    "ai::frameworks::": Requirements(libraries=("frameworks",), stage="release"),
     "ai::objects::Alone::": Requirements(),  # each imports two SDKs, which takes seconds
     "ai::objects::Cluster::": Requirements(),
-    "ai::objects::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
-    "ai::real_model::": Requirements("PONTOON_TEST_MODEL"),
+    "ai::objects::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
+    "ai::real_model::": Requirements("PONTOON_TEST_MODEL", stage="release"),
     "ai::telemetry::": Requirements(),  # promtool
-    "ai::charges::Sdks::": Requirements(libraries=("frameworks",)),
+    "ai::charges::Sdks::": Requirements(libraries=("frameworks",), stage="release"),
     "ai::translation::Sdks::": Requirements(),  # loads all types of two SDKs
     "edge::adapter_options::Behavior::appsec_before": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_passes_grpc_and_rejects": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_rejects_grpc": Requirements(),  # nghttp
     "edge::adapters::Adapters::jwt_always_checks": Requirements(),  # openssl
     "edge::ban_lists::Dashboard::": Requirements(),  # chromium
-    "edge::ban_lists::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::ban_lists::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
     "edge::content::Small::a_revoked_certificate": Requirements(),  # openssl
     "edge::crowdsec::": Requirements("root", "--net"),
     "edge::customers::": Requirements(),  # pebble
     "edge::full_disk::": Requirements("root", "--mount"),
     "edge::ldap::": Requirements(),
-    "edge::lemonldap::": Requirements(),
-    "edge::login_sessions::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::lemonldap::": Requirements(stage="release"),
+    "edge::login_sessions::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
     "edge::logins::Logins::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::notifications::Alone::prometheus_": Requirements(),
-    "edge::openapi::Generated::": Requirements(libraries=("openapi-client", "schemas")),
+    "edge::openapi::Generated::": Requirements(libraries=("openapi-client", "schemas"), stage="release"),
     "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
-    "edge::real_logins::": Requirements(),
+    "edge::real_logins::": Requirements(stage="release"),
     "edge::sets::Dashboard::": Requirements(),  # chromium
     "providers::authority::": Requirements(),  # pebble
     "providers::ingress_order::": Requirements(),  # nginx
-    "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
 }
 
 
@@ -99,12 +99,12 @@ def black_box_test(binary: Path, path: Path, method: str, name: str) -> Test:
 def combinations(binary: Path) -> list[Test]:
     command, directory = [sys.executable, "-B", "-m", "combinations"], ROOT / "tests"
     environment = {"PYTHONPATH": str(INSTALLED / "sdks")}
-    faulty = "PONTOON_TEST_PREVIOUS"
+    faulty = "PONTOON_TEST_OLDER"
     pairs = [*command, str(binary), "--extent", "packed"]
     faults = [*command, os.path.abspath(os.environ.get(faulty, "")), "--known-faults"]
     return [
         Test("it", "combinations::all_pairs", pairs, directory, environment, " 0 violations"),
-        Test("upgrade", "combinations::known_faults", faults, directory, environment, "found: ", faulty),
+        Test("release", "combinations::known_faults", faults, directory, environment, "found: ", faulty),
     ]
 
 
@@ -114,7 +114,8 @@ def tests(binary: Path) -> list[Test]:
     for prefix in WITH_PROGRAMS:
         if not any(test.name.startswith(prefix) for test in found):
             raise SetupError(f"{__file__} lists `{prefix}`, but no test has such a name")
-    for method, name in methods(Path(__file__).with_name("test_pool.py")):
-        command = [sys.executable, "-B", "-m", "unittest", f"runner.test_pool.{method}"]
-        found.append(Test("it", name, command, ROOT / "tests", evidence=ONE_PASSED))
+    for path in sorted(Path(__file__).parent.glob("test_*.py")):
+        for method, name in methods(path):
+            command = [sys.executable, "-B", "-m", "unittest", f"runner.{path.stem}.{method}"]
+            found.append(Test("it", name, command, ROOT / "tests", evidence=ONE_PASSED))
     return found + combinations(binary)

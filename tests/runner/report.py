@@ -39,14 +39,14 @@ class Report:
     def add(self, result: Result) -> None:
         self.results.append(result)
         self.durations[result.test.label] = round(result.seconds, 2)
-        verdict = "FAILED" if result.failure else "ok"
+        verdict = "FAILED" if result.fails_run else "listed" if result.failure else "ok"
         times = f"{result.seconds:6.1f} s (CPU {result.cpu_seconds:5.1f})"
         print(f"[{len(self.results):4}/{self.total}] {verdict:6} {times}  {result.test.label}", flush=True)
-        if result.failure:
+        if result.fails_run:
             print(result.output, flush=True)
 
     def failures(self) -> list[str]:
-        failed = [f"tests/run {result.test.label}  # {result.failure}" for result in self.results if result.failure]
+        failed = [f"tests/run {result.test.label}  # {result.failure}" for result in self.results if result.fails_run]
         return failed + self.errors
 
     def summarize(self, selection: Selection) -> None:
@@ -62,6 +62,9 @@ class Report:
             print(f"left out: the stages {', '.join(omitted)}; `tests/run --all` runs them, and --help describes them")
         for test in self.skipped:
             print(f"skipped {test.label} (needs {test.needs})")
+        for result in self.results:
+            if result.failure and not result.fails_run:
+                print(f"failed as listed in tests/outdated.toml: {result.test.label}")
         for failure in self.failures():
             print("FAILED", failure)
         passed = sum(not result.failure for result in self.results)

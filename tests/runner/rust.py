@@ -18,6 +18,8 @@ ONE_PASSED = r"test result: ok\. 1 passed"
 LOCKS = ["real_peers::dashboard::"]
 # These run alone, because the leases of floating addresses lapse when an unoptimized peer lacks CPU time.
 LEASES = "real_peers::presence::"
+# These are slow, and few changes affect them.
+BEFORE_RELEASE = ("real_peers::gateway_api::", "real_peers::packages::")
 
 
 class Workspace:
@@ -75,10 +77,12 @@ def stage_of(package: str, target: str, name: str, needs: str) -> str:
     needs_host = "real_peers::" in name or needs == "root"
     if package == "pontoon-jepsen" and (target == "short" or needs_host):
         return "faults"
-    if (package, target) != ("pontoon", "it"):
+    if package != "pontoon" or target not in ("it", "previous"):
         return "unit"
     if "real_peers::upgrade::" in name:
-        return "upgrade"
+        return "upgrade" if needs == "PONTOON_TEST_PREVIOUS" else "release"
+    if name.startswith(BEFORE_RELEASE):
+        return "release"
     return "peers" if needs_host else "it"
 
 

@@ -1,4 +1,4 @@
-"""Provides what the stages need besides the build. Only `peers` and `faults` install anything outside the cache."""
+"""Provides what the stages need besides the build. The default stages install nothing outside the cache."""
 
 from __future__ import annotations
 
@@ -9,15 +9,22 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .model import CACHE, SetupError, stdout_of
+from .model import CACHE, RELEASES, SetupError, stdout_of
 
-# The commit of each earlier release, by the variable that names its binary.
-RELEASES = {"PONTOON_TEST_PREVIOUS": "90f36d9", "PONTOON_TEST_OLDER": "6fac873"}
 INPUTS = ["PONTOON_TEST_CRS", "PONTOON_TEST_GATEWAY_API", "PONTOON_TEST_MODEL", "PONTOON_TEST_RELEASES", *RELEASES]
 # The exit status of tests/previous in a shallow clone.
 NO_HISTORY = 3
 # The argument of tests/peers for each stage.
-DOWNLOADS = {"lint": "linters", "it": "libraries", "peers": "programs", "upgrade": "libraries"}
+DOWNLOADS = {
+    "lint": "linters",
+    "it": "libraries",
+    "peers": "programs",
+    "upgrade": "libraries",
+    "previous": "programs",
+    "release": "release",
+}
+# The earlier releases that each stage runs.
+BINARIES = {"upgrade": ["PONTOON_TEST_PREVIOUS"], "release": list(RELEASES)}
 # Debian packages, each with the command or file that shows that it is installed.
 MODULES = "/usr/lib/python3/dist-packages"
 PACKAGES = {
@@ -78,6 +85,7 @@ PACKAGES = {
         "zookeeper": "/usr/share/zookeeper/bin/zkCli.sh",
     },
 }
+PACKAGES["previous"] = PACKAGES["release"] = PACKAGES["peers"]
 
 
 def prepare_environment() -> None:
@@ -129,10 +137,11 @@ def install(stage: str) -> None:
 def provide_inputs(stage: str) -> None:
     """Sets the variables of inputs that the caller has not named."""
     model = CACHE / "peers/model.gguf"
-    if stage == "peers" and model.is_file():
+    if stage == "release" and model.is_file():
         os.environ.setdefault("PONTOON_TEST_MODEL", str(model))
-    for variable, commit in RELEASES.items():
-        if stage == "upgrade" and not os.environ.get(variable):
+    for variable in BINARIES.get(stage, []):
+        if not os.environ.get(variable):
+            commit = RELEASES[variable]
             result = subprocess.run(["tests/previous", commit], stdout=subprocess.PIPE, text=True, check=False)
             if result.returncode not in (0, NO_HISTORY):
                 raise SetupError(f"`tests/previous {commit}` failed")

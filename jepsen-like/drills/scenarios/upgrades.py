@@ -18,19 +18,24 @@ def switch(host: Host, binary: Path, hold_level: int | None = None) -> None:
     host.start()
 
 
-def wait_level_above(world: World, level: int) -> None:
-    wait("the feature level rises", lambda: all(host.status().get("level", 0) > level for host in world.hosts))
+def wait_own_level(world: World) -> None:
+    """It is the previous release's level too, unless this release adds replicated state."""
+
+    def has_it(host: Host) -> bool:
+        status = host.status()
+        return {peer.get("level", 0) for peer in status.get("peers", [])} == {status.get("level")}
+
+    wait("the cluster has the feature level of its peers", lambda: all(map(has_it, world.hosts)))
 
 
 @drill("Rolling upgrade", setup=setups.previous_release)
 def rolling_upgrade(world: World, victim: Host) -> None:
-    level = victim.status()["level"]
     for host in world.starting_with(victim):
         switch(host, CURRENT)
         world.edit("api", "files", "http")
         world.elect(host)
         world.edit("api", "files", "redis")
-    wait_level_above(world, level)
+    wait_own_level(world)
 
 
 @drill(setup=setups.previous_release)
@@ -59,7 +64,7 @@ def held_upgrade_completed(world: World, victim: Host) -> None:
     for hold_level in [level, None]:
         for host in world.starting_with(victim):
             switch(host, CURRENT, hold_level)
-    wait_level_above(world, level)
+    wait_own_level(world)
 
 
 @drill(setup=setups.previous_release)

@@ -17,10 +17,12 @@ struct Release {
     level: u64,
 }
 
+/// 0.3.0, commit b62b4d8.
+const PREVIOUS: Release = Release { variable: "PONTOON_TEST_PREVIOUS", level: 5 };
 /// 0.2.0, commit 90f36d9.
-const PREVIOUS: Release = Release { variable: "PONTOON_TEST_PREVIOUS", level: 4 };
+const OLDER: Release = Release { variable: "PONTOON_TEST_OLDER", level: 4 };
 /// 0.1.0, commit 6fac873.
-const OLDER: Release = Release { variable: "PONTOON_TEST_OLDER", level: 3 };
+const OLDEST: Release = Release { variable: "PONTOON_TEST_OLDEST", level: 3 };
 
 async fn cluster_of(release: Release, more: &str) -> Peers {
     let mut peers = Peers::prepare(more).await;
@@ -73,8 +75,14 @@ async fn crash(peers: &mut Peers, balancer: &Arc<Balancer>, peer: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PONTOON_TEST_OLDER"]
+#[ignore = "needs PONTOON_TEST_OLDEST"]
 async fn a_rolling_upgrade_with_crashing_leaders_loses_no_write_and_no_request() {
+    upgrade_with_crashing_leaders(OLDEST).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PONTOON_TEST_OLDER"]
+async fn a_rolling_upgrade_from_level_4_loses_no_write_and_no_request() {
     upgrade_with_crashing_leaders(OLDER).await;
 }
 
@@ -97,9 +105,9 @@ async fn peers_of_the_previous_release_are_not_missing() {
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+#[ignore = "needs PONTOON_TEST_OLDER"]
 async fn no_release_stores_a_placeholder_of_the_other_as_a_secret() {
-    let mut peers = cluster_of(PREVIOUS, "").await;
+    let mut peers = cluster_of(OLDER, "").await;
     let headers = r#"{"headers":{"customRequestHeaders":{"X-Key":"hush"}}}"#;
     let token = r#"{"plugin":{"chat-completion":{"token":"hush"}}}"#;
     for (path, body) in [("http/middlewares/a", headers), ("http/middlewares/b", token)] {
@@ -141,10 +149,10 @@ async fn a_slow_limit_keeps_its_upper_bound_at_each_step_of_an_upgrade() {
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_PREVIOUS"]
-async fn new_peers_relay_beside_one_of_the_previous_release() {
+#[ignore = "needs PONTOON_TEST_OLDER"]
+async fn new_peers_relay_beside_one_that_cannot() {
     let mut peers = Peers::prepare("").await;
-    peers.all[2].program = input(PREVIOUS.variable);
+    peers.all[2].program = input(OLDER.variable);
     peers.spawn(&ALL).await;
     peers.put_service(0).await;
     crate::cluster::owned_servers::add_owned_route(&peers, 0).await;
@@ -175,15 +183,21 @@ async fn upgrade_with_crashing_leaders(release: Release) {
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_OLDER"]
+#[ignore = "needs PONTOON_TEST_OLDEST"]
 async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that() {
-    downgrade_and_replace(OLDER).await;
+    downgrade_and_replace(OLDEST).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PONTOON_TEST_PREVIOUS"]
 async fn a_peer_can_return_to_the_previous_release_during_an_upgrade() {
     downgrade_and_replace(PREVIOUS).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_OLDER"]
+async fn a_peer_can_return_to_level_4_during_an_upgrade() {
+    downgrade_and_replace(OLDER).await;
 }
 
 async fn downgrade_and_replace(release: Release) {
@@ -227,9 +241,9 @@ async fn downgrade_and_replace(release: Release) {
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_OLDER"]
+#[ignore = "needs PONTOON_TEST_OLDEST"]
 async fn certificates_move_from_documents_to_records_once_all_peers_are_upgraded() {
-    let mut peers = cluster_of(OLDER, "metrics: {prometheus: {}}").await;
+    let mut peers = cluster_of(OLDEST, "metrics: {prometheus: {}}").await;
     let (file, backup) =
         ["acme.json", "backup"].map(|it| peers.folder.path().join(it).display().to_string()).into();
     let mut served = Vec::new();

@@ -144,7 +144,7 @@ class Mixed(CacheCase):
         spawn = harness.Peer.spawn
 
         def spawn_mixed(peer):
-            program = os.environ["PONTOON_TEST_PREVIOUS"] if peer is cls.peers[1] else harness.PROGRAM
+            program = os.environ["PONTOON_TEST_OLDER"] if peer is cls.peers[1] else harness.PROGRAM
             with mock.patch.object(harness, "PROGRAM", program):
                 spawn(peer)
 

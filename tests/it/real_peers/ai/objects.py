@@ -269,7 +269,7 @@ class Mixed(Base):
 
     @classmethod
     def setUpClass(cls):
-        with patch("harness.PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+        with patch("harness.PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
             super().setUpClass()
 
     def test_ids_work_at_every_peer_during_and_after_a_rolling_upgrade(self):

@@ -188,7 +188,7 @@ class Mixed(Lists):
 
     @classmethod
     def setUpClass(cls):
-        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
             super().setUpClass()
 
     def test_files_work_through_both_releases_and_names_wait_for_the_upgrade(self):

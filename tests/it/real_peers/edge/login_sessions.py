@@ -382,7 +382,7 @@ class Mixed(Site):
 
     @classmethod
     def setUpClass(cls):
-        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
             super().setUpClass()
 
     def upgrade(self, peer):

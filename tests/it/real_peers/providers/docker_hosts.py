@@ -196,7 +196,7 @@ class Mixed(Hosts):
         engines[0].run("shared", "overlay", network="overlay")
         engines[0].run("b", "replicated")
         engines[2].run("c", "replicated")
-        with mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+        with mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
             self.start(old)
         self.start(*new)
         self.serves("overlay", "shared")
