@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::Method;
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::identity::{Authenticator, Identity, Scheme};
 use pontoon_http::{Body, Exchange, Handler, ProxyError, Request, Response};
@@ -185,7 +185,7 @@ async fn share_token_digest(inner: Weak<ApiState>) {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for NativeApi {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let head_only = request.method() == Method::HEAD;
@@ -197,7 +197,7 @@ impl Handler for NativeApi {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Authenticator for NativeApi {
     /// A token replaces only the login of `api.login`. Any other one is a second check, which the operator has put in front.
     async fn authenticate(

@@ -7,9 +7,9 @@
 
 use std::sync::OnceLock;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use pontoon_async_methods::async_methods;
 use pontoon_base::hex;
 use pontoon_http::accept_encoding::accepts_gzip;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
@@ -138,7 +138,7 @@ impl File {
 /// `dashboard@internal`: what is in front has taken `/dashboard` off the path.
 pub struct Dashboard;
 
-#[async_trait]
+#[async_methods]
 impl Handler for Dashboard {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         // Whatever the method: only behind the API's own handler there is nothing but GET, as in Traefik.

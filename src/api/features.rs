@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::Revision;
 use pontoon_feature::api::{Call, Outcome, Progress, Query, WriteProgress};
 use pontoon_feature::{Context, Feature, Subject};
@@ -76,7 +76,7 @@ impl ApiState {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Progress for ApiState {
     async fn records_available(&self) {
         self.await_records().await;

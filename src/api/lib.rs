@@ -59,9 +59,9 @@ use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
+use pontoon_async_methods::async_methods;
 use pontoon_backup::Backups;
 use pontoon_control::providers::files::Files;
 use pontoon_feature::api::{add_fields, json_response, traefik_error, with_missing_peers};
@@ -262,7 +262,7 @@ impl TraefikApi {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Api {
     fn authenticator(&self) -> Option<&dyn Authenticator> {
         Some(self.more.as_ref()?)

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use http::StatusCode;
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::{Cluster, Standing, Start};
 use pontoon_control::plan::follow::{ActivePlan, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler, plain_text};
@@ -31,7 +31,7 @@ pub struct Ping {
     pub terminating: StatusCode,
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Ping {
     async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
         let (status, text) = if self.draining.now() {
@@ -111,7 +111,7 @@ impl Readiness {
 }
 
 /// Answers `/ready`.
-#[async_trait]
+#[async_methods]
 impl Handler for Readiness {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         if let Some(fitness) = self.fitness.get()

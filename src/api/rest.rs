@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::{HeaderValue, Method, StatusCode, header};
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::Revision;
 use pontoon_config::decode;
 use pontoon_control::documents::{PublishError, Store};
@@ -94,7 +94,7 @@ impl Rest {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Rest {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         Ok(self.put(request).await.unwrap_or_else(Problem::into_response))

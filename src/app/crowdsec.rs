@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use pontoon_adapters::Adapters;
+use pontoon_async_methods::async_methods;
 use pontoon_control::leadership::handover::{Ability, Dependencies};
 
 pub(super) struct Streams(pub(super) Arc<Adapters>);
 
-#[async_trait]
+#[async_methods]
 impl Dependencies for Streams {
     fn kind(&self) -> &'static str {
         "crowdsec"

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use async_trait::async_trait;
 use pontoon_api::ping::Readiness;
+use pontoon_async_methods::async_methods;
 use pontoon_control::documents::Store;
 use pontoon_control::leadership::handover::{Ability, Dependencies};
 use pontoon_control::tls::acme::txt_records;
@@ -43,7 +43,7 @@ pub(super) fn start(
 /// The relay knows which services this peer reaches.
 struct RelayedUpstreams;
 
-#[async_trait]
+#[async_methods]
 impl Upstreams for RelayedUpstreams {
     fn impaired(&self) -> BTreeMap<String, Impairment> {
         let impaired = Relay::current().map(|relay| relay.impaired()).unwrap_or_default();
@@ -73,7 +73,7 @@ impl PublicNetwork {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Dependencies for PublicNetwork {
     fn kind(&self) -> &'static str {
         "network"

@@ -131,7 +131,7 @@ pub(super) fn api_of_commands(
 /// `noop@internal`
 struct Noop;
 
-#[async_trait::async_trait]
+#[pontoon_async_methods::async_methods]
 impl Handler for Noop {
     async fn handle(
         &self,

@@ -22,8 +22,8 @@ mod sets;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::HeaderValue;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_feature::api::gathered_response;
 use pontoon_feature::api::problem::Problem;
@@ -73,7 +73,7 @@ impl Diagnosis {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl ProblemSource for Diagnosis {
     async fn problems(&self) -> Option<Arc<ClusterProblems>> {
         self.collector()?.problems().await

@@ -6,8 +6,8 @@ pub(crate) mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_state::Revision;
 use pontoon_state::command::{Expected, Operation, PatchDocument, WriteRecords};
 use pontoon_state::records::{Kind, Write};
@@ -35,7 +35,7 @@ pub struct Asked {
 }
 
 /// The state that all peers share. A leader's writes carry its term, so that a deposed leader can do no harm.
-#[async_trait]
+#[async_methods]
 pub trait Book: Send + Sync {
     /// As applied on this peer.
     fn inventory(&self) -> Arc<Inventory>;

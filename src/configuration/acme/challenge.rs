@@ -1,8 +1,8 @@
 //! Challenges of an authority (RFC 8555 §8), and who answers them.
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use pontoon_async_methods::async_methods;
 use sha2::{Digest as _, Sha256};
 
 /// What an authority wants to see before it believes that a name is ours.
@@ -34,7 +34,7 @@ impl Challenge {
 pub(crate) struct SolveError(pub String);
 
 /// Answers challenges of one kind.
-#[async_trait]
+#[async_methods]
 pub(crate) trait Solver: Send + Sync {
     /// As authorities call it: `http-01`, `tls-alpn-01`, `dns-01`.
     fn kind(&self) -> &'static str;

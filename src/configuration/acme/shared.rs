@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 
 use super::book::{Batch, Book, BookError};
 use super::challenge::{Challenge, SolveError, Solver};
@@ -33,7 +33,7 @@ fn failed(error: &BookError) -> SolveError {
     SolveError(format!("the challenge response did not reach all peers: {error}"))
 }
 
-#[async_trait]
+#[async_methods]
 impl Solver for Shared {
     fn kind(&self) -> &'static str {
         self.kind

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::StatusCode;
+use pontoon_async_methods::async_methods;
 use pontoon_http::outcomes::Outcomes;
 use pontoon_http::{
     Failure, FailureKind, Handler, Needs, ProxyError, Request, Response, plain_text,
@@ -64,7 +64,7 @@ pub(super) fn route() -> Route {
 /// Does not tell the client the cause, which may name files and objects.
 struct Withheld;
 
-#[async_trait]
+#[async_methods]
 impl Handler for Withheld {
     fn has_guard(&self) -> bool {
         true

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_dynamic::Configuration;
 use pontoon_provider::kubernetes_options::CommonOptions;
 use pontoon_provider::retry::Retry;
@@ -226,7 +226,7 @@ impl KubernetesProvider {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for KubernetesProvider {
     fn name(&self) -> &'static str {
         self.translate.name()

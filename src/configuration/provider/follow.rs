@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -42,7 +42,7 @@ impl Feed {
 }
 
 /// What can be followed. What it knows stays from one try to the next.
-#[async_trait]
+#[async_methods]
 pub(super) trait Source: Send {
     /// Why it cannot be followed any more.
     type Error: Display + Send;
@@ -107,7 +107,7 @@ mod tests {
         entries: Entries,
     }
 
-    #[async_trait]
+    #[async_methods]
     impl Source for Brittle {
         type Error = String;
 

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_config::decode::Error;
 use pontoon_config::node::{Document, Format, SIZE_MAX};
 use pontoon_config::secret::Mark;
@@ -194,7 +194,7 @@ fn decode(body: &[u8]) -> Result<(Configuration, Vec<String>), Vec<String>> {
     Ok((configuration, problems))
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for HttpProvider {
     fn name(&self) -> &'static str {
         "http"

@@ -69,8 +69,8 @@ pub mod kv;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_state::{Document, Map, Value};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -93,7 +93,7 @@ pub enum ProviderError {
 
 /// A source of dynamic configuration. The leader runs it, where all peers could see it. It sends whole configurations: comparing, throttling and publishing are not
 /// its business.
-#[async_trait]
+#[async_methods]
 pub trait Provider: Send + Sync {
     /// As in `NAME@provider`.
     fn name(&self) -> &'static str;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio_util::sync::CancellationToken;
 
 use super::agent::{Agent, Continuity, Error, Place};
@@ -20,7 +20,7 @@ pub(super) enum Again {
 }
 
 /// What is particular to a catalogue.
-#[async_trait]
+#[async_methods]
 pub(super) trait Listing: Send + Sync + 'static {
     /// Name of the provider.
     fn name(&self) -> &'static str;
@@ -44,7 +44,7 @@ struct Following<'a, L> {
     catalog: Catalog<'a>,
 }
 
-#[async_trait]
+#[async_methods]
 impl<L: Listing> Source for Following<'_, L> {
     type Error = Error;
 
@@ -75,7 +75,7 @@ impl<L: Listing> Source for Following<'_, L> {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl<L: Listing> Provider for L {
     fn name(&self) -> &'static str {
         Listing::name(self)

@@ -6,8 +6,8 @@ pub mod problems;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use pontoon_artifacts::Artifacts;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_cluster::Replica;
 use pontoon_middleware::plugin::{Builder, Registry};
@@ -26,7 +26,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub type StartError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state of one feature on one peer. `pontoon check` creates it too, but does not start it.
-#[async_trait]
+#[async_methods]
 pub trait Feature: Send + Sync {
     /// Builds its middlewares.
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_peers::MissingPeers;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ impl ClusterProblems {
     }
 }
 
-#[async_trait]
+#[async_methods]
 pub trait ProblemSource: Send + Sync {
     /// About a second old at most. `None` while this peer starts or shuts down.
     async fn problems(&self) -> Option<Arc<ClusterProblems>>;

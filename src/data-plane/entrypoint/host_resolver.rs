@@ -14,7 +14,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use hickory_resolver::config::{
     ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
 };
@@ -22,6 +21,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_base::recent::Recent;
 use pontoon_base::task::Group;
 use pontoon_options::options;
@@ -80,7 +80,7 @@ pub enum Error {
 type CnameRecord = (Option<String>, Duration);
 
 /// Looks up CNAME records.
-#[async_trait]
+#[async_methods]
 trait CnameSource: Send + Sync {
     /// `Err` where no answer came.
     async fn alias(&self, name: &str) -> Result<CnameRecord, String>;
@@ -243,7 +243,7 @@ fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, Error> {
 /// Asks name servers.
 struct Dns(TokioResolver);
 
-#[async_trait]
+#[async_methods]
 impl CnameSource for Dns {
     async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
         match self.0.lookup(format!("{name}."), RecordType::CNAME).await {

@@ -24,7 +24,7 @@ struct Echo {
     reached: Arc<Notify>,
 }
 
-#[async_trait::async_trait]
+#[pontoon_async_methods::async_methods]
 impl Handler for Echo {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         match request.uri().path() {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::core_local::{self, Local};
 use pontoon_base::parent_domains::Depths;
 use pontoon_config::value::IngressMetadata;
@@ -215,7 +215,7 @@ impl Below {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Below {
     fn has_guard(&self) -> bool {
         self.entries.iter().any(|router| router.value.handler.has_guard())

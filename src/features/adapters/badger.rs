@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::header::{CONTENT_TYPE, HOST, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_async_methods::async_methods;
 use pontoon_bans::client::{CONNECTING_IP, REAL_IP};
 use pontoon_config::secret::Mark;
 use pontoon_http::client_address::FORWARDED_FOR;
@@ -428,7 +428,7 @@ impl Badger {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Badger {
     fn needs(&self) -> Needs {
         Needs::query_credential(&self.options.resource_session_request_param)

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_bans::client::{Client, is_managed_header};
 use pontoon_base::lookups::Lookups;
 use pontoon_http::client_address::{self, FORWARDED_FOR};
@@ -266,7 +266,7 @@ impl Bouncer {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Bouncer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let Some(client) = self.client(&request) else {

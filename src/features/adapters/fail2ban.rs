@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
+use pontoon_async_methods::async_methods;
 use pontoon_bans::client::{CLOUDFLARE, Client, is_managed_header};
 use pontoon_bans::{Jail, Rule};
 use pontoon_config::value::Duration;
@@ -214,7 +214,7 @@ impl Fail2Ban {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Fail2Ban {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let counted = match self.check(&request) {

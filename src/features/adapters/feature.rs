@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_middleware::plugin::Builder;
 use pontoon_startup::Startup;
 
 use crate::Adapters;
 
-#[async_trait]
+#[async_methods]
 impl Feature for Adapters {
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
         Some(self)

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_async_methods::async_methods;
 use pontoon_base::lookups::Lookups;
 use pontoon_config::secret::Mark;
 use pontoon_http::geo::{self, Country};
@@ -262,7 +262,7 @@ impl Geoblock {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Geoblock {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut country = None;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::Secret;
 use pontoon_http::{
@@ -191,7 +191,7 @@ struct Jwt {
     claimed: Names,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Jwt {
     fn needs(&self) -> Needs {
         let in_query = self.sources.iter().filter(|source| source.r#type == "query");

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::StatusCode;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_bans::client::Client;
 use pontoon_bans::{Jail, Rule};
 use pontoon_config::secret::Mark;
@@ -120,7 +120,7 @@ struct ModSecurity {
     jail: Option<Jail>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for ModSecurity {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let client = Client::at(request.exchange().verified_client(), &request);

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_config::value;
 use pontoon_http::{Failure, FailureKind, ProxyError, Request, Response, plain_text};
@@ -234,7 +234,7 @@ impl Sablier {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Sablier {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());

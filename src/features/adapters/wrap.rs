@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::HeaderMap;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Needs, ProxyError, Request, Response};
 use pontoon_middleware::{Middleware, Next, Shared};
 
@@ -36,7 +36,7 @@ pub(crate) fn nothing() -> Shared {
 
 struct Requests<F>(F);
 
-#[async_trait]
+#[async_methods]
 impl<F: Fn(&mut Request) -> Option<Response> + Send + Sync> Middleware for Requests<F> {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if let Some(response) = self.0(&mut request) {
@@ -48,7 +48,7 @@ impl<F: Fn(&mut Request) -> Option<Response> + Send + Sync> Middleware for Reque
 
 struct Responses<F>(Shared, F);
 
-#[async_trait]
+#[async_methods]
 impl<F: Fn(&mut HeaderMap) + Send + Sync> Middleware for Responses<F> {
     fn needs(&self) -> Needs {
         self.0.needs()
@@ -64,7 +64,7 @@ impl<F: Fn(&mut HeaderMap) + Send + Sync> Middleware for Responses<F> {
 
 struct Only<F>(Shared, F);
 
-#[async_trait]
+#[async_methods]
 impl<F: Fn(&mut Request) -> bool + Send + Sync> Middleware for Only<F> {
     fn needs(&self) -> Needs {
         self.0.needs()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Diagnostic, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
@@ -13,7 +13,7 @@ use crate::gateway::Gateway;
 use crate::middleware::Middlewares;
 use crate::{api, peers};
 
-#[async_trait]
+#[async_methods]
 impl Feature for Gateway {
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
         Some(Arc::new(Middlewares(self)))

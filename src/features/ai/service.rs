@@ -305,11 +305,7 @@ impl Ai {
 }
 
 impl Handler for Shared {
-    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
+    fn handle(&self, request: Request) -> ResponseFuture<'_> {
         pinned(move || async move { Ok(self.0.answer(request).await) })
     }
 

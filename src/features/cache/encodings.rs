@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_http::content::{self, Content};
 use pontoon_http::edge::StoredBody;
 use pontoon_http::{Body, BodyError};
@@ -66,7 +66,7 @@ struct Stored {
     bytes: Bytes,
 }
 
-#[async_trait]
+#[async_methods]
 impl StoredBody for Stored {
     fn bytes(&self) -> &Bytes {
         &self.bytes

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::{Route, SchemaFn, add_fields, schema_of};
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_middleware::plugin::Builder;
@@ -29,7 +29,7 @@ struct PeerCacheState {
     state: String,
 }
 
-#[async_trait]
+#[async_methods]
 impl Feature for Caches {
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
         Some(Arc::new(Middlewares(self)))

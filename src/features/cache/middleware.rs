@@ -11,12 +11,7 @@ use crate::store::Store;
 pub(crate) struct Cache(pub(crate) Arc<Store>);
 
 impl Middleware for Cache {
-    fn handle<'s, 'n, 'f>(&'s self, mut request: Request, next: Next<'n>) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        'n: 'f,
-        Self: 'f,
-    {
+    fn handle<'a>(&'a self, mut request: Request, next: Next<'a>) -> ResponseFuture<'a> {
         if self.0.handles_purge(&request) {
             return Box::pin(async move { Ok(self.0.purge_request(request).await) });
         }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::header::{AUTHORIZATION, COOKIE, VARY};
 use http::{HeaderMap, HeaderName};
+use pontoon_async_methods::async_methods;
 use pontoon_http::edge::{ResponseEdits, Route, Upstream};
 use pontoon_http::{Handler, ProxyError, Request, RequestId, Response, SharedHandler, cookies};
 use sha2::{Digest as _, Sha256};
@@ -144,7 +144,7 @@ struct Adapted {
     edits: Vec<Arc<ResponseEdits>>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Adapted {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let fetch = self.handler.as_ref().ok_or(ProxyError::NoServer)?.handle(request);

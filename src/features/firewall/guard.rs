@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_http::held::{self, Prefix, Purpose};
 use pontoon_http::length_limit::LengthLimit;
 use pontoon_http::{Body, BodyError, Exchange, ProxyError, Request, Response};
@@ -27,7 +27,7 @@ pub(super) struct Unavailable {
     pub(super) reporter: Arc<Reporter>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut inspection = Inspection::new(self.reporter.clone(), &request);
@@ -68,7 +68,7 @@ impl Middleware for Guard {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Unavailable {
     async fn handle(&self, request: Request, _: Next<'_>) -> Result<Response, ProxyError> {
         Ok(Inspection::new(self.reporter.clone(), &request).unavailable(&self.reason))

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_startup::Startup;
 
 use crate::{Database, Databases, Part, api};
 
-#[async_trait]
+#[async_methods]
 impl Feature for Databases {
     fn check(&self, _: &Startup) -> Vec<String> {
         self.errors()

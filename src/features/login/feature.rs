@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
@@ -11,7 +11,7 @@ use pontoon_startup::Startup;
 
 use crate::{Logins, Middlewares, api};
 
-#[async_trait]
+#[async_methods]
 impl Feature for Logins {
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
         Some(Arc::new(Middlewares(self)))

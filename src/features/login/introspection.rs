@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_base::lookups::Lookups;
 use pontoon_config::secret::Mark;
@@ -349,7 +349,7 @@ fn unauthorized(message: &'static str, challenge: &'static str) -> Response {
     response
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     fn needs(&self) -> Needs {
         Needs::query_credential(&self.0.options.token_source.query).and(&Needs::ORIGINAL)

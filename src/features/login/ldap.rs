@@ -6,11 +6,11 @@ pub(crate) mod name;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_base::lookups::Lookups;
 use pontoon_config::secret::Mark;
@@ -196,7 +196,7 @@ impl Authenticator {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     fn needs(&self) -> Needs {
         Needs::ORIGINAL

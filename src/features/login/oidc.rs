@@ -26,9 +26,9 @@ mod terms;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::header::{ACCEPT, CACHE_CONTROL};
 use http::{HeaderName, HeaderValue, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_base::cores::PerCore;
 use pontoon_http::identity::Identity as User;
 use pontoon_http::{EditedHeaders, Needs, ProxyError, Request, Response, access};
@@ -136,7 +136,7 @@ pub(crate) fn build(
 
 struct Guard(Arc<Oidc>);
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     fn needs(&self) -> Needs {
         Needs::ORIGINAL

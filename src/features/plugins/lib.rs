@@ -10,9 +10,9 @@ mod wasm;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use pontoon_artifacts::{self as artifacts, Artifacts, BACKOFF, blocking};
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::{Builder, Registry};
@@ -53,7 +53,7 @@ impl Plugins {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Feature for Plugins {
     fn middlewares(self: Arc<Self>) -> Option<Arc<dyn Builder>> {
         Some(self.guests.clone())

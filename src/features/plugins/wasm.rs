@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_config::machine;
 use pontoon_http::held::{Lease, Purpose};
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
@@ -73,7 +73,7 @@ struct Hosted {
     fails_open: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Hosted {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let exchange = request.exchange().clone();

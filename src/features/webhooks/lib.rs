@@ -15,8 +15,8 @@ mod sender;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_cluster::Replica;
 use pontoon_feature::api::Route;
@@ -75,7 +75,7 @@ impl Webhooks {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Feature for Webhooks {
     fn check(&self, startup: &Startup) -> Vec<String> {
         let all = startup.notifications.iter().flat_map(|it| &it.webhooks);

@@ -3,7 +3,7 @@
 //! `Box::new` and `Box::pin` build a value on the stack and copy it to the heap. Most of a future is uninitialized space for
 //! later states, so the copy costs more than the construction, and writes to uncached memory.
 //!
-//! Futures on the path of every request use [`pinned`]; others use `async_trait`.
+//! Futures on the path of every request use [`pinned`]; others use `async_methods`.
 
 use std::pin::Pin;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use ::http::header::{RANGE, UPGRADE};
 use ::http::{HeaderMap, Method, StatusCode, Uri};
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use tokio::time::Instant;
 
 use crate::{Body, BodyError, ProxyError, Request, Response, ResponseFuture, SharedHandler};
@@ -156,7 +156,7 @@ pub fn is_server_error(result: &Result<Response, ProxyError>) -> bool {
 }
 
 /// A body in a cache, which can keep compressed copies of it.
-#[async_trait]
+#[async_methods]
 pub trait StoredBody: Send + Sync {
     fn bytes(&self) -> &Bytes;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ::http::HeaderMap;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::core_local;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
@@ -139,7 +139,7 @@ impl fmt::Debug for Claims {
 }
 
 /// A service with credentials of its own, which a login in front of it accepts instead of a session.
-#[async_trait]
+#[async_methods]
 pub trait Authenticator: Send + Sync {
     /// `None` unless `headers` have a valid credential that may pass `middleware`.
     async fn authenticate(

@@ -61,7 +61,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use ::http::uri::PathAndQuery;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 
 pub use body::{Body, BodyError, Piece, ReadTimeout, Source};
 
@@ -148,7 +148,7 @@ pub struct RequestId(pub Arc<str>);
 pub type Response = ::http::Response<Body>;
 
 /// Answers a request: a service, or an internal endpoint such as `ping@internal`.
-#[async_trait]
+#[async_methods]
 pub trait Handler: Send + Sync {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError>;
 
@@ -178,7 +178,7 @@ pub trait Handler: Send + Sync {
     }
 }
 
-/// The future of [`Handler::handle`], for implementations that use [`pinned`], which is cheaper than `async_trait`'s box.
+/// The future of [`Handler::handle`], for implementations that use [`pinned`], which is cheaper than the box of `async_methods`.
 pub type ResponseFuture<'f> =
     Pin<Box<dyn Future<Output = Result<Response, ProxyError>> + Send + 'f>>;
 

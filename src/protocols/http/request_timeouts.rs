@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::Duration;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ fn deadline(now: Instant, timeout: Duration) -> Deadline {
     end.map_or(Deadline::Never, Deadline::At)
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for TimeoutHandler {
     fn has_guard(&self) -> bool {
         self.inner.has_guard()

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use ::http::{HeaderMap, Request, StatusCode};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::ClientTls;
 
 /// A server that takes whole requests.
-#[async_trait]
+#[async_methods]
 pub trait Outlet: Send + Sync {
     /// Sends a request, whose URI is path and query, and waits for the whole answer.
     async fn post(&self, request: Request<Bytes>) -> Result<Reply, OutletError>;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::ClientTls;
 use pontoon_http::GrpcWebResponse;
 
@@ -15,7 +15,7 @@ use super::{Outlet, OutletError, Protocol, Reply, Summary, Tls};
 /// A way to nobody.
 struct Nowhere;
 
-#[async_trait]
+#[async_methods]
 impl Outlet for Nowhere {
     async fn post(&self, _: Request<Bytes>) -> Result<Reply, OutletError> {
         Err(OutletError::Request("nobody is there".into()))

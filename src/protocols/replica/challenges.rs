@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
 use pontoon_tls::proof::{Answers, Proofs, proof};
 
@@ -44,7 +44,7 @@ impl Challenges {
 }
 
 /// `acme-http@internal`
-#[async_trait]
+#[async_methods]
 impl Handler for Challenges {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let token = request.uri().path().strip_prefix(PATH).unwrap_or_default().to_owned();

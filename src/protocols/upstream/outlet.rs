@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::Request;
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::ClientTls;
 use pontoon_observe::{Outlet, OutletError, Reply};
 
@@ -22,7 +22,7 @@ pub fn outlet(url: &str, tls: Option<&ClientTls>) -> Result<Arc<dyn Outlet>, Out
     Ok(Arc::new(Client::with_tls(url, tls, 1).map_err(|error| OutletError::Options(error.into()))?))
 }
 
-#[async_trait]
+#[async_methods]
 impl Outlet for Client {
     async fn post(&self, request: Request<Bytes>) -> Result<Reply, OutletError> {
         let fetched = self.fetch(request, TIME_MAX, ANSWER_BYTES_MAX).await;

@@ -2,7 +2,7 @@
 //!
 //! Traefik v3: HTTP middlewares, `AddPrefix`.
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ struct Prefixer {
     prefix: String,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Prefixer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let prefixed = format!("{}{}", self.prefix, path::current(&request));

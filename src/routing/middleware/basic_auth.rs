@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, StatusCode, header};
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::run_blocking;
 use pontoon_config::encoding::with_latin_1;
 use pontoon_config::secret::Mark;
@@ -140,7 +140,7 @@ struct Guard {
     slots: Arc<Semaphore>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let (name, fits) = if let Some((name, password)) = credentials(request.headers()) {

@@ -9,8 +9,8 @@ mod spool;
 use std::sync::Arc;
 
 use ::http::{Method, StatusCode};
-use async_trait::async_trait;
 use http_body::{Body as _, Frame};
+use pontoon_async_methods::async_methods;
 use pontoon_http::attempts::Repeat;
 use pontoon_http::held::{Lease, Purpose};
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Side};
@@ -110,7 +110,7 @@ struct Buffer {
     retry: Option<Condition>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Buffer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let Some(limits) = self.request else { return self.answer(request, next).await.result };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use ::http::HeaderMap;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::prefetch::Region;
 use pontoon_http::identity::Identity;
 use pontoon_http::{
@@ -83,11 +83,7 @@ impl Handler for Chain {
         Next { rest: &self.middlewares, last: Last::Handler(&self.last) }.has_guard()
     }
 
-    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
+    fn handle(&self, request: Request) -> ResponseFuture<'_> {
         let next = Next { rest: &self.middlewares, last: Last::Handler(&self.last) };
         next.run_boxed(request)
     }
@@ -263,7 +259,7 @@ struct Several {
     middlewares: Box<[Shared]>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Several {
     fn needs(&self) -> Needs {
         self.middlewares.iter().map(|one| one.needs()).collect()
@@ -283,7 +279,7 @@ mod tests {
 
     struct Passes;
 
-    #[async_trait]
+    #[async_methods]
     impl Middleware for Passes {
         async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
             next.run(request).await

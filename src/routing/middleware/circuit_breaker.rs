@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ::http::StatusCode;
-use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::Duration;
 use pontoon_http::edge::{Cached, Contact, offline_copy};
 use pontoon_http::{ProxyError, Request, Response};
@@ -118,7 +118,7 @@ struct Inner {
     metrics: Metrics,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Breaker {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let asked = Instant::now();

@@ -19,8 +19,8 @@ use ::http::header::{
     CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, VARY,
 };
 use ::http::{Method, StatusCode};
-use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_http::edge::Cached;
 use pontoon_http::{Body, BodyError, Exchange, ProxyError, Request, Response};
 use pontoon_options::options;
@@ -130,7 +130,7 @@ struct Compressor {
     bytes_min: u64,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Compressor {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());

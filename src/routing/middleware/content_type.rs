@@ -11,9 +11,9 @@ use std::task::Poll;
 
 use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use ::http::{Method, StatusCode};
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, BodyError, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ struct Detector {
     on: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Detector {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if !self.on || request.method() == Method::HEAD {

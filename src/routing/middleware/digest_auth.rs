@@ -14,8 +14,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ::http::{HeaderValue, Method, StatusCode, Uri, header};
-use async_trait::async_trait;
 use md5::{Digest, Md5};
+use pontoon_async_methods::async_methods;
 use pontoon_base::hex;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{FileOrContent, Secret};
@@ -149,7 +149,7 @@ struct Guard {
     remove_header: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     fn needs(&self) -> Needs {
         Needs::ORIGINAL

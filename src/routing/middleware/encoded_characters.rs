@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ struct Checker {
     denied: Vec<[u8; 2]>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Checker {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if self.is_denied(request.uri().path()) {

@@ -13,8 +13,8 @@ use ::http::header::{
 };
 use ::http::uri::PathAndQuery;
 use ::http::{HeaderName, HeaderValue, Method, StatusCode};
-use async_trait::async_trait;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pontoon_async_methods::async_methods;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_config::secret::Mark;
 use pontoon_http::{
@@ -155,7 +155,7 @@ struct Pages {
     service: SharedHandler,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Pages {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut original = request.with_body(Body::Empty);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ struct Answer {
     status: StatusCode,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Answer {
     async fn handle(&self, _: Request, _: Next<'_>) -> Result<Response, ProxyError> {
         Ok(status_response(self.status))

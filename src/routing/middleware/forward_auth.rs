@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderName, Method, StatusCode};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::ClientTls;
 use pontoon_http::held::{self, Lease, Purpose};
@@ -132,7 +132,7 @@ struct Closed {
     reason: String,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Closed {
     async fn handle(&self, _: Request, _: Next<'_>) -> Result<Response, ProxyError> {
         Ok(because(self.reason.clone(), bare(StatusCode::INTERNAL_SERVER_ERROR)))
@@ -246,7 +246,7 @@ struct Here {
     authenticator: Authenticator,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Here {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         self.gate.ask(&self.authenticator, request, next).await

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ::http::{HeaderName, HeaderValue, StatusCode};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::geo::{self, Country, Database, Missing};
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response};
@@ -138,7 +138,7 @@ impl Checker {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Checker {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let client = request.exchange().client();

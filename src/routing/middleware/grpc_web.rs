@@ -16,8 +16,8 @@ use ::http::header::{
     ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, CONTENT_LENGTH, CONTENT_TYPE,
     HeaderMap, HeaderName, HeaderValue, ORIGIN, TE, TRAILER, VARY,
 };
-use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, Exchange, GrpcWebResponse, ProxyError, Request, Response};
 use pontoon_observe::grpc_status;
 use pontoon_options::options;
@@ -59,7 +59,7 @@ struct Translator {
     origins: Box<[String]>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Translator {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if is_preflight(&request) {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
@@ -224,7 +224,7 @@ struct Editor {
     security: Option<Security>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Editor {
     fn reads_forwarded(&self) -> bool {
         self.as_inline().is_none() || self.request.affects_forwarded()

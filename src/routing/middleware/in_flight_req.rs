@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, ProxyError, Request, Response, guarded};
 use pontoon_options::options;
 use pontoon_replica::limits::{Decision, Flights};
@@ -61,7 +61,7 @@ struct Limiter {
     source: Source,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Limiter {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let decision = self.flights.acquire(&self.source.of(&request), Instant::now());

@@ -7,7 +7,7 @@ use std::cell::OnceCell;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Exchange, ProxyError, Request, Response};
 
 use super::{Middleware, Next, Shared};
@@ -67,7 +67,7 @@ pub fn inline(inner: impl Inline + 'static) -> Shared {
 
 struct Adapter<I>(I);
 
-#[async_trait]
+#[async_methods]
 impl<I: Inline> Middleware for Adapter<I> {
     fn reads_forwarded(&self) -> bool {
         self.0.reads_forwarded()

@@ -63,7 +63,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use ::http::{HeaderName, StatusCode};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_config::reason;
 use pontoon_config::value::is_default;
 use pontoon_http::{
@@ -84,7 +84,7 @@ use rate_limit::Scope;
 pub use traced::Link;
 
 /// Changes a request or its response, or answers itself. One instance serves all requests of the objects that use it.
-#[async_trait]
+#[async_methods]
 pub trait Middleware: Send + Sync {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError>;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ::http::header::{CACHE_CONTROL, RETRY_AFTER};
 use ::http::{HeaderValue, StatusCode};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::networks::{NetworkError, Networks};
 use pontoon_http::{Failure, ProxyError, Reason, Request, Response, plain_text};
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ struct Closed {
     allowed: Networks,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Closed {
     fn is_guard(&self) -> bool {
         true

@@ -28,13 +28,8 @@ impl Middleware for Named {
         self.inner.reads_forwarded()
     }
 
-    /// Passes the future on, where `async_trait` would allocate a second one.
-    fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        'n: 'f,
-        Self: 'f,
-    {
+    /// Passes the future on, where `async_methods` would allocate a second one.
+    fn handle<'a>(&'a self, request: Request, next: Next<'a>) -> ResponseFuture<'a> {
         if self.access == Access::Identified {
             request.exchange().note_identification();
         }

@@ -11,9 +11,9 @@ mod nginx;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use rustls_pki_types::CertificateDer;
@@ -153,7 +153,7 @@ enum Verify {
     Known(HeaderValue),
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Passer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let exchange = request.exchange().clone();

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_config::decode::nearest_of;
 use pontoon_config::secret::{Mark, Shape};
 use pontoon_http::{ProxyError, Request, Response, plain_text};
@@ -196,7 +196,7 @@ impl Absent {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Absent {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         match self.0 {

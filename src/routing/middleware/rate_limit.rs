@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration as Wait;
 
 use ::http::{HeaderValue, StatusCode, header};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_http::forwarded;
@@ -191,7 +191,7 @@ enum Store {
     Redis(Box<SharedBuckets>),
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Limiter {
     fn reads_forwarded(&self) -> bool {
         matches!(&self.source, Source::Header(name) if forwarded::is_managed(name.as_str()))

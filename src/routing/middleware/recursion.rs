@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use ::http::{HeaderName, HeaderValue, StatusCode};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
 
 const SEEN_BY: HeaderName = HeaderName::from_static("x-traefik-router");
@@ -35,7 +35,7 @@ fn mark(router: &str) -> HeaderValue {
     written.ok().and_then(|()| text.try_into().ok()).unwrap_or(HeaderValue::from_static("0"))
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Guarded {
     fn has_guard(&self) -> bool {
         self.inner.has_guard()

@@ -2,7 +2,7 @@
 //!
 //! Traefik v3: HTTP middlewares, `RedirectRegex`.
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ struct Redirecter {
     status: redirect::Status,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Redirecter {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let old = url(&Asked::by(&request));

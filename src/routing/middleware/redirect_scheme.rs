@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ struct Redirecter {
     status: redirect::Status,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Redirecter {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let asked = Asked::by(&request);

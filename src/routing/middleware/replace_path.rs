@@ -3,7 +3,7 @@
 //! Traefik v3: HTTP middlewares, `ReplacePath`.
 
 use ::http::{HeaderName, HeaderValue};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ struct Replacer {
     path: String,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let replaced = HeaderValue::try_from(path::current(&request))

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use ::http::{HeaderName, HeaderValue};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -82,7 +82,7 @@ struct Replacer {
     told: Told,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let old = path::current(&request);

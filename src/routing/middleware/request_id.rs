@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::http::{HeaderName, HeaderValue};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, RequestId, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ struct Tagger {
     keeps: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Tagger {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let given = request.headers().get(&self.header).and_then(|value| value.to_str().ok());

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http_body::{Body as _, SizeHint};
+use pontoon_async_methods::async_methods;
 use pontoon_config::value;
 use pontoon_http::edge::Route;
 use pontoon_http::{Body, BodyError, OnUpgrade, Piece, ProxyError, Request, Response, Source};
@@ -46,7 +46,7 @@ impl Build for ResponseTimeout {
 
 struct Limit(Duration);
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Limit {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let end = Instant::now().checked_add(self.0);

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{Method, StatusCode};
-use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value;
 use pontoon_http::attempts::{Attempts, Outcome, Repeat};
 use pontoon_http::edge::{Reserve, replaced_error};
@@ -110,7 +110,7 @@ struct Retrier {
     any_method: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Retrier {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let exchange = request.exchange().clone();

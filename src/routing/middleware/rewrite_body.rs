@@ -10,9 +10,9 @@ use ::http::HeaderMap;
 use ::http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, LAST_MODIFIED,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::Frame;
+use pontoon_async_methods::async_methods;
 use pontoon_base::{log_throttle, wildcard};
 use pontoon_http::edge::ReadsBody;
 use pontoon_http::{Body, BodyError, ProxyError, Request, Response};
@@ -132,7 +132,7 @@ impl Rewriter {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Rewriter {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         // The client side then asks for gzip by itself, and unpacks it.

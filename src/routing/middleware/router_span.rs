@@ -15,7 +15,7 @@ pub struct Traced {
     pub inner: SharedHandler,
 }
 
-#[async_trait::async_trait]
+#[pontoon_async_methods::async_methods]
 impl Handler for Traced {
     fn has_guard(&self) -> bool {
         self.inner.has_guard()

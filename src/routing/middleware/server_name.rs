@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ impl Guard {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Guard {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let session = request.exchange().connection.tls.as_ref();

@@ -6,7 +6,7 @@
 //! for `/api/admin`, since rules do not take `%2F` for a slash.
 
 use ::http::{HeaderName, HeaderValue};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{BarePrefix, ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ struct Stripper {
     one_slash: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Stripper {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         for prefix in &self.prefixes {

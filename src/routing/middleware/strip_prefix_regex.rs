@@ -4,7 +4,7 @@
 
 use ::http::HeaderValue;
 use ::regex::Regex;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ struct Stripper {
     expressions: Vec<Regex>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Stripper {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if let Some((rest, prefix)) = self.stripped(path::current(&request)) {

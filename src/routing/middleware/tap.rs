@@ -12,8 +12,8 @@ mod record;
 use std::sync::Arc;
 
 use ::http::{HeaderName, StatusCode};
-use async_trait::async_trait;
 use http_body::Frame;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::Duration;
 use pontoon_http::held::{self, Lease, Prefix, Purpose};
@@ -177,7 +177,7 @@ struct Recorder {
     told_with_response: Box<[HeaderName]>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Recorder {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let head = Head::new(&request);

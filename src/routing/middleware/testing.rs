@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{
     Body, BodyError, Connection, Exchange, Handler, ProxyError, Request, Response, SharedHandler,
     TlsSession,
@@ -150,7 +150,7 @@ fn over_tls(
 /// A service that answers by a function.
 pub(crate) struct Service<F>(F);
 
-#[async_trait]
+#[async_methods]
 impl<F> Handler for Service<F>
 where
     F: Fn(Request) -> Result<Response, ProxyError> + Send + Sync,

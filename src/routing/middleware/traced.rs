@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Failure, Needs, ProxyError, Reason, Request, Response, has_failed};
 use pontoon_observe::trace::InSpan as _;
 
@@ -36,7 +36,7 @@ struct Traced {
     inner: Shared,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Traced {
     fn needs(&self) -> Needs {
         self.inner.needs()

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use ::http::{HeaderValue, StatusCode, header};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -123,7 +123,7 @@ struct Rewriter {
     path: NewPath,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Rewriter {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if let Some(new) = self.path.of(request.uri().path()) {
@@ -145,7 +145,7 @@ struct Redirector {
     status: StatusCode,
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Redirector {
     async fn handle(&self, request: Request, _: Next<'_>) -> Result<Response, ProxyError> {
         let location = HeaderValue::try_from(self.location(&request))

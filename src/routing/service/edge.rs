@@ -67,11 +67,7 @@ struct Edge {
 }
 
 impl Handler for Edge {
-    fn handle<'s, 'f>(&'s self, mut request: Request) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
+    fn handle(&self, mut request: Request) -> ResponseFuture<'_> {
         let Some(Selection { cache, route }) = request.extensions_mut().remove::<Selection>()
         else {
             return self.service.handle(request);

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use ::http::StatusCode;
-use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_async_methods::async_methods;
 use pontoon_http::attempts::Repeat;
 use pontoon_http::edge::{Reserve, Selection, is_server_error, offline_copy, replaced_error};
 use pontoon_http::held::{self, Lease, Purpose, Replay};
@@ -166,7 +166,7 @@ impl Failover {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Failover {
     fn needs(&self) -> Needs {
         self.main.needs().and(&self.fallback.needs())

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use ::http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_ENCODING, LOCATION, VARY};
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{
     BarePrefix, Handler, ProxyError, Reason, Request, Response, accept_encoding, path, plain_text,
 };
@@ -281,7 +281,7 @@ fn add_slash(last: &str, query: Option<&str>) -> Response {
     response
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Site {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let (head, ..) = request.into_parts();

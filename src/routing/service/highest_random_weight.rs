@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Hrw, Member};
@@ -54,7 +54,7 @@ impl HighestRandomWeight {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for HighestRandomWeight {
     fn needs(&self) -> Needs {
         self.children.iter().map(|(service, _)| service.needs()).collect()

@@ -175,11 +175,7 @@ fn policy(options: &options::LoadBalancer, service: &str) -> Result<Policy, Buil
 }
 
 impl Handler for LoadBalancer {
-    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
+    fn handle(&self, request: Request) -> ResponseFuture<'_> {
         pinned(move || self.forward(request))
     }
 

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ::http::header;
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt;
+use pontoon_async_methods::async_methods;
 use pontoon_http::edge::Route;
 use pontoon_http::held::{self, Lease, Purpose};
 use pontoon_http::{Body, Handler, Needs, ProxyError, Request, Response};
@@ -157,7 +157,7 @@ async fn run(mirror: &dyn Service, request: Request) {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Mirroring {
     fn needs(&self) -> Needs {
         self.mirrors

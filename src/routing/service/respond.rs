@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use ::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_config::secret::Mark;
 use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
 use pontoon_options::options;
@@ -86,7 +86,7 @@ struct Fixed {
     body: Bytes,
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Fixed {
     async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
         let mut response = Response::new(self.body.clone().into());

@@ -4,9 +4,9 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Body, Connection, Exchange, Handler, ProxyError, Request, Response};
 use pontoon_replica::sessions::Sessions;
 use pontoon_upstream as upstream;
@@ -112,7 +112,7 @@ impl Lookup for Services {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Fake {
     async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
         request.exchange().record().service = Some(self.name.into());

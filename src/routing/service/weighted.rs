@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, header};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Exchange, Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Member, Phases, Wrr};
@@ -100,7 +100,7 @@ fn child_error(error: BuildError, name: &str) -> BuildError {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Weighted {
     fn needs(&self) -> Needs {
         self.children.iter().map(|child| child.service.needs()).collect()

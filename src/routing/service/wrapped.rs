@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::identity::Authenticator;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response, ResponseFuture, SharedHandler};
 
@@ -13,7 +13,7 @@ use super::{HealthCheckDisabled, ServerStatus, Service, State};
 /// An internal endpoint as a service.
 pub struct Endpoint(pub SharedHandler);
 
-#[async_trait]
+#[async_methods]
 impl Handler for Endpoint {
     fn checks_ai_objects(&self) -> bool {
         self.0.checks_ai_objects()
@@ -68,11 +68,7 @@ impl<H: Handler> Handler for Wrapped<H> {
         self.handler.reads_forwarded()
     }
 
-    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
+    fn handle(&self, request: Request) -> ResponseFuture<'_> {
         self.handler.handle(request)
     }
 }

@@ -13,7 +13,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Failure, FailureKind};
 use pontoon_upstream::stage_of;
 
@@ -77,7 +77,7 @@ impl From<&Error> for Failure {
 }
 
 /// Takes connections.
-#[async_trait]
+#[async_methods]
 pub trait Handler: Send + Sync {
     /// Holds on to the connection until both sides have ended.
     async fn serve(&self, connection: Connection) -> Result<(), Error>;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_state::command::{Command, Operation, Proposal, Proposer, Reply};
 use pontoon_state::{Documents, Position, Revision, State, level};
 use tokio::sync::watch;
@@ -78,7 +78,7 @@ impl Memory {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Book for Memory {
     fn inventory(&self) -> Arc<Inventory> {
         Arc::new(self.state.lock().1.clone())

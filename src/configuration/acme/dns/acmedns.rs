@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -108,7 +108,7 @@ impl AcmeDns {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for AcmeDns {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let name = &txt.challenge.name;

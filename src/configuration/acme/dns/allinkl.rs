@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use pontoon_upstream::outbound::TokenCache;
 use quick_xml::escape::escape;
 use serde_json::{Value, json};
@@ -130,7 +130,7 @@ impl AllInkl {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for AllInkl {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let record = json!({

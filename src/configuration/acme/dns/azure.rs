@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use dns_update::jwt::{JwtSignAlgorithm, sign_jwt};
 use http::Method;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_config::encoding::text_of;
 use pontoon_upstream::outbound::TokenCache;
@@ -302,7 +302,7 @@ impl Azure {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Azure {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.change(txt, |mut there| {

@@ -1,7 +1,7 @@
 //! `cloudflare`: with a token, with two (one that finds zones, one that changes records), or with the global key.
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use serde_json::{Value, json};
 
 use super::api::{Api, escaped, list_at, text_at};
@@ -60,7 +60,7 @@ impl Cloudflare {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Cloudflare {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let place = self.place(&txt.zone).await?;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ impl Designate {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sets for Designate {
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String> {
         let api = self.api().await?;

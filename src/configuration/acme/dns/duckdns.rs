@@ -1,7 +1,7 @@
 //! `duckdns`: one TXT value for a whole domain.
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 
 use super::api::{Api, form};
 use super::variables::{Terms, Variables};
@@ -38,7 +38,7 @@ impl DuckDns {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for DuckDns {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.update(txt, false).await

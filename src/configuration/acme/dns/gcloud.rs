@@ -1,7 +1,7 @@
 //! `gcloud`: Google Cloud DNS, in the zone with the very name, and in a public one.
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use pontoon_google::Identity;
 use serde_json::{Value, json};
 
@@ -81,7 +81,7 @@ impl GoogleCloud {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sets for GoogleCloud {
     async fn change(&self, txt: &Txt<'_>, values: Change<'_>) -> Result<(), String> {
         let place = self.place(txt).await?;

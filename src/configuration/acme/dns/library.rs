@@ -2,8 +2,8 @@
 
 use std::future::Future;
 
-use async_trait::async_trait;
 use dns_update::{DnsRecord, DnsRecordType, DnsUpdater};
+use pontoon_async_methods::async_methods;
 
 use super::variables::Secrets;
 use super::{Records, Txt};
@@ -14,7 +14,7 @@ pub(super) struct Discreet {
     pub(super) secrets: Secrets,
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Discreet {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.records.add(txt).await.map_err(|told| self.secrets.hide(&told))
@@ -41,7 +41,7 @@ where
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl<F, M> Records for Afresh<F>
 where
     F: Fn() -> M + Send + Sync,
@@ -78,7 +78,7 @@ fn told(error: &dns_update::Error) -> String {
     text
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Updates {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let values = || vec![DnsRecord::TXT(txt.value.clone())];

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use quick_xml::escape::escape;
 
 use super::api::{Api, within};
@@ -69,7 +69,7 @@ impl Loopia {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Loopia {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let member =

@@ -36,7 +36,7 @@ pub(crate) mod xml;
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -89,7 +89,7 @@ struct Txt<'a> {
 }
 
 /// Who changes records.
-#[async_trait]
+#[async_methods]
 trait Records: Send + Sync {
     /// Adds a value beside those that are there. One that is there already is no mistake.
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String>;
@@ -185,7 +185,7 @@ impl Dns {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Solver for Dns {
     fn kind(&self) -> &'static str {
         "dns-01"

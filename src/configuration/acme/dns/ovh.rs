@@ -4,10 +4,10 @@
 
 use std::collections::HashMap;
 
-use async_trait::async_trait;
 use aws_lc_rs::digest;
 use http::Method;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_base::hex;
 use pontoon_upstream::outbound::TokenCache;
 use serde_json::{Value, json};
@@ -141,7 +141,7 @@ async fn granted_to(
     granted(&serde_json::from_str(&answer).unwrap_or_default())
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Ovh {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = format!("/domain/zone/{}", escaped(txt.zone.trim_end_matches('.')));

@@ -5,8 +5,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::Method;
+use pontoon_async_methods::async_methods;
 use pontoon_upstream::outbound::basic_auth;
 use serde_json::json;
 use tokio::process::Command;
@@ -47,7 +47,7 @@ impl Program {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Program {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.run("present", txt).await
@@ -91,7 +91,7 @@ impl Server {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Server {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.call("present", txt).await

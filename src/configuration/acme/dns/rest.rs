@@ -6,11 +6,11 @@
 
 use std::collections::HashMap;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use serde_json::Value;
 
 use super::api::{Api, FORM, Refused, escaped, within};
@@ -221,7 +221,7 @@ impl Rest {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Rest {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = self.zone(txt).await?;

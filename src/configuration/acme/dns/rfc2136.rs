@@ -2,13 +2,13 @@
 //!
 //! lego calls it `dnsupdate` by now; its variables may begin with `DNSUPDATE_` or with `RFC2136_`.
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use dns_update::{DnsUpdater, TsigAlgorithm};
 use hickory_resolver::proto::op::{Message, ResponseCode, update_message};
 use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordSet};
+use pontoon_async_methods::async_methods;
 
 use super::library::Updates;
 use super::query::{NameServers, send};
@@ -127,7 +127,7 @@ impl Unsigned {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Records for Unsigned {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.change(txt, |record, zone| update_message::append(record, zone, false, false)).await

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dns_update::DnsUpdater;
 use dns_update::providers::lightsail::LightsailConfig;
 use http::{HeaderMap, Method};
+use pontoon_async_methods::async_methods;
 use pontoon_aws::{Call, Credentials, Keys, Role, Service};
 use pontoon_config::value::Secret;
 use quick_xml::escape::escape;
@@ -139,7 +139,7 @@ impl Route53 {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sets for Route53 {
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String> {
         let path = format!("/hostedzone/{}/rrset", escaped(&self.zone(txt).await?));

@@ -1,19 +1,19 @@
 //! Providers that take all texts of a name at once.
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 
 use super::{Records, Txt};
 
 /// What becomes of the texts that are there.
 pub(super) type Change<'a> = &'a (dyn Fn(Vec<String>) -> Vec<String> + Send + Sync);
 
-#[async_trait]
+#[async_methods]
 pub(super) trait Sets: Send + Sync {
     /// Replaces the texts of a name, in quotes, by those that `change` makes of them.
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String>;
 }
 
-#[async_trait]
+#[async_methods]
 impl<T: Sets> Records for T {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let value = format!("\"{}\"", txt.value);

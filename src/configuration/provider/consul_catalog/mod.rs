@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
+use pontoon_async_methods::async_methods;
 use serde::Deserialize;
 
 use super::agent::{Agent, Answer, Continuity, Error, Place};
@@ -186,7 +186,7 @@ impl ConsulCatalogProvider {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Listing for ConsulCatalogProvider {
     fn name(&self) -> &'static str {
         self.name

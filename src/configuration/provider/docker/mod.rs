@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
+use pontoon_async_methods::async_methods;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -168,7 +168,7 @@ struct Following<'a> {
     lacks_networks: bool,
 }
 
-#[async_trait]
+#[async_methods]
 impl Source for Following<'_> {
     type Error = Error;
 
@@ -345,7 +345,7 @@ fn is_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for DockerProvider {
     fn name(&self) -> &'static str {
         "docker"

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use serde::Deserialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -194,7 +194,7 @@ async fn machines(
     Ok(found)
 }
 
-#[async_trait]
+#[async_methods]
 impl Source for Following<'_> {
     type Error = Error;
 
@@ -214,7 +214,7 @@ impl Source for Following<'_> {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for EcsProvider {
     fn name(&self) -> &'static str {
         "ecs"

@@ -27,9 +27,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use notify::RecursiveMode;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_state::Document;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -108,7 +108,7 @@ impl FileProvider {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for FileProvider {
     fn name(&self) -> &'static str {
         "file"

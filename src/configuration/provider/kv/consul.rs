@@ -1,8 +1,8 @@
 //! Consul's key-value store: one query has all keys, and waits until one of them has changed.
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_async_methods::async_methods;
 use serde::Deserialize;
 
 use super::{Consul, Error, Pairs, Store, Turns, Watch, root};
@@ -50,7 +50,7 @@ impl ConsulStore {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Store for ConsulStore {
     async fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         let agent = self.agents.take().clone();
@@ -72,7 +72,7 @@ struct Watched {
     continuity: Continuity,
 }
 
-#[async_trait]
+#[async_methods]
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
         // Without a slash at its end: whoever deletes the root with all below it changes what stands at that name, and a

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::HeaderValue;
+use pontoon_async_methods::async_methods;
 use pontoon_base::waits::capped;
 use pontoon_config::value::Secret;
 use pontoon_upstream::Transport;
@@ -190,7 +190,7 @@ fn wants_new_token(error: &GrpcError) -> bool {
     code == UNAUTHENTICATED || message.contains("revision of auth store is old")
 }
 
-#[async_trait]
+#[async_methods]
 impl Store for EtcdStore {
     async fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         let server = self.servers.take().clone();
@@ -297,7 +297,7 @@ impl Watched {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
         let mut changed = usize::from(std::mem::take(&mut self.is_first));

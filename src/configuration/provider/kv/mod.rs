@@ -18,7 +18,7 @@ mod zookeeper;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_redis::Error as RedisError;
 use tokio_util::sync::CancellationToken;
 
@@ -57,14 +57,14 @@ enum Error {
 }
 
 /// A store that can be watched.
-#[async_trait]
+#[async_methods]
 trait Store: Send + Sync {
     /// Connects.
     async fn watch(&self) -> Result<Box<dyn Watch>, Error>;
 }
 
 /// A store that is watched.
-#[async_trait]
+#[async_methods]
 trait Watch: Send {
     /// All that it has: at once the first time, and then as soon as something has changed.
     async fn next(&mut self) -> Result<&Pairs, Error>;
@@ -120,7 +120,7 @@ struct Following<'a> {
     tree: Tree,
 }
 
-#[async_trait]
+#[async_methods]
 impl Source for Following<'_> {
     type Error = Error;
 
@@ -142,7 +142,7 @@ impl Source for Following<'_> {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for KvProvider {
     fn name(&self) -> &'static str {
         self.name

@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::select_ok;
+use pontoon_async_methods::async_methods;
 use pontoon_base::waits::capped;
 use pontoon_config::value::ClientTls;
 use pontoon_redis::{Connection, Connector, RedisOptions, Subscription, Value};
@@ -211,7 +211,7 @@ fn tls_options(tls: &ClientTls) -> Result<Options, String> {
     })
 }
 
-#[async_trait]
+#[async_methods]
 impl Store for RedisStore {
     async fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         let server = self.server().await?;
@@ -325,7 +325,7 @@ impl Watched {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
         let mut changed = BTreeSet::new();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use pontoon_async_methods::async_methods;
 use pontoon_base::waits::capped;
 use pontoon_config::value::Secret;
 use pontoon_upstream::{Options, ServerStream, StreamServer, StreamTransport};
@@ -79,7 +79,7 @@ impl ZooKeeperStore {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Store for ZooKeeperStore {
     async fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         let mut session = self.open().await?;
@@ -341,7 +341,7 @@ impl Watched {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
         while self.session.changed.is_empty() {

@@ -6,8 +6,8 @@ mod options;
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
+use pontoon_async_methods::async_methods;
 use pontoon_config::value::Secret;
 use serde::Deserialize;
 
@@ -213,7 +213,7 @@ impl NomadProvider {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Listing for NomadProvider {
     fn name(&self) -> &'static str {
         self.name

@@ -10,7 +10,7 @@ mod tasks;
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -104,7 +104,7 @@ struct Following<'a> {
     known: Known<'a>,
 }
 
-#[async_trait]
+#[async_methods]
 impl Source for Following<'_> {
     type Error = Error;
 
@@ -162,7 +162,7 @@ fn matters(event: &Event) -> bool {
     event.kind != "container" || event.actor.attributes.contains_key("com.docker.swarm.task.id")
 }
 
-#[async_trait]
+#[async_methods]
 impl Provider for SwarmProvider {
     fn name(&self) -> &'static str {
         "swarm"

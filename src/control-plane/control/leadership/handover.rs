@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use pontoon_async_methods::async_methods;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
 use pontoon_base::waits::capped;
@@ -46,7 +46,7 @@ pub enum Ability {
 }
 
 /// External services of one kind that the leader uses for all peers. Their names are the same on every peer.
-#[async_trait]
+#[async_methods]
 pub trait Dependencies: Send + Sync {
     /// One word, for the log and for other peers.
     fn kind(&self) -> &'static str;
@@ -165,7 +165,7 @@ impl Handover {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Duty for Handover {
     fn name(&self) -> &'static str {
         "handover"

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Document};
 use pontoon_provider::{Intake, Provider, Updates, source_errors};
@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Work that one peer does for all: the leader, or a peer that is alone.
-#[async_trait]
+#[async_methods]
 pub trait Duty: Send + Sync {
     /// Stands in the log.
     fn name(&self) -> &'static str;

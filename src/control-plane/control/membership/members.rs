@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::{Command, Expected, MEMBERS, PutDocument};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The leader's duty.
 pub struct Members(pub Store);
 
-#[async_trait]
+#[async_methods]
 impl Duty for Members {
     fn name(&self) -> &'static str {
         "membership history"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::PeerStatus;
 use pontoon_provider::{Entries, Provider};
 use pontoon_startup::PRECEDENCE;
@@ -126,7 +126,7 @@ fn has_left(document: &str, providers: &[&str], members: &[String]) -> bool {
     peer.is_some_and(|peer| !members.is_empty() && members.iter().all(|member| member != peer))
 }
 
-#[async_trait]
+#[async_methods]
 impl Duty for OrphanCollector {
     fn name(&self) -> &'static str {
         "cleanup of orphaned documents"

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_provider::retention::{Missing, count_routers};
 use pontoon_provider::{Health, Provider, source_errors};
 use tokio::sync::watch;
@@ -51,7 +51,7 @@ impl ProviderHealth {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Dependencies for ProviderHealth {
     fn kind(&self) -> &'static str {
         "provider"

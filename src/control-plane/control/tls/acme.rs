@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_acme::book::{Batch, Book, BookError};
 use pontoon_acme::inventory::Inventory;
@@ -23,6 +22,7 @@ use pontoon_acme::resolver::Resolver;
 use pontoon_acme::state::{self, Key, Stored, encoded};
 use pontoon_acme::storage;
 use pontoon_acme::worker::{Counts, Worker};
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_tls::issued::Issued;
 use tokio::sync::watch;
@@ -325,7 +325,7 @@ async fn take_over(
     book.commit(batch).await.map(drop)
 }
 
-#[async_trait]
+#[async_methods]
 impl Duty for Resolvers {
     fn name(&self) -> &'static str {
         "acme"
@@ -389,7 +389,7 @@ impl Resolvers {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Dependencies for Resolvers {
     fn kind(&self) -> &'static str {
         "resolver"
@@ -414,7 +414,7 @@ impl Dependencies for Resolvers {
 /// Moves certificates from documents to records, also those of resolvers that are not configured.
 pub struct Migration(pub Store, pub View);
 
-#[async_trait]
+#[async_methods]
 impl Duty for Migration {
     fn name(&self) -> &'static str {
         "certificate migration"

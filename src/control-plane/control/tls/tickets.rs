@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_cluster::{Expected, PatchDocument, Reply, Revision};
 use pontoon_config::value::Secret;
@@ -85,7 +85,7 @@ impl Rotation {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Duty for Rotation {
     fn name(&self) -> &'static str {
         "tickets"

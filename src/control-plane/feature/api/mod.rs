@@ -10,10 +10,10 @@ mod schema;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pontoon_artifacts::Upload;
+use pontoon_async_methods::async_methods;
 use pontoon_cluster::{Replica, Revision};
 use pontoon_http::Response;
 use schemars::JsonSchema;
@@ -109,7 +109,7 @@ impl Route {
 }
 
 /// Waits for the control plane on behalf of an endpoint, within the API's timeout.
-#[async_trait]
+#[async_methods]
 pub trait Progress: Send + Sync {
     /// Waits until a new cluster accepts records.
     async fn records_available(&self);

@@ -10,7 +10,7 @@ use super::*;
 /// Knows aliases by heart, and counts the questions.
 struct Book(HashMap<&'static str, Result<CnameRecord, String>>, Arc<AtomicUsize>);
 
-#[async_trait]
+#[async_methods]
 impl CnameSource for Book {
     async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
         self.1.fetch_add(1, Ordering::Relaxed);

@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use pontoon_ai_formats::Failure;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{Exchange, Needs, ProxyError, Request, Response};
 use pontoon_middleware::{BuildContext, Middleware, Next, Shared};
 
@@ -45,7 +45,7 @@ pub trait Step: Send + Sync + Sized + 'static {
 
 struct Adapter<S>(S);
 
-#[async_trait]
+#[async_methods]
 impl<S: Step> Middleware for Adapter<S> {
     fn needs(&self) -> Needs {
         self.0.needs()

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::StatusCode;
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Query;
 use pontoon_http::{Handler, ProxyError, Request, Response, plain_text};
 use tokio::time::{Instant, sleep};
@@ -16,7 +16,7 @@ use crate::Presence;
 const START_MAX: Duration = Duration::from_secs(1);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-#[async_trait]
+#[async_methods]
 impl Handler for Presence {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let deadline = Instant::now() + START_MAX;

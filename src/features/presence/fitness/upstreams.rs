@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio::time::Instant;
 
 use super::decision::Signals;
@@ -20,7 +20,7 @@ const TURN_ROUNDS: usize = 10;
 const CONFIRMATIONS: u32 = 2;
 
 /// Which services this peer reaches. Their names are the same on all peers.
-#[async_trait]
+#[async_methods]
 pub trait Upstreams: Send + Sync {
     /// The services of which no server is reached directly. Must not block.
     fn impaired(&self) -> BTreeMap<String, Impairment>;

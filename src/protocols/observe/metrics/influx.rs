@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use ::http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use ::http::{Method, Request, Uri};
-use async_trait::async_trait;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_async_methods::async_methods;
 
 use super::family::{Family, Label, Value};
 use super::push::Sink;
@@ -80,7 +80,7 @@ impl Influx {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sink for Influx {
     fn name(&self) -> &'static str {
         "metrics.influxDB2"

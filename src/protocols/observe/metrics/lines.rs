@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UdpSocket, UnixDatagram, UnixStream};
 
@@ -98,7 +98,7 @@ impl Datagrams {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sink for Datagrams {
     fn name(&self) -> &'static str {
         match self.dialect {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use prost::Message as _;
 
@@ -51,7 +51,7 @@ impl Otlp {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Sink for Otlp {
     fn name(&self) -> &'static str {
         "metrics.otlp"

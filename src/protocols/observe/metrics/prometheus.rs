@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use ::http::HeaderValue;
 use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_http::accept_encoding::accepts_gzip;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use prometheus::core::{Collector, Desc};
@@ -62,7 +62,7 @@ impl Exposition {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Exposition {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let own = Self { registry: self.registry.clone() };

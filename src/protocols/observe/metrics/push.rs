@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -14,7 +14,7 @@ use super::reader::ReaderId;
 use crate::delivery::Delivery;
 
 /// Where metrics are pushed to.
-#[async_trait]
+#[async_methods]
 pub(super) trait Sink: Send + Sync {
     /// The option that asks for it.
     fn name(&self) -> &'static str;

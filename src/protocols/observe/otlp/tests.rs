@@ -12,7 +12,7 @@ struct Fake {
     asked: Mutex<Option<Request<Bytes>>>,
 }
 
-#[async_trait::async_trait]
+#[pontoon_async_methods::async_methods]
 impl Outlet for Fake {
     async fn post(&self, request: Request<Bytes>) -> Result<Reply, OutletError> {
         *self.asked.lock() = Some(request);

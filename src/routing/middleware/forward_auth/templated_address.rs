@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::{ProxyError, Request, Response, Template};
 use pontoon_upstream::Transport;
 use pontoon_upstream::outbound::Client;
@@ -32,7 +32,7 @@ impl Elsewhere {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Elsewhere {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         match Authenticator::new(&self.address.expand(&request), self.transport.clone()) {

@@ -3,7 +3,7 @@
 //! The headers are those of draft-ietf-httpapi-ratelimit-headers, and the three of its early versions that most clients know.
 
 use ::http::{HeaderMap, HeaderValue};
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response};
 use tokio::time::Instant;
@@ -54,7 +54,7 @@ fn announce(headers: &mut HeaderMap, policy: [f64; 2], remaining: Option<[f64; 2
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Middleware for Announcer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if self.exempt.contains(request.exchange().client()) {

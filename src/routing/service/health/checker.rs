@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join, join_all, pending};
+use pontoon_async_methods::async_methods;
 use pontoon_base::log_throttle;
 use pontoon_config::value;
 use pontoon_upstream::resolver::Target;
@@ -29,7 +29,7 @@ const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_PROBE_GRACE: Duration = Duration::from_millis(500);
 
 /// Checks the health of one server.
-#[async_trait]
+#[async_methods]
 pub trait Probe: Send + Sync {
     /// Probes once, at `target` if the server has a name. The error is the reason why it is unhealthy.
     async fn check(&self, target: Option<&Target>) -> Result<(), ProbeError>;
@@ -288,7 +288,7 @@ mod tests {
     /// Allows one probe, whose outcome the test sends.
     struct Scripted(parking_lot::Mutex<Option<oneshot::Receiver<Outcome>>>);
 
-    #[async_trait]
+    #[async_methods]
     impl Probe for Scripted {
         async fn check(&self, _: Option<&Target>) -> Outcome {
             let outcome = self.0.lock().take().expect("only one probe is due");

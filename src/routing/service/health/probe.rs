@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, Version, header};
-use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_async_methods::async_methods;
 use pontoon_http::grpc;
 use pontoon_http::path::without_dots;
 use pontoon_upstream::resolver::{Target, server_address};
@@ -133,7 +133,7 @@ impl HttpProbe {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Probe for HttpProbe {
     fn port(&self) -> Option<u16> {
         self.port

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ::http::HeaderValue;
 use ::http::header::SET_COOKIE;
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_http::edge::Cached;
 use pontoon_http::{Handler, ProxyError, Request, Response, ResponseFuture};
 
@@ -18,7 +18,7 @@ struct Withheld(HeaderValue);
 /// A load balancer as the cache sees it. [`bind`] puts the cookie back.
 pub(crate) struct WithoutCookie(pub(crate) Arc<dyn Service>);
 
-#[async_trait]
+#[async_methods]
 impl Handler for WithoutCookie {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let exchange = request.exchange().clone();

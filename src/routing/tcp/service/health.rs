@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_service::health::{Probe, ProbeError, Schedule, Timing};
 use pontoon_upstream::resolver::Target;
 use pontoon_upstream::{self as upstream, StreamServer};
@@ -90,7 +90,7 @@ impl TcpProbe {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Probe for TcpProbe {
     fn port(&self) -> Option<u16> {
         self.port

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::log_throttle;
 use pontoon_config::value;
 use pontoon_http::linger;
@@ -134,7 +134,7 @@ impl LoadBalancer {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for LoadBalancer {
     async fn serve(&self, connection: Connection) -> Result<(), Error> {
         self.relay(connection).await.inspect_err(|error| self.log(error))

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_service::ServerStatus;
 use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
 use pontoon_service::health::Checker;
@@ -55,7 +55,7 @@ impl Weighted {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Handler for Weighted {
     async fn serve(&self, connection: Connection) -> Result<(), Error> {
         self.pick().ok_or(Error::NoServer)?.serve(connection).await
@@ -104,7 +104,7 @@ mod tests {
         checked: bool,
     }
 
-    #[async_trait]
+    #[async_methods]
     impl Handler for Counting {
         async fn serve(&self, _: Connection) -> Result<(), Error> {
             self.hits.fetch_add(1, Relaxed);

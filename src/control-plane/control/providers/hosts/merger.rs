@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_cluster::{Cluster, Documents, PeerStatus, Revision, Status};
 use pontoon_provider::replicas::inventory::Decoded;
@@ -37,7 +37,7 @@ impl Merger {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Duty for Merger {
     fn name(&self) -> &'static str {
         "merging of Docker hosts"

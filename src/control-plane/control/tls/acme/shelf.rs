@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use pontoon_acme::book::{Asked, Batch, Book, BookError};
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Key, encoded};
+use pontoon_async_methods::async_methods;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
 use pontoon_cluster::{Applied, Command, Operation, ProposeError, Reply, Revision};
@@ -95,7 +95,7 @@ async fn retry<F: Future<Output = bool>>(mut attempt: impl FnMut() -> F) {
     }
 }
 
-#[async_trait]
+#[async_methods]
 impl Book for Shelf {
     fn inventory(&self) -> Arc<Inventory> {
         self.store.inventory()
