@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 CLIENT_ID = "wiki"
 CROWDSEC_BANNED = "198.51.100.9"
+FILE = {"id": "file-a", "object": "file"}
 
 
 class Server(http.server.ThreadingHTTPServer):
@@ -66,9 +67,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/token":
             self.respond(self.server.tokens(dict(parse_qsl(body))["code"]))
             return
+        if self.path.endswith("/embeddings"):
+            self.respond({"data": [{"index": 0, "embedding": [1.0, 0.0]}]})
+            return
+        if self.path.endswith("/files"):
+            self.respond(FILE)
+            return
         choice = {"index": 0, "finish_reason": "stop", "message": {"role": "assistant", "content": "a"}}
         usage = {"prompt_tokens": 1000, "completion_tokens": 1, "total_tokens": 1001}
-        self.respond({"id": "a", "object": "chat.completion", "model": "a", "choices": [choice], "usage": usage})
+        completion = {"id": "a", "object": "chat.completion", "model": "a", "choices": [choice]}
+        self.respond(completion if self.path.startswith("/no-usage/") else {**completion, "usage": usage})
 
     def respond(self, value: object, content_type: str = "application/json") -> None:
         body = (value if isinstance(value, str) else json.dumps(value)).encode()

@@ -90,7 +90,7 @@ SAMPLES: dict[str, list[object]] = {
     r"Url|UrlIfDenied": [URL, "/a"],
     r"Uri|Paths|\.path": ["/a"],
     r"Scheme": ["http"],
-    r"Ips|trustip|IpAddresses|IpBlocks|Cidrs|excludednets": ["192.0.2.0/24"],
+    r"Ips|trustip|IpAddresses|IpBlocks|Cidrs|excludednets|SourceRange|trustedProxies": ["192.0.2.0/24"],
     r"Countries": ["DE"],
     r"[cC]odes?|CodeDeniedRequest": [403, "403"],
     r"[mM]ethods|verbs": ["GET"],
@@ -107,18 +107,26 @@ SAMPLES: dict[str, list[object]] = {
     r"default_cache\.mode": ["bypass_request"],
     r"default_cache_control": ["max-age=60"],
     r"maxDistance": [0.1],
+    r"refreshAtPercent": [75],
+    r"geoblock\.mode": ["block"],
+    r"BlocksDir": ["empty"],
+    r"caBundleFileEnv": ["CA_FILE"],
+    r"Env": ["HOME"],
 }
 # The struct that a function of the crate `adapters` reads, where that is not `Options`.
 STRUCTS = {
     "cloudflare_warp": "Warp",
+    "strict_warp": "Warp",
     "cloudflare_only": "CloudflareOnly",
     "first_header": "FirstHeader",
     "outside_networks": "OutsideNetworks",
-    "by_marker": "ByMarker",
 }
+# The files with types that adapters import for their options.
+SHARED_TYPES = ["middleware/rewrite_body.rs", "adapters/geoblock/addresses.rs", "adapters/real_ip/marker.rs"]
 RUST_SCALARS = {
     "String|Secret|Duration": "string",
     "bool": "boolean",
+    "f64": "number",
     r"[ui](\d+|size)": "integer",
     "Value|Poke": "object",
 }
@@ -135,7 +143,7 @@ def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:
         modules.setdefault((file, function), []).append(module)
     for (file, function), names in modules.items():
         source = read(f"adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
-        yield names, rust_schema(source + read("middleware/rewrite_body.rs"), STRUCTS.get(function.lower(), "Options"))
+        yield names, rust_schema(source + "".join(map(read, SHARED_TYPES)), STRUCTS.get(function.lower(), "Options"))
 
 
 def table_schema(section: str) -> Schema:
@@ -169,7 +177,7 @@ def rust_schema(source: str, kind: str) -> Schema:
     if not item:
         raise LookupError(f"cannot find the type `{kind}` of an adapter's option")
     if item[2] == "enum":
-        return {"enum": re.findall(r"(?m)^    (\w+),", item[3].lower())}
+        return {"enum": re.findall(r"(?m)^    (\w+),", item[3].lower() if "lowercase" in item[1] else item[3])}
     properties = {}
     for attributes, name, member in re.findall(r"(?m)((?:^    #.*\n)*)^    (?:pub\S* )?(?:r#|_)?(\w+): (.*),", item[3]):
         if "camelCase" in item[1]:
