@@ -1,5 +1,5 @@
 #!/usr/bin/env -S python3 -B
-"""Has a release write data directories and a backup with every kind of record and document.
+"""Has the last release write data directories and a backup with every kind of record and document.
 
 usage: tests/compatibility/fixture.py BINARY ARCHIVE
 
@@ -9,52 +9,49 @@ Needs openssl and libfaketime. tests/fixtures/cluster/README.md describes the ar
 from __future__ import annotations
 
 import base64
+import gzip
 import hashlib
-import http.client
 import json
 import os
 import re
-import socket
 import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
-from datetime import datetime, timezone
 from pathlib import Path
-from typing import Any
 
+import fixture_level_5
 import mocks
+from fixture_peer import (
+    CA_PORT,
+    CLOCK_OFFSET_SECONDS,
+    CROWDSEC,
+    FILES_PORT,
+    HOST,
+    OIDC,
+    SERVER_PORTS,
+    URLS,
+    Peer,
+    router,
+    run,
+    wait,
+)
+from fixture_servers import RefusingCa
 
-# Some records expire after two minutes, so they are written in the future.
-CLOCK_OFFSET_SECONDS = int(datetime(2200, 1, 1, 12, tzinfo=timezone.utc).timestamp() - time.time())
-# Sessions, decisions and join tokens depend on these addresses, so the tests use the same ones.
-HOST = "127.0.0.93"
-SERVER_PORTS = [25911, 25912, 25913]
-CA_PORT = 25914
-PEERS = {f"edge-{number}": f"{HOST}:{25920 + number}" for number in (1, 2, 3)}
-URLS = [f"http://{HOST}:{port}" for port in SERVER_PORTS]
-# `Kind::ALL` in cluster/state/records.rs, as of format 3.
-RECORD_KINDS = 11
+# `level::OWN` and the length of `Kind::ALL` in the release's cluster/state.
+LEVEL = 5
+RECORD_KINDS = 12
 CHAT = json.dumps({"model": "a", "max_tokens": 1, "messages": [{"role": "user", "content": "a"}]})
 QUOTA = {"totalTokenLimit": {"limit": 1000, "period": "720h"}, "sourceCriterion": {"global": True}}
-OIDC = {"issuer": URLS[0], "clientId": mocks.CLIENT_ID, "redirectUrl": "/callback", "session": {"refresh": False}}
-CROWDSEC = {
-    "enabled": True,
-    "crowdsecMode": "stream",
-    "crowdsecLapiHost": URLS[0].removeprefix("http://"),
-    "crowdsecLapiKey": "a",
-    "updateMaxFailure": -1,
-}
 # Each is on a router for NAME.test.
 MIDDLEWARES = {
     "bans": {"ban": {}},
     "crowdsec": {"plugin": {"bouncer": CROWDSEC}},
     "login": {"plugin": {"oidc": OIDC}},
+    "shared-login": {"plugin": {"oidc": OIDC}},
     "keys": {"plugin": {"api-key": {"group": "default"}}},
     "quota-share": {"plugin": {"ai-quota": {**QUOTA, "onNoQuorum": "share"}}},
     "quota-deny": {"plugin": {"ai-quota": {**QUOTA, "onNoQuorum": "deny"}}},
@@ -63,147 +60,44 @@ MIDDLEWARES = {
     "network": {"geoIP": {"denyASNs": [64496]}},
 }
 # The tests compare the responses to these; those to the second list only where nothing was restored.
-READS = ["config", "bans", "maintenance", "tokens", "ai/keys"]
-READS_NOT_RESTORED = ["logins", *(f"config/history?source={source}" for source in ("cluster", "servers", "members"))]
-
-
-@dataclass
-class Response:
-    status: int
-    headers: http.client.HTTPMessage
-    text: str
-
-    def cookies(self) -> str:
-        lines = self.headers.get_all("Set-Cookie", [])
-        return "; ".join(line.split(";")[0] for line in lines if "Max-Age=0" not in line)
-
-
-class Peer:
-    """A process of the release, in a numbered directory below the current one."""
-
-    def __init__(self, binary: str, number: int) -> None:
-        self.binary, self.home = binary, Path(str(number))
-        self.home.mkdir()
-        (self.home / "pontoon.yml").write_text(json.dumps(startup(number), indent=1))
-        with open(self.home / "out", "w") as log:
-            self.process = subprocess.Popen(
-                [binary, "--configFile=pontoon.yml"],
-                cwd=self.home,
-                env={**shifted_clock(), "PONTOON_READY_FILE": "ready"},
-                stdout=log,
-                stderr=log,
-            )
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def address(self, entry_point: str) -> str:
-        wait("the ready file", (self.home / "ready").exists)
-        return dict(line.split() for line in (self.home / "ready").read_text().splitlines())[entry_point]
-
-    def send(self, entry_point: str, method: str, path: str, body: str | None, headers: dict[str, str]) -> Response:
-        with closing(http.client.HTTPConnection(self.address(entry_point), timeout=60)) as connection:
-            connection.request(method, path, body, {"Content-Type": "application/json", **headers})
-            response = connection.getresponse()
-            return Response(response.status, response.headers, response.read().decode())
-
-    def request(self, name: str, path: str = "/", body: str | None = None, **headers: str) -> Response:
-        return self.send("web", "POST" if body else "GET", path, body, {"Host": f"{name}.test", **headers})
-
-    def api(self, path: str, method: str = "GET", body: object = None) -> Any:
-        token = {"Authorization": f"Bearer {Path('admin.token').read_text()}"}
-        response = self.send("traefik", method, f"/api/{path}", json.dumps(body) if body else None, token)
-        assert response.status < 300, f"{method} {path}: {response.text}"
-        return json.loads(response.text)
-
-    def command(self, line: str) -> str:
-        return run(self.binary, f"{line} --api http://{self.address('traefik')} --token-file admin.token")
-
-    def records(self) -> dict[str, int]:
-        metrics = self.send("traefik", "GET", "/metrics", None, {}).text
-        return {kind: int(count) for kind, count in re.findall(r'pontoon_records\{kind="(\w+)"\} (\d+)', metrics)}
-
-    def handshake(self, name: str) -> None:
-        host, port = self.address("secure").split(":")
-        with suppress(OSError), socket.create_connection((host, int(port))) as connection:
-            ssl.create_default_context().wrap_socket(connection, server_hostname=name).close()
-
-
-def shifted_clock() -> dict[str, str]:
-    (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
-    return {"LD_PRELOAD": str(library), "FAKETIME": f"+{CLOCK_OFFSET_SECONDS}", "DONT_FAKE_MONOTONIC": "1"}
-
-
-def run(binary: str, line: str) -> str:
-    return subprocess.check_output([binary, *line.split()], env=shifted_clock(), text=True).strip()
-
-
-def wait(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"{Path('1/out').read_text()}\ntimed out waiting for {what}")
-        time.sleep(0.05)
-
-
-def startup(number: int) -> object:
-    name, address = f"edge-{number}", {"address": "127.0.0.1:0"}
-    acme: dict[str, object] = {"caServer": f"https://{HOST}:{CA_PORT}/dir", "keyType": "EC256", "tlsChallenge": {}}
-    # In hours: no renewal becomes due as the years pass.
-    acme |= {"certificatesDuration": 2_000_000, "onDemand": {"allowList": True}}
-    bouncer = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}
-    web = {**address, "forwardedHeaders": {"trustedIPs": ["127.0.0.1/32"]}}
-    return {
-        "entryPoints": {"web": web, "secure": address, "traefik": address},
-        "ping": {},
-        "log": {"level": "INFO"},
-        "metrics": {"prometheus": {}},
-        "api": {"insecure": True, "writable": True, "tokenFile": "../tokens"},
-        "providers": {"file": {"filename": "../dynamic.yml"}, "rest": {"insecure": True}},
-        "certificatesResolvers": {"le": {"acme": acme}},
-        "experimental": {"plugins": {"bouncer": bouncer}},
-        "cluster": {
-            "name": name,
-            "address": PEERS[name],
-            "dataDir": "data",
-            "secretFile": "../cluster.secret",
-            "initialPeers": PEERS,
-            # So that each kind is read from a snapshot on one peer, and from the log on another.
-            "snapshotThreshold": 3 if number == 1 else 10_000,
-        },
-    }
-
-
-def router(name: str, service: str = "app@cluster", **more: object) -> dict[str, object]:
-    return {name: {"entryPoints": ["web"], "rule": f"Host(`{name}.test`)", "service": service, **more}}
+READS = ["config", "bans", "maintenance", "tokens", "ai/keys", "ban-lists"]
+HISTORIES = ["cluster", "servers", "members", "tokens", "maintenance", "bans", "drains"]
+READS_NOT_RESTORED = ["logins", "sets", *(f"config/history?source={source}" for source in HISTORIES)]
 
 
 def write_files(binary: str) -> None:
     Path("cluster.secret").write_text(run(binary, "cluster secret"))
-    Path("dynamic.yml").write_text(json.dumps({"http": {"routers": router("file")}}))
+    Path("crowdsec.key").write_text("first")
+    bouncer = {**CROWDSEC, "crowdsecLapiKey": "", "crowdsecLapiKeyFile": "../crowdsec.key"}
+    routers = router("file") | router("alias", middlewares=["alias"])
+    middlewares = {"alias": {"plugin": {"bouncer": bouncer}}}
+    Path("dynamic.yml").write_text(json.dumps({"http": {"routers": routers, "middlewares": middlewares}}))
     with open("tokens", "w") as tokens:
-        for role in ("admin", "write", "read"):
-            token, line = (line.split(": ")[1] for line in run(binary, f"token {role} --role {role}").splitlines())
-            Path(f"{role}.token").write_text(token)
+        for name, role in [("admin", "admin"), ("write", "write"), ("read", "read"), ("revoked", "read")]:
+            token, line = (line.split(": ")[1] for line in run(binary, f"token {name} --role {role}").splitlines())
+            Path(f"{name}.token").write_text(token)
             print(line, file=tokens)
 
 
 def configure(peer: Peer) -> None:
     for command, file, content in [
         ("waf", "rules.tar.gz", mocks.rule_set()),
-        ("geoip", "country.mmdb", mocks.geoip_database({"country": {"iso_code": "DE"}})),
+        ("geoip", "country.mmdb.gz", gzip.compress(mocks.geoip_database({"country": {"iso_code": "DE"}}))),
         ("geoip", "asn.mmdb", mocks.geoip_database({"autonomous_system_number": 64496})),
     ]:
         Path(file).write_bytes(content)
         peer.command(f"{command} install {file}")
     routers = router("shop", "shop") | router("closed") | router("secure", entryPoints=["secure"], tls={})
+    routers |= router("reopened") | router("files", "files", middlewares=["keys"])
     for name in MIDDLEWARES:
         routers |= router(name, "model" if name.startswith("quota") else "app", middlewares=[name])
+    # A login is shared only within its host.
+    routers |= router("shared-login", rule="Host(`login.test`) && Path(`/shared`)", middlewares=["shared-login"])
     sticky = {"learn": {"header": "X-Session", "ttl": "24h"}}
     services = {
         "app": {"loadBalancer": {"servers": [{"url": URLS[0]}]}},
         "shop": {"loadBalancer": {"servers": [{"url": url} for url in URLS], "sticky": sticky}},
+        "files": {"ai": {"strictIds": True, "targets": [{"baseUrl": f"http://{HOST}:{FILES_PORT}"}]}},
         "model": {"ai": {"targets": [{"baseUrl": URLS[0], "price": {"input": 1, "output": 1}}]}},
     }
     peer.api("config?wait=all", "PUT", {"http": {"routers": routers, "services": services, "middlewares": MIDDLEWARES}})
@@ -223,12 +117,14 @@ def use(peer: Peer) -> dict[str, object]:
     assert peer.request("login", Cookie=cookie).status == 200
     join_token = peer.api("cluster/token", "POST")["token"]
     run(peer.binary, f"join {join_token} --name edge-4 --advertise {HOST}:25924 --dir ../4 --data-dir ../4/data")
+    ai_key = peer.api("ai/keys", "POST", {"name": "search"})["key"]
     return {
         "sessions": sessions,
         "cookie": cookie,
         "joinToken": join_token,
         "apiToken": peer.api("tokens", "POST", {"name": "deploy", "role": "write"})["token"],
-        "aiKey": peer.api("ai/keys", "POST", {"name": "search"})["key"],
+        "aiKey": ai_key,
+        "fileId": fixture_level_5.upload_file(peer, ai_key),
     }
 
 
@@ -253,54 +149,51 @@ def import_certificate(peer: Peer) -> str:
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(leaf.decode())).hexdigest()
 
 
-def interrupt_acme(peer: Peer, stack: ExitStack) -> None:
+def interrupt_acme(peer: Peer, ca: RefusingCa) -> None:
     """Leaves a renewal failed, and an order and a revocation waiting for the CA."""
 
     def revoke() -> None:
         with suppress(OSError):
             peer.api("certificates/secure.test/revoke", "POST")
 
-    # Bound but not listening, it refuses connections.
-    ca = stack.enter_context(socket.socket())
-    ca.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    ca.bind((HOST, CA_PORT))
     peer.command("certificate allow le allowed.test requested.test secure.test")
     peer.api("config?wait=all", "PATCH", {"http": {"routers": {"secure": {"tls": {"certResolver": "le"}}}}})
     peer.command("certificate renew secure.test")
     wait("a failed renewal", lambda: "lastError" in peer.api("resolvers/le/names/secure.test"))
-    ca.listen()
+    ca.is_silent = True
     threading.Thread(target=peer.handshake, args=["requested.test"], daemon=True).start()
     threading.Thread(target=revoke, daemon=True).start()
     wait("a requested name", lambda: peer.api("resolvers/le/names/requested.test")["state"] != "none")
 
 
 def write_data(binary: str, stack: ExitStack) -> None:
-    for port in SERVER_PORTS:
+    for port in [*SERVER_PORTS, FILES_PORT]:
         mocks.Server((HOST, port), Path(".."), CLOCK_OFFSET_SECONDS)
+    ca = RefusingCa((HOST, CA_PORT), Path("refusing-ca.pem"), Path("../refusing-ca.key"))
     write_files(binary)
     peers = [stack.enter_context(closing(Peer(binary, number))) for number in (1, 2, 3)]
     peer = peers[0]
-    wait("records to be available", lambda: all(one.api("cluster").get("level", 0) >= 4 for one in peers))
+    wait("the release's feature level", lambda: all(one.api("cluster").get("level", 0) == LEVEL for one in peers))
     if peer.api("cluster")["leader"] != "edge-1":
         peer.command("cluster transfer edge-1")
     configure(peer)
-    peer.command("cluster demote edge-3")
-    wait("a history of members", lambda: peer.api("config/history?source=members"))
-    peer.command("cluster promote edge-3")
-    expected = use(peer) | {"served": import_certificate(peer)}
+    expected = fixture_level_5.write(peer) | use(peer) | {"served": import_certificate(peer)}
     # Budgets and usage are stored every 5 s, and the API does not show when.
     time.sleep(11)
     # The third peer misses what follows.
     peers[2].process.terminate()
     peers[2].process.wait()
+    peer.command("maintenance on reopened")
+    peer.command("maintenance off reopened")
     peer.api("cache/purge", "POST", {"tags": ["product"]})
-    interrupt_acme(peer, stack)
+    interrupt_acme(peer, ca)
     wait("every kind of record", lambda: len(peer.records()) == RECORD_KINDS)
     # These writes push the last records into the first peer's snapshot.
     for number in range(8):
         peer.api("config", "PATCH", {"http": {"routers": router("last", priority=number + 1)}})
     peer.command("cluster backup backup")
     expected |= {
+        "renewalFailures": int(re.findall(r'"secure.test"\] failures=(\d+)', (peer.home / "out").read_text())[-1]),
         "records": peer.records(),
         "export": peer.api("certificates/export"),
         "usage": peer.api("ai/usage?from=2000-01-01&to=2200-01-01")["rows"],
@@ -308,9 +201,11 @@ def write_data(binary: str, stack: ExitStack) -> None:
         "apiNotRestored": {path: peer.api(path) for path in READS_NOT_RESTORED},
     }
     assert all(expected.values()) and all(peer.api(path) for path in READS + READS_NOT_RESTORED), "a list is empty"
-    # Before the CA's socket closes, which would end what waits for it.
     for one in peers:
         one.close()
+    fixture_level_5.switch_without_quorum(peers[2])
+    # With another key, only the alias leads to the stored decisions.
+    Path("crowdsec.key").write_text("second")
     Path("expected.json").write_text(json.dumps(expected, indent=1))
 
 

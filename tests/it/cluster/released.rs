@@ -4,7 +4,9 @@
 //! `format-2.tar.gz` holds the same peers after commit 6fac873 has raised their level, and has taken more writes and snapshots.
 //! `expected.json` in each says what they held. The certificates in them end in December 2031.
 
+mod every_kind;
 mod format_3;
+mod level_5;
 
 use std::path::Path;
 use std::process::Command;
@@ -26,21 +28,28 @@ use crate::support::running::{eventually, within};
 /// The servers in those documents. Learned sessions know them by their addresses, so the system cannot choose those.
 const SERVERS: [&str; 3] = ["127.0.0.91:25911", "127.0.0.91:25912", "127.0.0.91:25913"];
 
-async fn bind(address: &'static str) -> TcpListener {
+async fn bind(address: &str) -> TcpListener {
     // Another test may have it.
     let bound = || async { TcpListener::bind(address).await.ok() };
     within(Duration::from_mins(5), "the address of a server", bound).await
 }
 
 /// Answers each request with the port of `address`.
-async fn serve(address: &'static str) {
+async fn serve(address: &str) {
+    serve_body(address, "text/plain", &address[address.len() - 5..]).await;
+}
+
+async fn serve_body(address: &str, media_type: &str, body: &str) {
     let listener = bind(address).await;
-    let port = &address[address.len() - 5..];
+    let answer = format!(
+        "HTTP/1.1 200 OK\r\nContent-Type: {media_type}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
+            let answer = answer.clone();
             tokio::spawn(async move {
                 let mut reader = Reader::new(stream);
-                let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{port}");
                 while let Ok(Some(_)) = reader.head().await {
                     if reader.stream.write_all(answer.as_bytes()).await.is_err() {
                         return;
