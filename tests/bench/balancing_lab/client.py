@@ -8,11 +8,16 @@ import time
 from typing import NamedTuple
 
 TIMEOUT_SECONDS = 3
+# With this value of the cookie `session`, a request logs in.
+NEW_SESSION = "new"
+LOGGED_OUT = "401"
 
 
 class Request(NamedTuple):
     method: str
     path: str
+    # A user keeps cookies, and logs in with the first request and after each lost login.
+    user: int | None = None
 
 
 # Requests, each with its time in seconds from the start.
@@ -41,6 +46,7 @@ class Client:
     def __init__(self, address: str, port: int) -> None:
         self._target = address, port
         self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
+        self._cookies: dict[int, dict[str, str]] = {}
 
     async def run(self, schedule: Schedule, start: float) -> list[Outcome]:
         tasks = []
@@ -82,8 +88,12 @@ class Client:
         is_reusable = False
         try:
             ending = "Content-Length: 2\r\n\r\n{}" if request.method == "POST" else "\r\n"
-            writer.write(f"{request.method} {request.path} HTTP/1.1\r\nHost: app.test\r\n{ending}".encode())
+            cookies = {} if request.user is None else self._cookies.setdefault(request.user, {"session": NEW_SESSION})
+            pairs = "; ".join(f"{name}={value}" for name, value in cookies.items())
+            fields = "Host: app.test\r\n" + (f"Cookie: {pairs}\r\n" if pairs else "")
+            writer.write(f"{request.method} {request.path} HTTP/1.1\r\n{fields}{ending}".encode())
             head = await reader.readuntil(b"\r\n\r\n")
+            cookies.update(re.findall(r"(?i)\r\nset-cookie: *([^=]+)=([^;\r]*)", head.decode()))
             if (status := head.split()[1].decode()) != "200":
                 return status
             if await reader.readexactly(content_length(head)) != request.path.encode():

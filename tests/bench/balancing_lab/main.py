@@ -1,7 +1,8 @@
-"""Compares Pontoon with HAProxy, nginx and Traefik while their servers fail, and prints a Markdown table.
+"""Compares Pontoon with its last releases, HAProxy, nginx and Traefik while servers fail, and prints Markdown tables.
 
-Each proxy runs with its defaults, and tuned for the scenario with each of three balancing strategies. A round of all
-scenarios takes about three minutes. All traffic stays in a private network namespace.
+On a busy site, each proxy runs with its defaults, and tuned for the scenario with each of three balancing strategies.
+The scenarios of a quiet site run side by side, with one request every 3 s. A round of all scenarios takes about five
+minutes. All traffic stays in a private network namespace. tests/previous provides the releases.
 
 Needs root or user namespaces, and in PATH: ip, mount, haproxy (2.6 or newer), nginx (1.31) and traefik (3.7).
 """
@@ -20,12 +21,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-from . import network, report, trial
+from . import network, quiet, report, trial
 from .proxies import PROXIES
 from .scenarios import CONTROL, REQUESTS, SCENARIOS
 from .trial import Candidate, Result
 
-ALL_SCENARIOS = SCENARIOS | CONTROL
+DEFAULT_SCENARIOS = SCENARIOS | quiet.SCENARIOS
+ALL_SCENARIOS = DEFAULT_SCENARIOS | CONTROL
 # A longer stall of this process, which also runs the servers, can trigger the proxies' timeouts.
 SEND_DELAY_SECONDS_MAX = 0.2
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
@@ -40,7 +42,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("pontoon", nargs="?", default="pontoon", help="the binary (default: from PATH)")
-    add("--scenarios", nargs="+", choices=ALL_SCENARIOS, default=SCENARIOS, metavar="NAME", help="see below")
+    add("--scenarios", nargs="+", choices=ALL_SCENARIOS, default=DEFAULT_SCENARIOS, metavar="NAME", help="see below")
     add("--proxies", nargs="+", choices=PROXIES, default=PROXIES, metavar="NAME", help=", ".join(PROXIES))
     add("--defaults-only", action="store_true", help="skip the tuned settings")
     add("--rounds", type=int, choices=range(1, 21), default=1, metavar="N", help="add up N rounds (default: 1)")
@@ -60,6 +62,8 @@ def find_candidates(arguments: argparse.Namespace) -> list[Candidate]:
     candidates = []
     for name in dict.fromkeys(arguments.proxies):
         command = arguments.pontoon if name == "pontoon" else name
+        if commit := PROXIES[name].commit:
+            command = subprocess.check_output([Path(__file__).parents[2] / "previous", commit], text=True).strip()
         if not (program := shutil.which(command)):
             raise SystemExit(f"{command} not found: install it, or select others with --proxies")
         strategies = [None] if arguments.defaults_only else [None, *PROXIES[name].strategies]
@@ -74,25 +78,37 @@ def version(candidate: Candidate) -> str:
 
 
 def measure(arguments: argparse.Namespace, candidates: list[Candidate], directory: Path) -> list[report.Row]:
-    rows, step, names = [], 0, dict.fromkeys(arguments.scenarios)
-    for name in names:
-        results: dict[Candidate, list[Result]] = {candidate: [] for candidate in candidates}
-        for seed in range(arguments.seed, arguments.seed + arguments.rounds):
-            step += 1
-            progress(f"[{step}/{len(names) * arguments.rounds}] {name}, seed {seed}")
-            gc.collect()
-            run = trial.run(ALL_SCENARIOS[name], candidates, seed, f"127.{step}", directory / f"{name}-{seed}")
-            latest = asyncio.run(run)
-            for candidate, rounds in results.items():
-                rounds.append(latest[candidate])
-                if arguments.verbose:
-                    errors = ", ".join(f"{count} {error}" for error, count in report.errors(rounds[-1]).items())
-                    progress(f"  {candidate!s:35}{report.summarize(rounds[-1:])!s:20}{errors}")
-            delay = max(outcome.send_delay_seconds for result in latest.values() for outcome in result.outcomes)
-            if delay > SEND_DELAY_SECONDS_MAX:
-                progress(f"  warning: a request was sent {delay:.1f} s late; repeat this on a quieter machine")
-        rows += report.rows(name, results)
-    return rows
+    names = dict.fromkeys(arguments.scenarios)
+    batches = [[name] for name in names if name not in quiet.SCENARIOS]
+    if side_by_side := [name for name in names if name in quiet.SCENARIOS]:
+        batches.append(side_by_side)
+    steps = [(batch, arguments.seed + number) for batch in batches for number in range(arguments.rounds)]
+    results: dict[str, dict[Candidate, list[Result]]] = {name: {} for name in names}
+    for step, (batch, seed) in enumerate(steps, 1):
+        progress(f"[{step}/{len(steps)}] {', '.join(batch)}, seed {seed}")
+        gc.collect()
+        scenarios = {name: ALL_SCENARIOS[name] for name in batch}
+        latest = asyncio.run(trial.run(scenarios, candidates, seed, f"127.{step}", directory))
+        for (name, candidate), result in latest.items():
+            results[name].setdefault(candidate, []).append(result)
+            if arguments.verbose:
+                errors = ", ".join(f"{count} {error}" for error, count in report.errors(result).items())
+                progress(f"  {name:17}{candidate!s:35}{report.summarize([result]).busy_cell():20}{errors}")
+        delay = max(outcome.send_delay_seconds for result in latest.values() for outcome in result.outcomes)
+        if delay > SEND_DELAY_SECONDS_MAX:
+            progress(f"  warning: a request was sent {delay:.1f} s late; repeat this on a quieter machine")
+    return [row for name in names for row in report.rows(name, ALL_SCENARIOS[name].site, results[name])]
+
+
+def print_tables(rows: list[report.Row], rounds: int) -> None:
+    if busy_rows := [row for row in rows if row.scenario not in quiet.SCENARIOS]:
+        print(f"Failed requests of {REQUESTS * rounds:,} / p99 in ms / requests that reached the servers.")
+        print(f"The fewest failures are bold.\n\n{report.table(busy_rows, report.Summary.busy_cell)}\n")
+    if quiet_rows := [row for row in rows if row.scenario in quiet.SCENARIOS]:
+        delayed = f"requests that took over {report.DELAY_SECONDS} s"
+        print(f"Lost logins / failed requests of {quiet.REQUESTS * rounds:,}, including those / {delayed}.")
+        print("The fewest lost logins, and then failures, are bold.")
+        print(f"\n{report.table(quiet_rows, report.Summary.quiet_cell)}\n")
 
 
 def reduce_own_latency() -> None:
@@ -111,7 +127,7 @@ def main() -> int:
     reduce_own_latency()
     with tempfile.TemporaryDirectory(prefix="balancing-") as temporary:
         network.isolate(Path(temporary))
-        versions = [version(candidate) for candidate in candidates if candidate.strategy is None]
+        versions = [version(each) for each in candidates if each.strategy is None and not each.proxy.commit]
         try:
             rows = measure(arguments, candidates, (arguments.keep or Path(temporary)).resolve())
         except trial.ProxyError as error:
@@ -119,8 +135,8 @@ def main() -> int:
             return 1
         except KeyboardInterrupt:
             return 130
-    print(f"Failed requests of {REQUESTS * arguments.rounds:,} / p99 in ms / requests that reached the servers.")
-    print(f"The fewest failures are bold. {', '.join(versions)}.\n\n{report.table(rows)}", flush=True)
+    print_tables(rows, arguments.rounds)
+    print(f"{', '.join(versions)}.", flush=True)
     for line in report.shortfalls(rows):
         progress(line)
     return 0

@@ -49,7 +49,7 @@ class Lookups(enum.Enum):
 @dataclass
 class Record:
     name: str
-    address: str
+    addresses: list[str]
     lookups: Lookups = Lookups.SUCCEED
 
 
@@ -66,7 +66,7 @@ class NameServer(asyncio.DatagramProtocol):
             labels.append(query[offset + 1 : offset + 1 + length].decode().lower())
             offset += 1 + length
         record = self.records.get(".".join(labels))
-        code, answer = NOERROR, b""
+        code, answers = NOERROR, []
         if record is None:
             code = NXDOMAIN
         elif record.lookups is Lookups.TIME_OUT:
@@ -75,6 +75,7 @@ class NameServer(asyncio.DatagramProtocol):
             code = SERVFAIL
         elif struct.unpack_from("!H", query, offset + 1) == (TYPE_A,):
             # 0xC00C points to the name in the question (RFC 1035, 4.1.4).
-            answer = struct.pack("!HHHIH", 0xC00C, TYPE_A, 1, TTL_SECONDS, 4) + socket.inet_aton(record.address)
-        header = query[:2] + struct.pack("!5H", 0x8180 | code, 1, bool(answer), 0, 0)
-        self.transport.sendto(header + query[12 : offset + 5] + answer, client)
+            start = struct.pack("!HHHIH", 0xC00C, TYPE_A, 1, TTL_SECONDS, 4)
+            answers = [start + socket.inet_aton(address) for address in record.addresses]
+        header = query[:2] + struct.pack("!5H", 0x8180 | code, 1, len(answers), 0, 0)
+        self.transport.sendto(header + query[12 : offset + 5] + b"".join(answers), client)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ from .network import NAME_SERVER
 from .server import HEALTH_PATH
 
 ATTEMPTS = 4
+PASSIVE_FAILURES = 3
 CONNECT_TIMEOUT = PROBE_TIMEOUT = "250ms"
 PROBE_INTERVAL = "500ms"
 EJECTION_TIME = SLOW_START_TIME = "10s"
@@ -41,16 +42,41 @@ class Tuning:
 
 
 @dataclass(frozen=True)
+class Site:
+    """Common options that a scenario adds to the defaults, instead of a Tuning."""
+
+    sticky: bool = False
+    # Retries a GET after 502, 503 or 504.
+    retries: bool = False
+    # Removes a server after PASSIVE_FAILURES server errors.
+    checks_passively: bool = False
+
+    def __str__(self) -> str:
+        options = {"sticky": self.sticky, "retry": self.retries, "passive check": self.checks_passively}
+        return ", ".join(name for name, is_set in options.items() if is_set) or "defaults"
+
+
+@dataclass(frozen=True)
 class Setup:
     file: Path
     listen: str
     servers: list[str]
+    site: Site
     tuning: Tuning | None
     strategy: str | None
 
 
 def haproxy(setup: Setup) -> str:
     lines = ["global", "maxconn 1000", "listen app", "mode http", f"bind {setup.listen}"]
+    if setup.site.sticky:
+        lines += ["cookie server insert indirect dynamic", "dynamic-cookie-key app"]
+    if setup.site.retries:
+        lines += [f"retries {ATTEMPTS - 1}", "option redispatch", "retry-on conn-failure empty-response 502 503 504"]
+        lines += ["http-request disable-l7-retry if METH_POST"]
+    if setup.site.checks_passively:
+        # Probes are only for the return of a server, since a successful one resets the count of errors.
+        lines += [f"default-server check inter 1h fastinter {EJECTION_TIME} downinter {EJECTION_TIME} rise 1"]
+        lines += [f"default-server observe layer7 error-limit {PASSIVE_FAILURES} on-error mark-down"]
     if tuning := setup.tuning:
         lines += [f"balance {setup.strategy}", f"retries {ATTEMPTS - 1}", "option redispatch 1"]
         lines += [f"timeout connect {CONNECT_TIMEOUT}", f"timeout server {tuning.response_timeout_ms}ms"]
@@ -80,6 +106,14 @@ def nginx(setup: Setup) -> str:
     """The open source version has no active health checks, queue or slow start."""
     http = [f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")]
     upstream, parameters = [], ""
+    if setup.site.sticky:
+        upstream += ["sticky cookie server path=/;"]
+    if setup.site.retries:
+        http += ["proxy_next_upstream error timeout http_502 http_503 http_504;"]
+    if setup.site.checks_passively:
+        # Only a status that is also retried counts as a failure.
+        http += ["proxy_next_upstream error timeout http_500;"]
+        parameters = f"max_fails={PASSIVE_FAILURES} fail_timeout={EJECTION_TIME}"
     if tuning := setup.tuning:
         upstream = ["zone app 1m;"] + ([] if setup.strategy == "round robin" else [f"{setup.strategy};"])
         parameters = f"max_fails={int(tuning.ejects or not tuning.resends)} fail_timeout={EJECTION_TIME}"
@@ -109,6 +143,13 @@ class Document:
         self.balancer: dict[str, Any] = {"servers": [{"url": f"http://{server}"} for server in setup.servers]}
         self.middlewares: dict[str, Any] = {}
         self.transport: dict[str, Any] = {}
+        if setup.site.sticky:
+            self.balancer["sticky"] = {"cookie": {}}
+        if setup.site.retries:
+            self.middlewares["retry"] = {"retry": {"attempts": ATTEMPTS, "status": ["502-504"]}}
+        if setup.site.checks_passively:
+            check = {"maxFailedAttempts": PASSIVE_FAILURES, "failureWindow": EJECTION_TIME}
+            self.balancer["passiveHealthCheck"] = check
         if not (tuning := setup.tuning):
             return
         self.balancer["strategy"] = setup.strategy
@@ -126,8 +167,9 @@ class Document:
     def text(self) -> str:
         router: dict[str, Any] = {"rule": "PathPrefix(`/`)", "service": "app"}
         http: dict[str, Any] = {"routers": {"app": router}, "services": {"app": {"loadBalancer": self.balancer}}}
-        if self.setup.tuning:
+        if self.middlewares:
             router["middlewares"], http["middlewares"] = list(self.middlewares), self.middlewares
+        if self.transport:
             self.balancer["serversTransport"], http["serversTransports"] = "app", {"app": self.transport}
         startup = {
             "global": {"checkNewVersion": False},
@@ -168,10 +210,16 @@ class Proxy:
     version_argument: str
     # Equally many for each proxy, since the best result counts.
     strategies: tuple[str, str, str]
+    # Of an earlier release of Pontoon, for tests/previous.
+    commit: str | None = None
 
 
+PONTOON = Proxy("Pontoon", pontoon, "pontoon.yml", ("--configFile",), "version", ("wrr", "p2c", "leasttime"))
 PROXIES = {
-    "pontoon": Proxy("Pontoon", pontoon, "pontoon.yml", ("--configFile",), "version", ("wrr", "p2c", "leasttime")),
+    "pontoon": PONTOON,
+    "0.3.0": replace(PONTOON, title="0.3.0", commit="b62b4d8"),
+    # Its balancer has only Traefik's options.
+    "0.2.0": replace(PONTOON, title="0.2.0", commit="90f36d9", configure=traefik),
     "haproxy": Proxy("HAProxy", haproxy, "haproxy.cfg", ("-db", "-f"), "-v", ("roundrobin", "random", "leastconn")),
     "nginx": Proxy(
         "nginx",

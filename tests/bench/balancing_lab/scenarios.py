@@ -3,11 +3,11 @@
 import random
 from asyncio import sleep
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .client import Request, Schedule
 from .network import Lookups, Record
-from .proxies import Tuning
+from .proxies import Site, Tuning
 from .server import FATAL_PATH, Server
 
 SECONDS = 10
@@ -59,7 +59,7 @@ async def failing_server(servers: list[Server], record: Record) -> None:
 
 async def changed_name(servers: list[Server], record: Record) -> None:
     await sleep(FAULT_AT_SECONDS)
-    record.address = servers[1].address
+    record.addresses = [servers[1].address]
     await sleep(4)
     servers[0].status = 503
 
@@ -87,11 +87,14 @@ async def cold_server(servers: list[Server], record: Record) -> None:
 class Scenario:
     description: str
     fault: Callable[[list[Server], Record], Awaitable[None]]
-    tuning: Tuning
+    # Without it, each proxy runs only once.
+    tuning: Tuning | None = None
     traffic: Callable[[random.Random], Schedule] = steady
     servers: int = 3
-    # The proxy is given one name, which starts at the first server, instead of the addresses.
-    uses_name: bool = False
+    # Unless this is 0, the proxy is given one name, which starts with the addresses of so many servers.
+    named_servers: int = 0
+    site: Site = field(default_factory=Site)
+    keep_alive_seconds: float | None = None
 
 
 SCENARIOS = {
@@ -118,14 +121,14 @@ SCENARIOS = {
         changed_name,
         Tuning(probes=False, resolves=True, reuses_connections=False),
         servers=2,
-        uses_name=True,
+        named_servers=1,
     ),
     "resolver-outage": Scenario(
         "SERVFAIL for 4 s, then silence; the only server closes connections after 20 requests",
         resolver_outage,
         Tuning(probes=False, resolves=True),
         servers=1,
-        uses_name=True,
+        named_servers=1,
     ),
     "limited-server": Scenario(
         "bursts of 30 requests; the only server takes 100 ms, and gives 503 beyond ten at once",

@@ -6,30 +6,43 @@ import asyncio
 import contextlib
 import itertools
 import math
+import re
 import time
 from collections import Counter
 from typing import cast
 
-from .client import Request, content_length, is_last
+from .client import LOGGED_OUT, NEW_SESSION, content_length, is_last
 from .network import drop_packets
 
 PORT = 8000
 HEALTH_PATH = "/health"
 FATAL_PATH = "/fatal"
+# Always gives 500.
+BROKEN_PATH = "/broken"
+# A path that begins this way gives 503 the first time.
+BUSY_PREFIX = "/busy"
+# How long the proxy does not know that an idle connection is closed. Real networks have a shorter window, which would
+# take thousands of requests to measure.
+CLOSE_DELAY_SECONDS = 0.1
 RESTART_SECONDS = 3
 COLD_RESPONSE_SECONDS = 0.6
 
 
 class Server:
-    """Responds with the request's path. HEALTH_PATH succeeds whenever the server is reachable, and is not counted."""
+    """Responds with the request's path. HEALTH_PATH succeeds whenever the server is reachable, and is not counted.
+
+    A session is valid only at the server that has started it, also after a restart.
+    """
 
     def __init__(self, address: str) -> None:
         self.address = address
-        self.received: Counter[Request] = Counter()
+        # By path.
+        self.received: Counter[str] = Counter()
         self.status = 200
         self.response_seconds = 0.01
         self.concurrency_max = math.inf
         self.requests_per_connection = math.inf
+        self.keep_alive_seconds: float | None = None
         self._listener: asyncio.Server | None = None
         self._connections: set[asyncio.StreamWriter] = set()
         self._busy: set[asyncio.StreamWriter] = set()
@@ -65,18 +78,18 @@ class Server:
         self._connections.add(writer)
         with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
             for count in itertools.count(1):
-                head = await reader.readuntil(b"\r\n\r\n")
+                head = await self._read_head(reader, is_first=count == 1)
                 self._busy.add(writer)
                 await reader.readexactly(content_length(head))
-                request = Request(*head.decode().split(" ", 2)[:2])
-                status = 200 if request.path == HEALTH_PATH else await self._process(request)
+                path = head.decode().split(" ", 2)[1]
+                status, fields = (200, "") if path == HEALTH_PATH else await self._respond(path, head)
                 if self._is_black_hole:
                     await asyncio.Event().wait()
                 if writer.is_closing():
                     break
                 closes = is_last(head) or not self._listener or count >= self.requests_per_connection
-                fields = f"Content-Length: {len(request.path)}\r\n" + ("Connection: close\r\n" if closes else "")
-                writer.write(f"HTTP/1.1 {status} Status\r\n{fields}\r\n{request.path}".encode())
+                fields += f"Content-Length: {len(path)}\r\n" + ("Connection: close\r\n" if closes else "")
+                writer.write(f"HTTP/1.1 {status} Status\r\n{fields}\r\n{path}".encode())
                 self._busy.discard(writer)
                 if closes:
                     break
@@ -84,9 +97,30 @@ class Server:
         self._connections.discard(writer)
         writer.close()
 
-    async def _process(self, request: Request) -> int:
-        self.received[request] += 1
-        if request.path == FATAL_PATH and self._listener:
+    async def _read_head(self, reader: asyncio.StreamReader, is_first: bool) -> bytes:
+        try:
+            async with asyncio.timeout(None if is_first else self.keep_alive_seconds):
+                return await reader.readuntil(b"\r\n\r\n")
+        except TimeoutError:
+            await asyncio.sleep(CLOSE_DELAY_SECONDS)
+            raise
+
+    async def _respond(self, path: str, head: bytes) -> tuple[int, str]:
+        """Returns the status, and header lines."""
+        self.received[path] += 1
+        session = re.search(r"\bsession=([^;\r]+)", head.decode())
+        if session and session[1] not in (NEW_SESSION, self.address):
+            return int(LOGGED_OUT), f"Set-Cookie: session={NEW_SESSION}\r\n"
+        status = await self._process(path)
+        logs_in = session and session[1] == NEW_SESSION and status == 200
+        return status, f"Set-Cookie: session={self.address}\r\n" if logs_in else ""
+
+    async def _process(self, path: str) -> int:
+        if path == BROKEN_PATH:
+            return 500
+        if path.startswith(BUSY_PREFIX) and self.received[path] == 1:
+            return 503
+        if path == FATAL_PATH and self._listener:
             self.kill()
             await asyncio.sleep(RESTART_SECONDS)
             await self.start()
