@@ -75,7 +75,8 @@ def files_of(script: Path, candidates: list[Path]) -> set[Path]:
 def stage_for(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT) -> str:
     """`previous` if one of these released files has been edited, moved or deleted."""
     pairs = ((path, current / path.relative_to(released)) for path in files if path.is_file())
-    return "release" if all(new.is_file() and new.read_bytes() == old.read_bytes() for old, new in pairs) else "previous"
+    is_unchanged = all(new.is_file() and new.read_bytes() == old.read_bytes() for old, new in pairs)
+    return "release" if is_unchanged else "previous"
 
 
 def released_python_tests(binary: Path) -> list[Test]:

@@ -132,7 +132,7 @@ impl Duty for OrphanCollector {
         "cleanup of orphaned documents"
     }
 
-    async fn run(&self, _term: u64, stop: CancellationToken) {
+    async fn run(&self, _: u64, stop: CancellationToken) {
         let mut unwritten = BTreeSet::new();
         while stop.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some() {
             self.sweep(&mut unwritten).await;
