@@ -183,7 +183,7 @@ impl Identity {
             .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json")
             .body(json!({"scope": [SCOPE]}).to_string().into())?;
-        let response = fetch(url, Route::Environment, request, self.timeout).await?;
+        let response = fetch(url, Route::EnvironmentOrAll, request, self.timeout).await?;
         Ok((field(&response, "accessToken")?, LIFETIME))
     }
 
@@ -196,7 +196,7 @@ impl Identity {
         let request = Request::post("/")
             .header("content-type", "application/x-www-form-urlencoded")
             .body(form.into())?;
-        granted(&fetch(url, Route::Environment, request, self.timeout).await?)
+        granted(&fetch(url, Route::EnvironmentOrAll, request, self.timeout).await?)
     }
 
     async fn own_token(&self) -> Result<(String, Duration), Error> {
@@ -277,7 +277,7 @@ impl Source {
             for (name, value) in &self.headers {
                 request = request.header(name, value);
             }
-            fetch(&self.url, Route::Environment, request.body(Bytes::new())?, timeout).await?
+            fetch(&self.url, Route::EnvironmentOrAll, request.body(Bytes::new())?, timeout).await?
         } else {
             return Err(Error::UnsupportedSource);
         };

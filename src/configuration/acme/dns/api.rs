@@ -41,7 +41,7 @@ impl Api {
             base: base.trim().trim_end_matches('/').to_owned(),
             timeout,
             headers: headers.map(|&(name, value)| (name, value.to_owned())).collect(),
-            route: Route::Environment,
+            route: Route::EnvironmentOrAll,
         }
     }
 

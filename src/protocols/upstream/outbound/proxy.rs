@@ -64,6 +64,10 @@ impl Proxy {
         Self { setting, endpoint: Endpoint::parse(url.trim()) }
     }
 
+    pub(super) fn is_http(&self) -> bool {
+        self.endpoint.as_ref().is_some_and(|endpoint| !endpoint.is_socks)
+    }
+
     /// Opens a connection that carries requests for `server`.
     pub(crate) async fn connect(
         &self,

@@ -15,6 +15,8 @@ const ALIBABA_METADATA: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
 
 static ENVIRONMENT: LazyLock<Environment> =
     LazyLock::new(|| Environment::read(|name| std::env::var(name).ok()));
+static ENVIRONMENT_OR_ALL: LazyLock<Environment> =
+    LazyLock::new(|| Environment::read(|name| std::env::var(name).ok()).or_all());
 
 /// How connections reach their server.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +24,8 @@ pub enum Route {
     /// Through the proxy that the environment names for the server, if any.
     #[default]
     Environment,
+    /// Likewise, with `ALL_PROXY` as the default. For DNS providers and Google, like the client of `dns-update`.
+    EnvironmentOrAll,
     /// For upstreams, health checks and cloud metadata.
     Direct,
     Via(Arc<Proxy>),
@@ -32,6 +36,7 @@ impl Route {
     pub(crate) fn proxy(&self, scheme: Scheme, host: &str, port: u16) -> Option<Arc<Proxy>> {
         match self {
             Self::Environment => ENVIRONMENT.proxy(scheme, host, port),
+            Self::EnvironmentOrAll => ENVIRONMENT_OR_ALL.proxy(scheme, host, port),
             Self::Direct => None,
             Self::Via(proxy) => Some(proxy.clone()),
         }
@@ -41,6 +46,7 @@ impl Route {
 struct Environment {
     http: Option<Arc<Proxy>>,
     https: Option<Arc<Proxy>>,
+    all: Option<Arc<Proxy>>,
     no_proxy: String,
 }
 
@@ -52,7 +58,17 @@ impl Environment {
         Self {
             http: proxy("HTTP_PROXY"),
             https: proxy("HTTPS_PROXY"),
+            // It is often meant for other programs, in forms such as `socks://`.
+            all: proxy("ALL_PROXY").filter(|proxy| proxy.is_http()),
             no_proxy: value("NO_PROXY").unwrap_or_default().to_ascii_lowercase(),
+        }
+    }
+
+    fn or_all(self) -> Self {
+        Self {
+            http: self.http.or(self.all.clone()),
+            https: self.https.or(self.all.clone()),
+            ..self
         }
     }
 
@@ -162,5 +178,22 @@ mod tests {
         assert_eq!(chosen(&all, Scheme::H2c).unwrap(), "proxy a:1 (HTTPS_PROXY)");
         assert_eq!(chosen(&all, Scheme::Http).unwrap(), "proxy c:1 (HTTP_PROXY)");
         assert_eq!(chosen(&[("HTTP_PROXY", "a:1"), ("ALL_PROXY", "a:1")], Scheme::Https), None);
+    }
+
+    #[test]
+    fn all_proxy_is_a_default_if_it_names_an_http_proxy() {
+        for (more, expected) in [
+            (("NO_PROXY", ""), Some("proxy a:1 (ALL_PROXY)")),
+            (("HTTPS_PROXY", "b:1"), Some("proxy b:1 (HTTPS_PROXY)")),
+            (("NO_PROXY", "a.test"), None),
+            (("ALL_PROXY", "socks5://a:1"), None),
+        ] {
+            let proxy = environment(&[("all_proxy", "a:1"), more]).or_all().proxy(
+                Scheme::Https,
+                "a.test",
+                1,
+            );
+            assert_eq!(proxy.map(|it| it.to_string()).as_deref(), expected);
+        }
     }
 }
