@@ -15,6 +15,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use pontoon_compile::{Sources, Status};
+use pontoon_config::decode::Error;
 use pontoon_config::node::Document;
 use pontoon_plan::near_name;
 use pontoon_startup::{Inputs, Loaded, Startup, is_switch, load, not_built};
@@ -185,6 +186,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     warnings.extend(not_built(startup).iter().map(|it| format!("not supported: {it}")));
     add(&mut findings.warnings, warnings.into_iter().map(placed));
     findings.notes.extend(pontoon_adapters::version_notes(startup).into_iter().map(placed));
+    findings.notes.extend(startup::egress_proxy().map(Error::unplaced));
 }
 
 /// For files without startup configuration: the defaults, all internal services, and what routers name.

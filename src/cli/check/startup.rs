@@ -83,3 +83,15 @@ pub(super) fn ports(startup: &Startup) -> Vec<String> {
     }
     problems
 }
+
+/// A proxy that is meant for the internet also gets the calls to internal servers.
+pub(super) fn egress_proxy() -> Option<String> {
+    let is_set = |name: &&str| {
+        pontoon_config::machine::variable(name).is_some_and(|it| !it.trim().is_empty())
+    };
+    let name =
+        ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"].into_iter().find(is_set)?;
+    Some(format!(
+        "{name} also applies to `forwardAuth`, logins and providers: list internal servers in NO_PROXY"
+    ))
+}

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::text::Text;
 use pontoon_http::url::replace_login;
-use pontoon_middleware::effect::Effect;
 use pontoon_service::SAME_SITES;
 
 use super::compilation::Compiled;
@@ -67,25 +66,6 @@ impl Compiled {
             }
         }
         found.into_iter().collect()
-    }
-
-    /// Differences from Traefik that need no action, and are therefore not part of [`Self::advice`].
-    pub fn notes(&self) -> Vec<Advice> {
-        let mut notes = Vec::new();
-        for (name, effects) in &self.memory.objects.effects {
-            for effect in &**effects {
-                if let Effect::Note(text) = effect {
-                    notes.push(Advice {
-                        severity: Severity::Warning,
-                        kind: "http/middlewares",
-                        name: name.clone(),
-                        reason: text.clone().into(),
-                    });
-                }
-            }
-        }
-        notes.sort();
-        notes
     }
 
     /// The part of [`Self::advice`] that is about `objects` of `provider`, by kind and name. Its cost goes by their number.

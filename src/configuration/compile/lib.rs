@@ -27,6 +27,7 @@ mod intern;
 mod layers;
 mod models;
 pub mod named_files;
+mod notes;
 mod object_report;
 mod objects;
 mod reconfigured;

@@ -21,7 +21,7 @@ use pontoon_identity::client::{self, Client};
 use pontoon_identity::issuer::Issuer;
 use pontoon_identity::key::{Key, Token};
 use pontoon_identity::predicate::Predicate;
-use pontoon_identity::{bearer, credentials, unverified};
+use pontoon_identity::{bearer, credentials, lockouts, unverified};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::effect::{Credential, Fallback};
 use pontoon_middleware::plugin::config::SECRET_URN;
@@ -166,6 +166,12 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         .chain((!options.forward_authorization).then_some(AUTHORIZATION))
         .collect();
     let credential = Credential::authorization("Bearer", Fallback::Original);
+    let used = options.forward_headers.values().chain(&options.username_claim);
+    context.core.hint(
+        lockouts::email(options.claims.as_ref(), used).filter(|_| !options.allow_unverified_email),
+    );
+    context.core.hint(lockouts::membership(options.claims.as_ref()));
+    context.core.hint((!options.keep_streams).then_some(lockouts::STREAMS));
     context.core.declare_credential(credential, !options.forward_authorization);
     if !options.token_key.is_empty() {
         context.core.declare_other_sources();

@@ -1,12 +1,11 @@
 //! When the expiry or revocation of a credential ends an open response.
 
-use http_body::Body as _;
 use pontoon_ai::body::is_completion;
 use pontoon_http::{Response, TunnelGuards, access};
 
-/// False for a download of known length and for a model's output: a short-lived token must not break those.
+/// False for a download and for a model's output: a short-lived token must not break those.
 pub(super) fn is_open_ended(response: &Response) -> bool {
-    is_tunnel(response) || response.body().size_hint().exact().is_none() && !is_completion(response)
+    is_tunnel(response) || !(access::is_download(response) || is_completion(response))
 }
 
 pub(super) fn is_tunnel(response: &Response) -> bool {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use http_body::Body as _;
 use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
 use pontoon_base::lookups::Lookups;
@@ -14,11 +13,11 @@ use pontoon_config::secret::Mark;
 use pontoon_config::value::{self, ClientTls, Secret};
 use pontoon_http::fields::canonical;
 use pontoon_http::identity::{Claims, Identity, Scheme};
-use pontoon_http::{Needs, ProxyError, Request, Response, TunnelGuards, access};
+use pontoon_http::{Needs, ProxyError, Request, Response, access};
 use pontoon_identity::claims;
 use pontoon_identity::client::{self, Client};
 use pontoon_identity::predicate::{Denial, Predicate};
-use pontoon_identity::{bearer, credentials, unverified};
+use pontoon_identity::{bearer, credentials, lockouts, unverified};
 use pontoon_json::{get, printed};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::effect::{Credential, Fallback};
@@ -114,6 +113,12 @@ fn declare_effects(options: &Options, header: Option<&HeaderName>, context: &Bui
         (name.clone(), scheme.to_owned())
     });
     let credential = Credential { headers: headers.collect(), fallback: Fallback::Original };
+    let used = options.forward_headers.values().chain(&options.username_claim);
+    context.hint(
+        lockouts::email(options.claims.as_ref(), used).filter(|_| !options.allow_unverified_email),
+    );
+    context.hint(lockouts::membership(options.claims.as_ref()));
+    context.hint((!options.keep_streams).then_some(lockouts::STREAMS));
     context.declare_credential(credential, !options.forward_authorization);
     if !query.is_empty() || !cookie.is_empty() {
         context.declare_other_sources();
@@ -289,7 +294,6 @@ impl Introspector {
         admitted: &Identity,
         is_download: bool,
     ) -> Option<bool> {
-        // A short-lived token must not break a long download.
         if is_download && admitted.has_expired(clock::now_ms() + clock::milliseconds(CLOCK_SKEW)) {
             return Some(true);
         }
@@ -391,8 +395,7 @@ impl Middleware for Guard {
         if guard.options.keep_streams {
             return Ok(response);
         }
-        let is_download = response.body().size_hint().exact().is_some()
-            && response.extensions().get::<TunnelGuards>().is_none();
+        let is_download = access::is_download(&response);
         Ok(access::until(response, || {
             let guard = guard.clone();
             async move {

@@ -102,6 +102,7 @@ pub(crate) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
         .map_err(|error| error.to_string())?;
     let header = header.filter(|_| options.forward_username);
     let credential = Credential::authorization("Basic", Fallback::Original);
+    context.hint((!options.keep_streams).then_some(pontoon_identity::lockouts::STREAMS));
     context.declare_credential(credential, !options.forward_authorization);
     let realm = options.www_authenticate_header_realm.replace('\\', "\\\\").replace('"', "\\\"");
     let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""));

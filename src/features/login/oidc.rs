@@ -100,6 +100,7 @@ pub(crate) fn build(
     context: &BuildContext<'_>,
 ) -> Result<Shared, String> {
     options.check(context)?;
+    options.declare_lockouts(context);
     context.declare(Effect::Requires(Credential::default()));
     if !options.disable_login {
         context.declare(Effect::LogsIn);
@@ -175,7 +176,8 @@ impl Middleware for Guard {
             // A shared cache in front must not replay the cookie.
             response.headers_mut().append(CACHE_CONTROL, HeaderValue::from_static("private"));
         }
-        Ok(access::until(response, || oidc.clone().session_withdrawn(session)))
+        let is_download = access::is_download(&response);
+        Ok(access::until(response, || oidc.clone().session_withdrawn(session, is_download)))
     }
 }
 

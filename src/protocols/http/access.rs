@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use ::http::header::CONTENT_DISPOSITION;
 use http_body::{Body as _, SizeHint};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -20,6 +21,16 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 #[error("the client's access has been withdrawn or has expired")]
 pub(crate) struct Withdrawn;
+
+/// Whether it has a known length or is an attachment. A short-lived token must not break a long download, so only a logout or
+/// a revocation ends one.
+pub fn is_download(response: &Response) -> bool {
+    let disposition = response.headers().get(CONTENT_DISPOSITION);
+    let kind = disposition.and_then(|it| it.as_bytes().split(|byte| *byte == b';').next());
+    response.extensions().get::<TunnelGuards>().is_none()
+        && (response.body().size_hint().exact().is_some()
+            || kind.is_some_and(|it| it.trim_ascii().eq_ignore_ascii_case(b"attachment")))
+}
 
 /// `response`, whose tunnel or body ends when the future of `withdrawn` completes or panics. For a response that is complete,
 /// `withdrawn` is not called. The future is dropped with the stream.

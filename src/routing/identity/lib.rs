@@ -6,6 +6,7 @@ pub mod client;
 pub mod credentials;
 pub mod issuer;
 pub mod key;
+pub mod lockouts;
 mod path;
 pub mod predicate;
 pub mod unverified;

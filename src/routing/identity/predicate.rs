@@ -177,6 +177,11 @@ impl Predicate {
     pub fn paths(&self) -> Vec<&str> {
         calls(&self.0).into_iter().flat_map(Call::paths).collect()
     }
+
+    /// Whether it applies `Contains` to groups or roles.
+    pub(crate) fn searches_membership(&self) -> bool {
+        calls(&self.0).iter().any(|call| call.is_membership && matches!(call.test, Test::Contains))
+    }
 }
 
 /// `decide` gets each call, and the result of it that would move the whole condition toward `assumed`.

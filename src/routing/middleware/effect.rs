@@ -45,7 +45,7 @@ pub enum Effect {
     RewritesPath(Mapping),
     /// Maps a whole URL to a location.
     Redirects(Mapping),
-    /// A difference from Traefik that needs no action, for `pontoon check`.
+    /// A difference from Traefik or a default that usually needs no action, for `pontoon check`.
     Note(String),
 }
 
@@ -88,6 +88,11 @@ impl BuildContext<'_> {
         let note: String = note.into();
         tracing::info!(middleware = self.name, %note, "a middleware differs from its original");
         self.declare(Effect::Note(note));
+    }
+
+    /// Has `pontoon check` name the option that helps if a default rejects legitimate users.
+    pub fn hint(&self, hint: Option<&str>) {
+        self.effects.borrow_mut().extend(hint.map(|text| Effect::Note(text.to_owned())));
     }
 
     /// Declares a guard, and whether it removes the headers of its credential.

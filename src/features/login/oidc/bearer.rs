@@ -75,7 +75,8 @@ impl Oidc {
         }
         self.admit(&mut request, Arc::new(user), &assessment.headers);
         let response = next.run(request).await?;
-        Ok(access::until(response, || self.clone().token_withdrawn(token, assessment.until_ms)))
+        let is_download = access::is_download(&response);
+        Ok(access::until(response, || self.clone().token_withdrawn(token, assessment, is_download)))
     }
 }
 

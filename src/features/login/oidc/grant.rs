@@ -119,6 +119,17 @@ impl Oidc {
         }
         let (now_ms, percent) = (clock::now_ms(), self.options.session.refresh_at_percent);
         let mut grant = Grant::default().renewed(response, now_ms, percent);
+        if grant.refresh_token.is_empty()
+            && self.options.session.refresh
+            && self.options.requests_offline_access()
+            && let Some(omitted) = log_throttle::due(&self.name, "no refresh token")
+        {
+            tracing::warn!(
+                middleware = &*self.name,
+                omitted,
+                "the provider has ignored `offline_access`, so logins end with their tokens: allow it there, or add `prompt: consent` to `authParams`"
+            );
+        }
         grant.sources.authentication_age_ms =
             Some(time_ms(&claims, "auth_time").map_or(u64::MAX, |at| now_ms.saturating_sub(at)));
         if self.identity.exceeds_max_age(&grant) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_identity::client;
+use pontoon_identity::lockouts;
 use pontoon_identity::predicate::Predicate;
 use pontoon_middleware::BuildContext;
 use pontoon_options::options;
@@ -215,6 +216,22 @@ impl Options {
             let all = ["openid"].into_iter().chain(listed.filter(|scope| *scope != "openid"));
             all.collect::<Vec<_>>().join(" ")
         })
+    }
+
+    pub(super) fn requests_offline_access(&self) -> bool {
+        self.scopes.iter().flat_map(|it| it.split_whitespace()).any(|it| it == "offline_access")
+    }
+
+    pub(super) fn declare_lockouts(&self, context: &BuildContext<'_>) {
+        let templates = self.header_templates.values().chain(self.header_list_templates.values());
+        let used = templates.chain(self.forward_headers.values()).chain(&self.username_claim);
+        context.hint(
+            lockouts::email(self.claims.as_ref(), used).filter(|_| !self.allow_unverified_email),
+        );
+        context.hint(lockouts::membership(self.claims.as_ref()));
+        context.hint(
+            (self.session.refresh && !self.requests_offline_access()).then_some(lockouts::REFRESH),
+        );
     }
 
     fn warn_of_missing_slashes(&self, context: &BuildContext<'_>) {
