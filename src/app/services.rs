@@ -70,13 +70,14 @@ pub(super) fn internal_services(
                 .map(|(name, options)| {
                     let mut options = options.clone();
                     // Shown also where it is not set, as what is in force.
+                    options.transport.responding_timeouts.fill_in_default();
                     let http = &mut options.http;
                     http.underscore_headers_strategy
                         .get_or_insert(http.alias_headers_strategy.unwrap_or_default());
                     (name.clone(), serde_json::to_value(options).unwrap_or_default())
                 })
                 .collect(),
-            startup: support::StartupOptions::new(startup),
+            startup: support::StartupOptions::new(&startup.with_default_timeouts()),
             features: pontoon_api::EnabledFeatures {
                 tracing: if startup.tracing.is_some() { "OTLP" } else { "" },
                 metrics: startup

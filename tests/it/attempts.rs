@@ -1,5 +1,6 @@
 //! How often a request reaches servers, and which: automatic repeats, `retry` and parent services share one list of attempts.
 
+mod affinity;
 mod connections;
 mod farm;
 
@@ -36,6 +37,7 @@ fn middlewares() -> Value {
         "buffer": {"buffering": {"retryExpression": "ResponseCode() >= 502 && Attempts() < 9"}},
         "nested": {"chain": {"middlewares": ["three", "five"]}},
         "buffered": {"chain": {"middlewares": ["three", "buffer"]}},
+        "mcp": {"plugin": {"mcp": {"defaultAction": "allow"}}},
         "page": {"errors": {"status": ["502"], "service": "app", "query": "/"}},
     })
 }
@@ -61,7 +63,7 @@ impl Proxy {
                     json!({"rule": rule, "service": service, "middlewares": [name]});
             }
         }
-        let transports = json!({"farm": {"insecureSkipVerify": true, "forwardingTimeouts": {"pingTimeout": "3s"}}});
+        let transports = json!({"farm": {"insecureSkipVerify": true, "forwardingTimeouts": {"pingTimeout": "3s"}}, "hasty": {"forwardingTimeouts": {"responseHeaderTimeout": "3s"}}});
         let http = json!({"http": {"routers": routers, "middlewares": middlewares(), "services": services, "serversTransports": transports}});
         let folder = Running::prepare(startup, &[("app.yml", &http.to_string())]);
         let running = Running::start_with(folder, &[("PONTOON_CORES", "1")]).await;
@@ -226,7 +228,9 @@ fn kinds(farm: &Farm) -> (Value, Vec<String>) {
 #[tokio::test]
 async fn a_retry_goes_to_another_server_in_every_kind_of_service() {
     let farm = Farm::default();
-    let (services, names) = kinds(&farm);
+    let (services, mut names) = kinds(&farm);
+    // These bind even a client without a cookie.
+    names.retain(|name| !["hashed", "hrw", "learned"].contains(&name.as_str()));
     let proxy = Proxy::start(&farm, services).await;
     for name in names {
         for middleware in ["three", "buffer"] {
@@ -268,31 +272,13 @@ async fn a_chain_of_failovers_is_followed_to_its_end_despite_fewer_attempts() {
 }
 
 #[tokio::test]
-async fn a_failed_request_does_not_move_its_session() {
-    let farm = Farm::default();
-    let proxy = Proxy::start(&farm, kinds(&farm).0).await;
-    for name in ["cookie", "learned", "stickyParent"] {
-        let line = format!("GET /{name}/three");
-        let set = proxy.send(&line, "\r\n", &[]).await.header("set-cookie").unwrap_or_default();
-        let cookie = format!("Cookie: {}\r\n\r\n", set.split(';').next().unwrap());
-        let home = proxy.servers().remove(0);
-        let is_alone = name == "stickyParent";
-        for (script, stays) in
-            [(&[Close][..], is_alone), (&[Respond(503)], false), (&[Close; 2], false)]
-        {
-            let response = proxy.send(&line, &cookie, script).await;
-            assert_eq!((response.status, response.header("set-cookie")), (200, None), "{name}");
-            assert_eq!(proxy.servers().last() == Some(&home), stays, "{name} {script:?}");
-            proxy.send(&line, &cookie, &[]).await;
-            assert_eq!(proxy.servers(), [home.as_str()], "{name} {script:?}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_repeat_avoids_servers_that_drop_connections() {
     let farm = Farm::default();
-    let services = json!({"app": farm.service(Http1, 3, json!({"strategy": "hrw"}))});
+    let mut services = json!({"app": farm.service(Http1, 3, json!({}))});
+    // So unequal that the servers are always preferred in the same order.
+    for (index, weight) in [(0, 10_000), (1, 100)] {
+        services["app"]["loadBalancer"]["servers"][index]["weight"] = json!(weight);
+    }
     let proxy = Proxy::start(&farm, services).await;
     proxy.warm_up().await;
     assert_eq!(proxy.outcome("GET /app", &[Close; 2]).await, (502, 2, 2));

@@ -66,6 +66,7 @@ mod resources;
 mod router_timeouts;
 mod sessions;
 mod shutdown;
+mod slow_uploads;
 mod smuggling;
 mod sources;
 mod spiffe;

@@ -64,7 +64,7 @@ fn add_findings(
     let stops = |report: &Report| {
         let mut routers =
             culprits.values().filter(|(it, _)| matches!(it.culprit, Culprit::Router(_)));
-        routers.any(|(router, _)| router.message == report.message)
+        routers.any(|(router, _)| report.message.starts_with(&*router.message))
     };
     let all_fail = |service: &Arc<str>, udp: bool| {
         let fails = |address: &str| {
@@ -125,6 +125,9 @@ fn finding(report: &Report, severity: Severity, place: &str) -> Finding {
         "connections"
     } else if kind == Kind::UdpService {
         "sessions"
+    } else if kind == Kind::HttpService && severity == Severity::Warn {
+        // Other servers have taken the requests.
+        "attempts"
     } else {
         "requests"
     };

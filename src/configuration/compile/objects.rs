@@ -211,7 +211,7 @@ impl<'a> Objects<'a> {
             *service = Arc::new(service::Wrapped {
                 handler: chain,
                 service: service.clone(),
-                digest: service.digest(),
+                cache_scope: service.cache_scope(),
             });
         }
         (result.map_err(abridged), needs)

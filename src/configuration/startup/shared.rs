@@ -31,11 +31,23 @@ pub struct SharedOptions {
     pub ports: BTreeMap<String, u16>,
 }
 
+impl Startup {
+    /// A copy for showing and comparing.
+    #[must_use]
+    pub fn with_default_timeouts(&self) -> Self {
+        let mut copy = self.clone();
+        for entry_point in copy.entry_points.values_mut() {
+            entry_point.transport.responding_timeouts.fill_in_default();
+        }
+        copy
+    }
+}
+
 impl SharedOptions {
     pub fn of(startup: &Startup) -> Self {
         let (root, mut shared) = (schemars::schema_for!(Startup).to_value(), Self::default());
         // These sections enable nothing, so that leaving one out equals its defaults.
-        let mut startup = startup.clone();
+        let mut startup = startup.with_default_timeouts();
         startup.log.get_or_insert_default();
         startup.plan.get_or_insert_default();
         startup.upgrade.get_or_insert_default();

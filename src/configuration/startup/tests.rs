@@ -184,7 +184,7 @@ fn flags_and_variables_reach_every_kind_of_value() {
     .startup;
     assert_eq!(by_flags, by_variables);
     let web = &by_flags.entry_points["web"];
-    assert_eq!(web.transport.responding_timeouts.read_timeout, Duration::from_secs(42));
+    assert_eq!(web.transport.responding_timeouts.read_timeout, Some(Duration::from_secs(42)));
     assert_eq!(web.http.tls.as_ref().unwrap().domains[0].sans, ["b.test", "c.test"]);
     assert_eq!(web.forwarded_headers.trusted_ips, ["10.0.0.0/8", "127.0.0.1"]);
     assert!(!by_flags.api.as_ref().unwrap().dashboard && by_flags.ping.is_none());

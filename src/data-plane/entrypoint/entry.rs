@@ -91,6 +91,8 @@ pub(super) struct Entry {
     pub(super) append_forwarded_for: bool,
     /// For what comes before HTTP: PROXY header, handshake.
     pub(super) read_timeout: Duration,
+    /// It is the default, which the progress of a request body extends.
+    pub(super) extends_read_timeout: bool,
     pub(super) h1: Arc<h1::Settings>,
     pub(super) h2: Arc<h2::Settings>,
     /// Present where HTTP/3 is enabled.
@@ -137,9 +139,9 @@ impl Entry {
             read_timeout: options
                 .transport
                 .responding_timeouts
-                .read_timeout
-                .positive()
+                .read()
                 .unwrap_or(FIRST_BYTES_TIMEOUT_MAX),
+            extends_read_timeout: options.transport.responding_timeouts.read_timeout.is_none(),
             h1: Arc::new(h1_settings(options)),
             h2: Arc::new(h2_settings(options)),
             h3: (options.http3.is_some() && !options.is_udp())
@@ -223,7 +225,7 @@ fn h1_settings(options: &Options) -> h1::Settings {
         head_bytes_max: usize::try_from(head_bytes_max(options).saturating_add(HEAD_SLACK_BYTES))
             .unwrap_or(usize::MAX),
         headers_max: headers_max(options),
-        read_timeout: transport.responding_timeouts.read_timeout.positive(),
+        read_timeout: transport.responding_timeouts.read(),
         write_timeout: transport.responding_timeouts.write_timeout.positive(),
         idle_timeout: transport.responding_timeouts.idle_timeout.positive(),
         requests_max: Some(transport.keep_alive_max_requests).filter(|&max| max > 0),
@@ -244,7 +246,7 @@ fn h2_settings(options: &Options) -> h2::Settings {
         )
         .unwrap_or(u32::MAX),
         header_values_max: headers_max(options),
-        read_timeout: transport.responding_timeouts.read_timeout.positive(),
+        read_timeout: transport.responding_timeouts.read(),
         write_timeout: transport.responding_timeouts.write_timeout.positive(),
         idle_timeout: transport.responding_timeouts.idle_timeout.positive(),
         requests_max: Some(transport.keep_alive_max_requests).filter(|&max| max > 0),
@@ -256,7 +258,7 @@ fn h3_settings(options: &Options) -> h3::Settings {
     let transport = &options.transport;
     h3::Settings {
         head_bytes_max: head_bytes_max(options),
-        read_timeout: transport.responding_timeouts.read_timeout.positive(),
+        read_timeout: transport.responding_timeouts.read(),
         write_timeout: transport.responding_timeouts.write_timeout.positive(),
         idle_timeout: transport.responding_timeouts.idle_timeout.positive(),
     }

@@ -17,7 +17,7 @@ use pontoon_base::prefetch::Region;
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{
     Body, CapturedFields, Connection, Exchange, Informational, ProxyError, Request, Response,
-    TlsSession, has_failed, plain_text,
+    TlsSession, has_failed, plain_text, upload_progress,
 };
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Incoming, Recorded};
@@ -122,6 +122,15 @@ impl RequestHandler {
         &self.entry
     }
 
+    #[inline]
+    fn request_body(&self, body: Body, parts: &Parts, exchange: &Arc<Exchange>) -> Body {
+        let body = self.entry.pipeline.guard(body);
+        if !self.entry.extends_read_timeout || matches!(body, Body::Empty | Body::Full(_)) {
+            return body;
+        }
+        upload_progress::extend_timeout(body, parts, exchange, self.entry.read_timeout)
+    }
+
     /// Answers a request. Errors become responses here, and nowhere else.
     ///
     /// What needs no waiting is done at once, so that the future holds no more than the chain's.
@@ -146,7 +155,7 @@ impl RequestHandler {
             }
             Some(_) => Observation::none(),
         };
-        let body = self.entry.pipeline.guard(observation.count_request(body));
+        let body = self.request_body(observation.count_request(body), &parts, &exchange);
         let routing = if let Some(status) = ours {
             Routing::Never(status)
         } else {

@@ -100,14 +100,32 @@ pub struct LifeCycle {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RespondingTimeouts {
-    /// Timeout for reading a whole request, including its body; also for a PROXY header or `ClientHello`. Default: 60 s.
-    #[default(Duration::from_secs(60))]
-    pub read_timeout: Duration,
+    /// Timeout for reading a whole request, including its body; also for a PROXY header or `ClientHello`. Default: 60 s,
+    /// which restarts with each 30 kB of the body, or any data of a gRPC stream. Differs: Traefik never extends the default.
+    #[schemars(with = "Duration", extend("default" = "1m0s"))]
+    pub read_timeout: Option<Duration>,
     /// Timeout for writing a whole response, from the end of the request headers. Default: 0, no limit.
     pub write_timeout: Duration,
     /// Timeout of an idle keep-alive connection. Default: 180 s.
     #[default(Duration::from_secs(180))]
     pub idle_timeout: Duration,
+}
+
+impl RespondingTimeouts {
+    const READ_DEFAULT: Duration = Duration::from_secs(60);
+
+    /// For showing and comparing options. A configuration that runs must keep an unset timeout apart from a set one.
+    pub fn fill_in_default(&mut self) {
+        self.read_timeout.get_or_insert(Self::READ_DEFAULT);
+    }
+
+    /// `None` for no limit.
+    pub(crate) fn read(&self) -> Option<std::time::Duration> {
+        self.read_timeout.map_or_else(
+            || Some(pontoon_base::waits::capped(Self::READ_DEFAULT.into())),
+            Duration::positive,
+        )
+    }
 }
 
 /// `proxyProtocol`.
@@ -339,7 +357,8 @@ mod tests {
 
     #[test]
     fn an_empty_entry_point_has_traefiks_defaults() {
-        let options: Options = serde_json::from_str(r#"{"address":":80"}"#).unwrap();
+        let mut options: Options = serde_json::from_str(r#"{"address":":80"}"#).unwrap();
+        options.transport.responding_timeouts.fill_in_default();
         assert_eq!(
             serde_json::to_value(&options).unwrap(),
             serde_json::json!({

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use pontoon_base::clock;
+use pontoon_http::edge::Servers;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
@@ -21,6 +22,8 @@ use crate::policy::{Freshness, KEPT_MAX};
 const MAGIC: [u8; 4] = *b"PHC1";
 pub(crate) const PREFIX_BYTES: usize = 40;
 const HEAD_BYTES_MAX: usize = 4 << 20;
+/// A sample of a larger service's servers suffices to recognize it.
+const SERVERS_MAX: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -34,6 +37,8 @@ pub(crate) struct Record {
     id: Digest,
     vary: Vec<String>,
     audience: Privacy,
+    #[serde(default)]
+    servers: Vec<u64>,
     tags: Box<str>,
     status: u16,
     /// Each byte of a value is one character.
@@ -66,6 +71,7 @@ pub(crate) fn encode(entry: &Entry, history: &str) -> Vec<u8> {
         id: label.id,
         vary: label.vary.iter().map(HeaderName::to_string).collect(),
         audience: label.audience,
+        servers: label.servers.ids().iter().take(SERVERS_MAX).copied().collect(),
         tags: label.tags.clone(),
         status: head.status.as_u16(),
         fields: head.fields.iter().map(field).collect(),
@@ -127,6 +133,7 @@ impl Record {
             id: self.id,
             vary: self.vary.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?,
             audience: self.audience,
+            servers: Arc::new(Servers::new(self.servers.clone(), None)),
             tags: self.tags.clone(),
             unpurged: self.unpurged.into(),
             is_personal: self.is_personal,
@@ -162,6 +169,7 @@ mod tests {
     #[tokio::test]
     async fn an_entry_comes_back_whole_and_no_damaged_byte_goes_unnoticed() {
         let label = Label {
+            servers: Arc::default(),
             url: "a/é".into(),
             id: [1; 32],
             vary: [http::header::ORIGIN].into(),

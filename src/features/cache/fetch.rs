@@ -45,7 +45,22 @@ pub(crate) struct Fetch {
     pub(crate) stored: Option<Arc<Entry>>,
 }
 
+/// A request with credentials that finds no entry probably gets a private response. So it fares as without a cache: it is not
+/// edited, waits for no other, and ends with its client.
+pub(crate) fn is_private(key: &Key, stored: Option<&Entry>) -> bool {
+    key.privacy != Privacy::Anonymous && stored.is_none()
+}
+
 impl Fetch {
+    pub(crate) fn is_private(&self) -> bool {
+        is_private(&self.key, self.stored.as_deref())
+    }
+
+    /// What is stored, if the present servers can confirm it.
+    pub(crate) fn current(&self) -> Option<&Entry> {
+        self.stored.as_deref().filter(|entry| !entry.head.label.is_superseded(&self.key))
+    }
+
     pub(crate) async fn run(self) -> Answer {
         if let Some(entry) = self.ask_peers().await {
             return (Ok(self.adopt(&entry)), Fetched::FromPeer);
@@ -110,10 +125,8 @@ impl Fetch {
     /// The request, and whether it carries the validators of the stored response.
     fn request(&self) -> (Request, bool) {
         let mut request = self.origin.request();
-        let validators =
-            [(ETAG, IF_NONE_MATCH), (LAST_MODIFIED, IF_MODIFIED_SINCE)].map(|(own, condition)| {
-                Some((condition, self.stored.as_ref()?.head.field(&own)?.clone()))
-            });
+        let validators = [(ETAG, IF_NONE_MATCH), (LAST_MODIFIED, IF_MODIFIED_SINCE)]
+            .map(|(own, condition)| Some((condition, self.current()?.head.field(&own)?.clone())));
         let revalidates = validators.iter().any(Option::is_some);
         // Where the response is not expected to be stored, the client's own conditions save the transfer.
         if revalidates || self.expects_to_store() {
@@ -143,6 +156,7 @@ impl Fetch {
             id: self.key.id(&terms.vary, request),
             vary: terms.vary.clone().into(),
             audience: terms.audience,
+            servers: self.key.servers.clone(),
             tags: entry::tags(headers),
             unpurged: self.registration.flight.purge.into(),
             is_personal: [COOKIE, AUTHORIZATION]
@@ -186,7 +200,7 @@ impl Fetch {
     }
 
     fn expects_to_store(&self) -> bool {
-        self.registration.flight.id.is_some() && !self.origin.has_range()
+        self.registration.flight.id.is_some() && !self.origin.has_range() && !self.is_private()
     }
 
     fn unshare(&self, reason: Reason) -> Fetched {
@@ -270,7 +284,7 @@ impl Fetch {
         }
         if terms.freshness.lifetime <= terms.freshness.age {
             store.flights.lock().note(&self.key, Some(reason::EXPIRED));
-        } else if let Some(id) = self.registration.flight.id {
+        } else if let Some(id) = self.registration.flight.id.filter(|_| !self.is_private()) {
             self.registration.flight.mark_partial();
             refresh(store, &self.key, id, &self.origin, self.stored.clone());
             self.publish(Progress::Superseded);

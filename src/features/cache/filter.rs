@@ -20,12 +20,12 @@ pub(crate) struct Filter {
 impl Filter {
     pub(crate) fn has_bypass_cookie(&self, headers: &HeaderMap) -> bool {
         !self.bypass_cookies.is_empty()
-            && cookie_names(headers).any(|name| self.bypass_cookies.contains(name))
+            && other_cookies(headers, &[]).any(|pair| self.bypass_cookies.contains(name_of(pair)))
     }
 
-    /// Whether there is a cookie that is not ignored.
-    pub(crate) fn has_relevant_cookie(&self, headers: &HeaderMap) -> bool {
-        cookie_names(headers).any(|name| !self.ignores_cookie(name))
+    /// Whether there is a cookie that is neither ignored nor one of the `sticky` pairs.
+    pub(crate) fn has_relevant_cookie(&self, headers: &HeaderMap, sticky: &[String]) -> bool {
+        other_cookies(headers, sticky).any(|pair| !self.ignores_cookie(name_of(pair)))
     }
 
     /// Removes the ignored cookies and parameters.
@@ -117,11 +117,16 @@ fn is_match(pattern: &[u8], name: &[u8]) -> bool {
     unmatched.is_some()
 }
 
-/// Unlike [`cookies::all`], it includes cookies without a value, or with one that is not UTF-8.
-fn cookie_names(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+/// The pairs that are not `known`. Unlike [`cookies::all`], it includes cookies without a value, or with one that is not UTF-8.
+pub(crate) fn other_cookies<'a>(
+    headers: &'a HeaderMap,
+    known: &[String],
+) -> impl Iterator<Item = &'a [u8]> {
     let lines = headers.get_all(COOKIE).into_iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.filter(|pair| !pair.trim_ascii().is_empty()).map(name_of)
+    pairs
+        .map(<[u8]>::trim_ascii)
+        .filter(move |pair| !pair.is_empty() && known.iter().all(|it| it.as_bytes() != *pair))
 }
 
 fn name_of(pair: &[u8]) -> &[u8] {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_base::recent::Recent;
+use pontoon_http::edge::Servers;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -43,6 +44,7 @@ pub(crate) struct Flight {
     /// The variant that other peers know it by, once they have told what the response varies by.
     aim: Mutex<Option<Digest>>,
     privacy: Privacy,
+    servers: Arc<Servers>,
     /// Its response is expected to be only a part, which requests for the whole do not wait for.
     is_partial: AtomicBool,
     /// The last purge before it began.
@@ -63,6 +65,10 @@ impl Flight {
 
     pub(crate) fn is_for(&self, id: &Digest) -> bool {
         [self.id, *self.aim.lock()].contains(&Some(*id))
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.progress.borrow(), Progress::Pending)
     }
 
     /// Its URL was invalidated after it began.
@@ -116,7 +122,7 @@ impl Flights {
                 Progress::Stored(entry) => !purges.cover(&entry.head.label),
                 Progress::Failed(_) | Progress::Superseded | Progress::Unshared => false,
             };
-            is_usable && !flight.is_spoiled()
+            is_usable && !flight.is_spoiled() && key.servers.continues(&flight.servers)
         };
         let is_alike =
             |flight: &&Arc<Flight>| flight.id.as_ref() == Some(id) && flight.privacy == key.privacy;
@@ -134,6 +140,7 @@ impl Flights {
             id,
             aim: Mutex::new(id),
             privacy: key.privacy,
+            servers: key.servers.clone(),
             is_partial: is_partial.into(),
             purge: store.purges().last(),
             began: Instant::now(),

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use http::header::{ACCEPT_ENCODING, ACCEPT_LANGUAGE, AUTHORIZATION, COOKIE, FORWARDED, ORIGIN};
 use http::{HeaderMap, HeaderName};
+use pontoon_http::edge::{Route, Servers, Upstream};
 use pontoon_http::{Original, Request, accept_encoding, alias};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::credentials;
+use crate::filter::other_cookies;
 use crate::options::Settings;
+use crate::{credentials, route};
 
 pub(crate) type Digest = [u8; 32];
 
@@ -43,7 +45,7 @@ pub(crate) enum Privacy {
 
 impl Privacy {
     /// By what the client sent, which middlewares may have removed or renamed since.
-    fn of(request: &Request, settings: &Settings) -> Self {
+    fn of(request: &Request, settings: &Settings, route: &Route) -> Self {
         let (original, exchange) = (request.original(), request.exchange());
         if exchange.is_identified() || exchange.connection.own.is_used() {
             return Self::Identified;
@@ -55,7 +57,7 @@ impl Privacy {
                 return Self::Identified;
             }
             has_credential |= if name == COOKIE {
-                settings.filter.has_relevant_cookie(original.headers)
+                settings.filter.has_relevant_cookie(original.headers, &route.sticky_cookies)
             } else {
                 // With `defaultTtl` the operator has asked for guesses; without it, they are made only beyond doubt.
                 credentials::is_header(name.as_str(), settings.default_ttl == 0)
@@ -71,20 +73,26 @@ pub(crate) struct Key {
     /// Host without its port, path and query, as the client sent them: what purges name.
     pub(crate) url: Arc<str>,
     pub(crate) privacy: Privacy,
+    pub(crate) servers: Arc<Servers>,
     context: Sha256,
     /// What `Vary` must cover although the upstream's request no longer shows it.
     hidden: Vec<(HeaderName, Vec<u8>)>,
 }
 
 impl Key {
-    /// `request` is as it goes to the upstream, and `origin` identifies the service that was chosen.
-    pub(crate) fn of(request: &Request, settings: &Settings, origin: &Digest) -> Self {
-        let (original, privacy) = (request.original(), Privacy::of(request, settings));
+    /// `request` is as it goes to `upstream`.
+    pub(crate) fn of(
+        request: &Request,
+        settings: &Settings,
+        route: &Route,
+        upstream: &Upstream,
+    ) -> Self {
+        let (original, privacy) = (request.original(), Privacy::of(request, settings, route));
         let (host, prefix) = (original.host(), original.prefix());
         let target = settings.filter.target(original.target());
         let rewritten = request.uri().path_and_query().map_or("/", |target| target.as_str());
         let mut context = Sha256::new_with_prefix(settings.digest);
-        context.update(origin);
+        context.update(route::digest(request, route, upstream, settings));
         let rewritten = if rewritten == &*target { "" } else { rewritten };
         for part in [request.scheme(), host, &*prefix, &*target, rewritten] {
             feed(&mut context, part.as_bytes());
@@ -95,14 +103,20 @@ impl Key {
                 feed(&mut context, name.as_deref().unwrap_or_default().as_bytes());
             }
         }
-        feed_headers(&mut context, request.headers(), original, privacy);
+        feed_headers(&mut context, request.headers(), original, privacy, route);
         let hidden = match privacy {
             Privacy::Anonymous if settings.listed_vary.is_empty() => Vec::new(),
             Privacy::Anonymous | Privacy::Cookie | Privacy::Identified => {
                 hidden(request, settings, privacy)
             }
         };
-        Self { url: url(host, &prefix, &target).into(), privacy, context, hidden }
+        Self {
+            url: url(host, &prefix, &target).into(),
+            privacy,
+            servers: upstream.scope.servers.clone(),
+            context,
+            hidden,
+        }
     }
 
     /// Identifies the response to this request, if that varies by the headers `vary`.
@@ -125,7 +139,13 @@ impl Key {
 }
 
 /// Feeds the headers that count without `Vary`. Their order must not count: removing another header changes it.
-fn feed_headers(hash: &mut Sha256, headers: &HeaderMap, original: Original<'_>, privacy: Privacy) {
+fn feed_headers(
+    hash: &mut Sha256,
+    headers: &HeaderMap,
+    original: Original<'_>,
+    privacy: Privacy,
+    route: &Route,
+) {
     let mut known: [Option<&[u8]>; UNANNOUNCED.len()] = [None; UNANNOUNCED.len()];
     let mut others: Vec<(&str, &[u8])> = Vec::new();
     let mut has_origin = false;
@@ -151,7 +171,9 @@ fn feed_headers(hash: &mut Sha256, headers: &HeaderMap, original: Original<'_>, 
         } else if privacy != Privacy::Identified
             && credentials::is_header(text, false)
             && (!original.headers.contains_key(name)
-                || name == COOKIE && privacy == Privacy::Anonymous)
+                || name == COOKIE
+                    && privacy == Privacy::Anonymous
+                    && other_cookies(headers, &route.sticky_cookies).next().is_some())
         {
             // A middleware has added this credential, perhaps for this client only.
             others.push((text, value));

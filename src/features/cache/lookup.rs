@@ -38,12 +38,15 @@ pub(crate) async fn serve(
 
 pub(crate) fn is_acceptable(
     head: &Head,
+    key: &Key,
     directives: &Directives,
     settings: &Settings,
     now: Instant,
 ) -> bool {
     let staleness = directives.max_stale.filter(|_| head.freshness.may_be_stale).unwrap_or(0);
-    head.is_within(staleness.min(settings.max_stale), now) && directives.accepts(head, now)
+    head.is_within(staleness.min(settings.max_stale), now)
+        && directives.accepts(head, now)
+        && !head.label.is_superseded(key)
 }
 
 struct Lookup<'a> {
@@ -75,7 +78,15 @@ impl Lookup<'_> {
         }
         let now = Instant::now();
         let (miss, stored) = match store.find_anywhere(&self.key, headers, now) {
-            Ok(entry) if is_acceptable(&entry.head, &self.directives, &store.settings, now) => {
+            Ok(entry)
+                if is_acceptable(
+                    &entry.head,
+                    &self.key,
+                    &self.directives,
+                    &store.settings,
+                    now,
+                ) =>
+            {
                 return self.hit(&entry, now);
             }
             Ok(entry) if self.accepts_while_revalidating(&entry.head, now) => {
@@ -84,7 +95,9 @@ impl Lookup<'_> {
                 return self.hit(&entry, now);
             }
             Ok(entry) => {
-                (if entry.head.ttl(now) > 0 { Miss::Request } else { Miss::Stale }, Some(entry))
+                let is_fresh =
+                    entry.head.ttl(now) > 0 && !entry.head.label.is_superseded(&self.key);
+                (if is_fresh { Miss::Request } else { Miss::Stale }, Some(entry))
             }
             Err(miss) => (miss, None),
         };
@@ -105,7 +118,9 @@ impl Lookup<'_> {
     }
 
     fn accepts_while_revalidating(&self, head: &Head, now: Instant) -> bool {
-        head.is_within(head.freshness.while_revalidating, now) && self.directives.accepts(head, now)
+        head.is_within(head.freshness.while_revalidating, now)
+            && self.directives.accepts(head, now)
+            && !head.label.is_superseded(&self.key)
     }
 
     /// What the stored responses for the URL vary by.
@@ -117,6 +132,7 @@ impl Lookup<'_> {
     async fn fetch(self, stored: Option<Arc<Entry>>) -> Answer {
         let (store, key, is_partial) = (self.store, &self.key, self.origin.is_partial());
         let is_reload = self.directives.no_cache || self.directives.max_age == Some(0);
+        let is_private = fetch::is_private(key, stored.as_deref());
         let (mut vary, deadline) = (self.known_vary(), Instant::now() + WAIT_MAX);
         let mut joins_left = if is_partial { 2 * JOINS_MAX } else { JOINS_MAX };
         let registration = loop {
@@ -129,13 +145,13 @@ impl Lookup<'_> {
                 // A fetch may have ended since the lookup.
                 let now = Instant::now();
                 if let Ok(entry) = store.find_anywhere(key, self.origin.headers(), now)
-                    && is_acceptable(&entry.head, &self.directives, &store.settings, now)
+                    && is_acceptable(&entry.head, &self.key, &self.directives, &store.settings, now)
                 {
                     drop(flights);
                     return (Ok(entry.respond(store, &self.origin, now)), Fetched::Collapsed);
                 }
                 match flights.joinable(key, &id, &store.purges(), is_partial) {
-                    Some(flight) if !is_reload => flight,
+                    Some(flight) if !(is_reload || is_private && flight.is_pending()) => flight,
                     Some(_) => break flights.begin(store, key, None, is_partial),
                     None => break flights.begin(store, key, Some(id), is_partial),
                 }
@@ -149,7 +165,7 @@ impl Lookup<'_> {
                 Joined::Alone => joins_left = 0,
             }
         };
-        let is_shared = registration.flight.id.is_some();
+        let is_shared = registration.flight.id.is_some() && !is_private;
         let fetch = Fetch { registration, key: self.key, origin: self.origin, stored };
         if !is_shared {
             return Box::pin(fetch.run()).await;

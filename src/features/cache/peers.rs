@@ -322,8 +322,7 @@ impl Fetch {
     pub(crate) async fn ask_peers(&self) -> Option<Arc<Entry>> {
         let (store, flight) = (&self.registration.store, &self.registration.flight);
         // A client that has refused a fresh response wants none of a peer either.
-        let is_refused =
-            self.stored.as_ref().is_some_and(|entry| entry.head.ttl(Instant::now()) > 0);
+        let is_refused = self.current().is_some_and(|entry| entry.head.ttl(Instant::now()) > 0);
         let mut id = flight.id.filter(|_| store.settings.shares_fetches && !is_refused)?;
         let cluster = store.node()?.replica.cluster()?;
         let directives = if store.settings.obeys_clients {
@@ -363,6 +362,7 @@ impl Fetch {
             match offer {
                 Offer::Entry => return self.accept(&entry).filter(is_usable),
                 Offer::Unshared => return None,
+                Offer::Pending if self.is_private() => return None,
                 Offer::Pending => sleep(POLL.max(flight.began.elapsed() / 8)).await,
                 Offer::Missing => instead_of = Some(claim),
                 Offer::Varies(names) => {

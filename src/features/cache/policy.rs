@@ -108,8 +108,9 @@ impl Arrival<'_> {
     fn check_head(&self, said: &Directives, settings: &Settings) -> Result<(), Reason> {
         let (status, headers) = (self.status, self.headers);
         let is_understood = status.canonical_reason().is_some();
-        let is_event_stream = |value: &http::HeaderValue| {
-            value.as_bytes().to_ascii_lowercase().starts_with(b"text/event-stream")
+        let is_stream = |value: &http::HeaderValue| {
+            let kind = value.as_bytes().to_ascii_lowercase();
+            kind.starts_with(b"text/event-stream") || kind.starts_with(b"multipart/x-mixed-replace")
         };
         let size =
             headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
@@ -126,7 +127,7 @@ impl Arrival<'_> {
                 reason::SET_COOKIE,
             ),
             (is_of_request || settings.excluded_statuses.contains(status), reason::STATUS),
-            (headers.get(CONTENT_TYPE).is_some_and(is_event_stream), reason::STREAM),
+            (headers.get(CONTENT_TYPE).is_some_and(is_stream), reason::STREAM),
             (size > HEAD_BYTES_MAX, reason::TOO_LARGE),
         ];
         checks.into_iter().find(|(fails, _)| *fails).map_or(Ok(()), |(_, reason)| Err(reason))

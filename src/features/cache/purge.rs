@@ -297,6 +297,7 @@ mod tests {
 
     fn label(url: &str, tags: &str, since: u64) -> Label {
         Label {
+            servers: Default::default(),
             url: url.into(),
             is_personal: false,
             is_reused: false.into(),

@@ -39,9 +39,9 @@ pub(crate) fn digest(
         }
     }
     if parts.is_empty() {
-        return upstream.digest;
+        return upstream.scope.digest;
     }
-    let mut hash = Sha256::new_with_prefix(upstream.digest);
+    let mut hash = Sha256::new_with_prefix(upstream.scope.digest);
     for (name, value) in parts {
         feed_field(&mut hash, name, &value);
     }

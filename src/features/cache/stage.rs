@@ -69,13 +69,12 @@ impl<'a> Stage<'a> {
             });
         }
         settings.filter.strip(&mut request);
-        let origin = route::digest(&request, &self.route, self.upstream, settings);
-        let key = Key::of(&request, settings, &origin);
+        let key = Key::of(&request, settings, &self.route, self.upstream);
         if let Ok(entry) = self.store.find(&key, request.headers(), now) {
             // A retry is meant to reach another server, not the error that its first attempt has stored.
             directives.no_cache |=
                 entry.head.status.as_u16() >= 400 && request.exchange().record().retry_attempts > 0;
-            if lookup::is_acceptable(&entry.head, &directives, settings, now)
+            if lookup::is_acceptable(&entry.head, &key, &directives, settings, now)
                 && request.extensions().get::<ReadsBody>().is_none()
                 && let Some(content) = entry.content()
             {

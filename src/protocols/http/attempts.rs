@@ -167,6 +167,14 @@ impl Attempts {
         self.iter().any(|attempt| attempt.server == server)
     }
 
+    /// Whether the last attempt at `server` got no connection, for another reason than a shortage on this peer.
+    pub fn is_unreachable(&self, server: ServerId) -> bool {
+        let last = self.iter().filter(|attempt| attempt.server == server).last();
+        last.is_some_and(|it| {
+            !it.outcome.was_sent() && it.outcome != Outcome::NotSent(FailureKind::Overloaded)
+        })
+    }
+
     #[inline]
     pub fn has_several(&self) -> bool {
         !self.earlier.is_empty()

@@ -20,7 +20,7 @@ pub type BodyError = Box<dyn Error + Send + Sync>;
 
 /// The request body did not arrive within the read timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the body timed out")]
+#[error("the body timed out: raise `respondingTimeouts.readTimeout` to allow more time")]
 pub struct ReadTimeout;
 
 /// What a body gives to a reader that can splice.

@@ -27,8 +27,47 @@ pub trait Cache: Send + Sync {
 /// A service that produces responses, without its middlewares.
 pub struct Upstream {
     pub handler: SharedHandler,
-    /// Of its name and the configuration that determines its responses.
+    pub scope: Scope,
+}
+
+/// What a cache stores the responses of a service under.
+#[derive(Clone)]
+pub struct Scope {
+    /// Of its name and the options that determine its responses. Equal on all peers and after a restart.
     pub digest: [u8; 32],
+    pub servers: Arc<Servers>,
+}
+
+/// The servers of a service at one time. Stored responses stay fresh until all of them are replaced at once.
+#[derive(Default)]
+pub struct Servers {
+    /// Shared by successive lists in this process that each have a server in common with the next.
+    lineage: Arc<()>,
+    /// Sorted hashes, which are equal on all peers and after a restart.
+    ids: Box<[u64]>,
+}
+
+impl Servers {
+    pub fn new(mut ids: Vec<u64>, previous: Option<&Self>) -> Self {
+        ids.sort_unstable();
+        let mut servers = Self { lineage: Arc::default(), ids: ids.into() };
+        if let Some(previous) = previous.filter(|previous| servers.continues(previous)) {
+            servers.lineage = previous.lineage.clone();
+        }
+        servers
+    }
+
+    pub fn ids(&self) -> &[u64] {
+        &self.ids
+    }
+
+    /// Whether responses from the time of `earlier` are still valid.
+    #[inline]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        Arc::ptr_eq(&self.lineage, &earlier.lineage)
+            || (self.ids.is_empty() && earlier.ids.is_empty())
+            || earlier.ids.iter().any(|id| self.ids.binary_search(id).is_ok())
+    }
 }
 
 /// A request extension: the cache that applies.
@@ -47,6 +86,8 @@ pub struct Route {
     pub headers: Option<Arc<HeaderMap>>,
     /// In the order of their middlewares.
     pub response_edits: Vec<Arc<ResponseEdits>>,
+    /// The request's cookies, as `name=value`, that only select a service or server.
+    pub sticky_cookies: Vec<String>,
     /// When a middleware cancels the request.
     pub deadline: Option<Instant>,
     /// The upstream is known to be unavailable, and must not be contacted.

@@ -228,6 +228,7 @@ impl ProxyError {
             Self::Overloaded { reason } => {
                 plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
             }
+            Self::ClientTimeout => plain_text(StatusCode::GATEWAY_TIMEOUT, format!("{self}\n")),
             Self::EncodedCharacter => untyped_text(StatusCode::BAD_REQUEST, ""),
             Self::Misdirected => {
                 plain_text(StatusCode::MISDIRECTED_REQUEST, "Misdirected Request\n")

@@ -35,6 +35,7 @@ pub struct Exchange {
     pub(crate) original: OnceLock<Arc<SavedHead>>,
     pub(crate) is_identified: AtomicBool,
     is_repeated: AtomicBool,
+    has_affinity: AtomicBool,
     /// For interim responses, where the client understands them.
     pub informational: Option<Informational>,
     /// The name that the host is an alias of, or the host itself; only with `hostResolver.cnameFlattening`.
@@ -74,6 +75,8 @@ pub struct Record {
     pub attempts: Attempts,
     /// A router's deadline for the request body, in place of the connection's timeout.
     pub read_deadline: Option<Deadline>,
+    /// When the progress of the request body has last restarted the connection's timeout.
+    pub body_progressed: Option<Instant>,
     /// `OriginStatus`; 0 until a server (or the proxy in its place) has answered.
     pub origin_status: u16,
     /// When the server that was tried last was asked.
@@ -157,6 +160,7 @@ impl Exchange {
             original: OnceLock::new(),
             is_identified: AtomicBool::new(false),
             is_repeated: AtomicBool::new(false),
+            has_affinity: AtomicBool::new(false),
             informational: None,
             flat_host: OnceLock::new(),
             trace: OnceLock::new(),
@@ -214,10 +218,23 @@ impl Exchange {
         self.is_repeated.load(Ordering::Relaxed)
     }
 
-    /// When the client must have sent the whole request.
+    /// Records that a session or a hash has chosen a service or server for the request.
+    #[inline]
+    pub fn note_affinity(&self) {
+        self.has_affinity.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_affinity(&self) -> bool {
+        self.has_affinity.load(Ordering::Relaxed)
+    }
+
+    /// When the client must have sent the whole request, unless its progress extends that.
     pub fn read_deadline(&self) -> Option<Instant> {
-        let of_connection = || self.started.checked_add(self.connection.read_timeout?);
-        self.record().read_deadline.map_or_else(of_connection, Into::into)
+        let record = self.record();
+        let from = record.body_progressed.unwrap_or(self.started);
+        record
+            .read_deadline
+            .map_or_else(|| from.checked_add(self.connection.read_timeout?), Into::into)
     }
 
     /// Counts bytes of the request's body.

@@ -33,6 +33,14 @@ pub struct Deadlines {
     pub write: Option<Deadline>,
 }
 
+impl Deadlines {
+    /// These, and what they leave of `earlier` ones that the connection has not applied yet.
+    pub(crate) fn after(self, earlier: Option<Self>) -> Self {
+        let earlier = earlier.unwrap_or_default();
+        Self { read: self.read.or(earlier.read), write: self.write.or(earlier.write) }
+    }
+}
+
 /// The way back to the client while its request is being answered.
 #[derive(Debug, Clone)]
 pub enum Informational {

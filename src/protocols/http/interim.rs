@@ -100,9 +100,9 @@ impl Interim {
     /// Sets other time limits for the request.
     pub(crate) fn set_deadlines(&self, deadlines: Deadlines) {
         let limits = &mut self.interims.lock().limits;
-        limits.retain(|(request, _)| *request != self.request);
+        let earlier = limits.extract_if(.., |(request, _)| *request == self.request).next();
         if limits.len() < QUEUED_DEADLINES_MAX {
-            limits.push((self.request, deadlines));
+            limits.push((self.request, deadlines.after(earlier.map(|it| it.1))));
             self.interims.any.store(true, Ordering::Relaxed);
         }
     }

@@ -52,6 +52,7 @@ pub mod splice;
 mod token_bucket;
 pub mod trace_ids;
 pub mod upgrade;
+pub mod upload_progress;
 pub mod url;
 mod validation;
 mod variables;

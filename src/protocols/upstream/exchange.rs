@@ -14,13 +14,13 @@ use std::sync::Arc;
 use ::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use ::http::request::Parts;
 use ::http::uri::{Authority, PathAndQuery};
-use ::http::{HeaderMap, HeaderValue, Method, Uri, Version, uri};
+use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, uri};
 use http_body::Body as _;
 use pontoon_base::core_local;
 use pontoon_http::attempts::{Attempt, Outcome, ServerId};
 use pontoon_http::{
-    Body, Connection as Client, Exchange, Informational, KeepForwardedFor, OnUpgrade, ProxyError,
-    Record, Response, SuppressInterim, TunnelGuards, Upgraded,
+    Body, Connection as Client, Exchange, Failure, Informational, KeepForwardedFor, OnUpgrade,
+    ProxyError, Record, Response, SuppressInterim, TunnelGuards, Upgraded,
 };
 use pontoon_observe::trace::{Context, Kind, RequestHead, Span};
 use tokio::time::Instant;
@@ -54,6 +54,7 @@ pub(super) struct SendOptions<'a> {
     pub(super) defers_forwarded: bool,
     /// A new connection may be made.
     pub(super) dials: bool,
+    pub(super) allows_repeat: bool,
 }
 
 impl<'a> SendOptions<'a> {
@@ -68,6 +69,7 @@ impl<'a> SendOptions<'a> {
             exchange: None,
             defers_forwarded: false,
             dials: true,
+            allows_repeat: true,
         }
     }
 }
@@ -346,11 +348,21 @@ impl Server {
     pub fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Established, ProxyError> {
         let leaves_http = outgoing.upgrade.is_some();
         let client = Some(&outgoing.request.exchange().connection);
-        let (want, _) = self.requirement(outgoing.request.headers(), leaves_http, client);
+        let (want, _) = self.requirement(
+            outgoing.request.headers(),
+            leaves_http,
+            outgoing.allows_repeat,
+            client,
+        );
         match outgoing.repeats {
             Some(interruption) => self.dial_for_repeat(want, interruption, outgoing.started),
             None => self.dial(want),
         }
+    }
+
+    /// Opens a connection, and closes it again.
+    pub async fn test_connection(&self) -> Result<(), Failure> {
+        self.unpooled().dial(Requirement::Fresh).await.map(drop).map_err(|error| (&error).into())
     }
 
     fn dial(&self, want: Requirement) -> Dial<'_, Established, ProxyError> {
@@ -409,18 +421,21 @@ impl Server {
         }
         let is_first = !outgoing.is_prepared;
         self.prepare(outgoing)?;
-        let Outgoing { request, upgrade, unpacks, started, interruption, .. } = outgoing;
+        let Outgoing { request, upgrade, unpacks, started, interruption, allows_repeat, .. } =
+            outgoing;
         let defers_forwarded = request.defers_forwarded;
         let (parts, body, exchange) = request.parts_mut();
         let (client, started) = (Some(&exchange.connection), *started);
         let leaves_http = upgrade.is_some();
+        *allows_repeat &= round_trip::is_repeatable(parts, body);
         let (lease, dials) = match over {
             ConnectionChoice::Any => (None, true),
             ConnectionChoice::Established(Established(lease)) => (Some(lease), true),
             ConnectionChoice::Ready if parts.extensions.get::<Context>().is_none() => (None, false),
             // There is no try to record where there is no connection.
             ConnectionChoice::Ready => {
-                let (want, owner) = self.requirement(&parts.headers, leaves_http, client);
+                let (want, owner) =
+                    self.requirement(&parts.headers, leaves_http, *allows_repeat, client);
                 let lease = self.existing_connection(want, owner, started).map(Box::new);
                 (Some(lease.ok_or_else(|| self.connect_error(String::new()))?), false)
             }
@@ -435,6 +450,7 @@ impl Server {
             exchange: Some(exchange),
             defers_forwarded,
             dials,
+            allows_repeat: *allows_repeat,
         };
         let span = self.span(parts);
         if is_first {
@@ -456,6 +472,10 @@ impl Server {
         let mut response = answer.response;
         let Some(upgraded) = answer.upgraded else {
             headers::clean_response(response.headers_mut());
+            // RFC 9110, section 8.6, forbids it, and HTTP/2 clients reject the response.
+            if response.status() == StatusCode::NO_CONTENT {
+                response.headers_mut().remove(CONTENT_LENGTH);
+            }
             return Ok(if *unpacks { gzip::decompressed(response) } else { response });
         };
         self.check_upgrade(upgrade.as_ref(), response.headers())?;
@@ -536,13 +556,15 @@ impl Server {
         &self,
         headers: &HeaderMap,
         leaves_http: bool,
+        allows_repeat: bool,
         client: Option<&'a Arc<Client>>,
     ) -> (Requirement, Option<&'a Arc<Client>>) {
         let signs_in = client.is_some() && pinned::authenticates_connection(headers);
         let owner = client.filter(|client| signs_in || client.own.is_used());
         // Over HTTP/2 nobody signs in by connection; some servers speak nothing else.
         let needs_http1 = leaves_http || (signs_in && self.scheme != Scheme::H2c);
-        (if needs_http1 { Requirement::Http1 } else { Requirement::Any }, owner)
+        let other = if allows_repeat { Requirement::Any } else { Requirement::Recent };
+        (if needs_http1 { Requirement::Http1 } else { other }, owner)
     }
 
     /// A usable connection that is already open.

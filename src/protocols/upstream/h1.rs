@@ -277,6 +277,10 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
                 return Poll::Ready(Err(Error::HeadTimeout));
             }
             if *stage == Stage::Sending {
+                timer.set(stalled_upload::extended_deadline(timeouts.exchange));
+                if timer.deadline().is_some() {
+                    continue;
+                }
                 self.sending.check_body(cx)?;
             }
             timer.set(None);

@@ -290,9 +290,11 @@ async fn upload_end(
         if let Poll::Ready(ended) = Pin::new(&mut ended).poll(cx) {
             return Poll::Ready(ended.map_or(Ok(()), Err));
         }
-        if timer.poll(cx).is_ready() {
-            timer.set(None);
-            replay.inspect_source(|body| stalled_upload::check(body, cx)).transpose()?;
+        while timer.poll(cx).is_ready() {
+            timer.set(stalled_upload::extended_deadline(exchange));
+            if timer.deadline().is_none() {
+                replay.inspect_source(|body| stalled_upload::check(body, cx)).transpose()?;
+            }
         }
         Poll::Pending
     })

@@ -13,6 +13,8 @@ use super::pool::Lease;
 /// A request that can be sent to any server of a service.
 pub struct Outgoing {
     pub(super) request: Request,
+    /// It may be repeated automatically, if its method and body allow that.
+    pub allows_repeat: bool,
     pub(super) started: Instant,
     /// What belongs to no server in particular was done.
     pub(super) is_prepared: bool,
@@ -89,6 +91,7 @@ impl Outgoing {
     pub fn new(request: Request) -> Self {
         Self {
             request,
+            allows_repeat: true,
             started: Instant::now(),
             is_prepared: false,
             upgrade: None,

@@ -31,6 +31,8 @@ const SURPLUS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SURPLUS_FACTOR_MAX: usize = 16;
 /// How often idle connections are checked for whether the upstream has closed them. This takes no system call for open ones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+/// Servers close idle connections after as little as a second, mostly without saying when.
+const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 
 /// What a transport says about its pools.
 #[derive(Debug, Clone)]
@@ -59,6 +61,8 @@ pub(super) struct Pool {
 pub(super) enum Requirement {
     /// Any connection.
     Any,
+    /// One that its server is not about to close, for a request that cannot be repeated.
+    Recent,
     /// A connection that may leave HTTP.
     Http1,
     /// A new one: an idle connection has just turned out to be closed.
@@ -131,7 +135,7 @@ impl Pool {
 
     /// An h2c server gets HTTP/2, and HTTP/1.1 only for upgrades. Its idle HTTP/1 connections are reserved for those.
     fn effective_requirement(&self, want: Requirement) -> Requirement {
-        if self.target.scheme == Scheme::H2c && want == Requirement::Any {
+        if self.target.scheme == Scheme::H2c && want != Requirement::Http1 {
             Requirement::Fresh
         } else {
             want
@@ -318,12 +322,18 @@ impl State {
         if want == Requirement::Fresh {
             return None;
         }
-        while let Some(mut connection) = self.http1.pop(now, home.idle_timeout) {
+        loop {
+            let is_at_risk =
+                want == Requirement::Recent && self.http1.entries.back()?.1 + SAFE_IDLE_TIME <= now;
+            let mut connection = self.http1.pop(now, home.idle_timeout)?;
+            // It is closed, so that its replacement does not add to the server's connections.
+            if is_at_risk {
+                return None;
+            }
             if is_usable(&mut connection) {
                 return Some(Lease::Http1(connection, home.clone()));
             }
         }
-        None
     }
 
     fn drop_unusable_http2(&mut self) {

@@ -53,6 +53,8 @@ pub struct Target {
     pub weight: u16,
     /// An address of the other IP family. It is not a target itself, because it usually belongs to the same server.
     pub fallback: Option<SocketAddr>,
+    /// The last answer lacks it, but the name rotates, so it keeps its sessions.
+    pub is_withdrawn: bool,
 }
 
 /// Why a lookup failed.

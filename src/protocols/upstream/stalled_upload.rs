@@ -22,6 +22,11 @@ pub(super) fn deadline(exchange: Option<&Exchange>) -> Option<Instant> {
     exchange?.read_deadline()?.checked_add(MARGIN)
 }
 
+/// The next time to call [`check`], if the body's progress has extended its deadline.
+pub(super) fn extended_deadline(exchange: Option<&Exchange>) -> Option<Instant> {
+    deadline(exchange).filter(|deadline| *deadline > Instant::now())
+}
+
 /// Returns the error that `body` is about to give. Otherwise the body keeps its content.
 #[cold]
 pub(super) fn check(body: &mut Body, cx: &mut Context<'_>) -> Result<(), BodyError> {

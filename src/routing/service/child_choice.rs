@@ -1,49 +1,76 @@
 //! Lets a parent service choose a child by the servers behind it.
 
-use pontoon_http::Exchange;
-use pontoon_upstream::Server;
+use pontoon_http::{Pinned, Request};
 
 use super::Service;
+use super::health::Sample;
 
 /// The child with an index, if it is usable.
 type Children<'a, 's> = &'a dyn Fn(usize) -> Option<&'s dyn Service>;
 /// The parent's strategy, among the indexes that its argument accepts.
 type Strategy<'a> = &'a dyn Fn(&dyn Fn(usize) -> bool) -> Option<usize>;
 
-/// For a request that is sent again: a child with a server that it has not tried, or else with another than the last.
-#[inline]
-pub(super) fn for_retry(
-    exchange: &Exchange,
-    children: Children<'_, '_>,
-    strategy: Strategy<'_>,
-) -> Option<usize> {
-    if !exchange.is_repeated() {
-        return None;
-    }
-    let attempts = exchange.record().attempts.clone();
-    let last = attempts.last().map(|last| last.server);
-    with_server(children, strategy, &|server| !attempts.has_tried(server.id()))
-        .or_else(|| with_server(children, strategy, &|server| Some(server.id()) != last))
+pub(super) struct Parent<'a, 's> {
+    pub(super) children: Children<'a, 's>,
+    pub(super) strategy: Strategy<'a>,
+    /// It has a `healthCheck`.
+    pub(super) is_watched: bool,
 }
 
-/// The child with the server that has authenticated the client's connection, as NTLM does.
-#[inline]
-pub(super) fn for_pinned_client(
-    exchange: &Exchange,
-    children: Children<'_, '_>,
-    strategy: Strategy<'_>,
-) -> Option<usize> {
-    let client = &exchange.connection;
-    if !client.own.is_used() {
-        return None;
+impl Parent<'_, '_> {
+    /// For a request that is sent again. With affinity at any level, it returns to the child whose server it has reached.
+    /// Otherwise it gets a child with a server that it has not tried, or else with another than the last.
+    #[inline]
+    pub(super) fn for_retry(&self, request: &Request) -> Option<usize> {
+        let exchange = Some(request.exchange()).filter(|it| it.is_repeated())?;
+        let attempts = exchange.record().attempts.clone();
+        let last = attempts.last().map(|last| last.server);
+        let home = last.filter(|last| exchange.has_affinity() && !attempts.is_unreachable(*last));
+        home.and_then(|home| {
+            self.pick(&|child| {
+                self.keeps(child, request) && child.has_endpoint(&|it| it.upstream.id() == home)
+            })
+        })
+        .or_else(|| self.pick(&|child| child.has_server(&|it| !attempts.has_tried(it.id()))))
+        .or_else(|| self.pick(&|child| child.has_server(&|it| Some(it.id()) != last)))
     }
-    with_server(children, strategy, &|server| server.is_pinned_by(client))
-}
 
-fn with_server(
-    children: Children<'_, '_>,
-    strategy: Strategy<'_>,
-    matches: &dyn Fn(&Server) -> bool,
-) -> Option<usize> {
-    strategy(&|index| children(index).is_some_and(|child| child.has_server(matches)))
+    /// The child with the server of an MCP session, or with the one that has authenticated the client's connection.
+    #[inline]
+    pub(super) fn for_pinned(&self, request: &Request) -> Option<usize> {
+        let (client, pin) = (&request.exchange().connection, request.extensions().get::<Pinned>());
+        if pin.is_none() && !client.own.is_used() {
+            return None;
+        }
+        let sender = Sample::of(request).client;
+        self.pick(&|child| {
+            child.has_endpoint(&|it| {
+                let is_named = |pin| [Pinned::to(it.id()), Pinned::to(it.server())].contains(pin);
+                pin.map_or_else(|| it.upstream.is_pinned_by(client), is_named)
+                    && it.keeps_session(false, sender)
+            })
+        })
+    }
+
+    /// A failing child is the last resort, unless it keeps the session of `bound`.
+    pub(super) fn any(&self, bound: Option<&Request>) -> Option<usize> {
+        self.pick(&|child| bound.map_or_else(|| !self.avoids(child), |it| self.keeps(child, it)))
+            .or_else(|| self.pick(&|_| true))
+    }
+
+    /// A session leaves a failing child only when it would leave each of its servers.
+    pub(super) fn keeps(&self, child: &dyn Service, request: &Request) -> bool {
+        !self.avoids(child)
+            || child.has_endpoint(&|it| {
+                it.accepts_new_sessions() && !it.health.has_only_failed(Sample::of(request).client)
+            })
+    }
+
+    fn avoids(&self, child: &dyn Service) -> bool {
+        self.is_watched && child.is_failing()
+    }
+
+    fn pick(&self, accepts: &dyn Fn(&dyn Service) -> bool) -> Option<usize> {
+        (self.strategy)(&|index| (self.children)(index).is_some_and(accepts))
+    }
 }

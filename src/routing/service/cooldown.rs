@@ -1,38 +1,28 @@
-//! What connection attempts have shown about an endpoint: whether to skip it for a moment, and whether it is gone.
+//! What connection attempts have shown about an endpoint: whether to skip it, and whether it is gone.
 //!
-//! A connection that is merely slower than another diverts only requests without a session. After each cooldown, one
-//! request tries the endpoint. None of this affects its health, and it is still used if there is no alternative.
+//! An outage begins with a failed or slow connection, and lasts until one succeeds. Requests do not wait to find that out:
+//! they start a test in the background when one is due. None of this affects the endpoint's health, and it is still used if
+//! there is no alternative.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_base::backoff::Backoff;
 use pontoon_base::clock::milliseconds;
 use tokio::time::Instant;
 
-/// Long enough that few requests need a second attempt, and short enough for a server that is only restarting.
-const DURATION: Duration = Duration::from_secs(2);
+/// A shorter series of failures may be a restart or a lost packet, and moves nobody else's session.
+pub(crate) const BRIEF: Duration = Duration::from_secs(2);
 /// The delay before a service's only server is tried again, since it may be restarting.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// How long a connection attempt runs before another endpoint is tried too (RFC 8305, section 5).
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
-/// Enough for the handshakes with another continent.
-const EXTENDED_HEDGE_DELAY: Duration = Duration::from_millis(1250);
-/// A lost SYN is sent again after one second, and after three at the latest.
-const SESSION_HEDGE_DELAY: Duration = Duration::from_millis(3250);
-/// One in so many trials is extended.
-const EXTENDED_EVERY: u32 = 8;
-
-/// Why an endpoint gets a request, which determines how long it may take to connect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Ordinary,
-    /// The first request after a cooldown.
-    Trial,
-    /// A trial that is long enough to distinguish a distant endpoint from a dead one.
-    ExtendedTrial,
-    Session,
-}
+/// How long sessions and tests wait. A lost SYN is sent again after one second, and after three at the latest.
+pub(crate) const PATIENT_DELAY: Duration = Duration::from_millis(3250);
+const TEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
+/// An unused service is not tested, so older failures say nothing.
+pub(crate) const EVIDENCE_TTL: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Cooldown {
@@ -47,22 +37,20 @@ pub(crate) struct Cooldown {
 
 #[derive(Debug)]
 struct Outage {
-    skipped_until: Instant,
     /// The first and the last failure since the last success.
     failures: Option<(Instant, Instant)>,
-    trials: u32,
-    is_on_trial: bool,
+    tests: u32,
+    next_test: Instant,
 }
 
 impl Cooldown {
     /// A connection attempt has failed, or else was slow. True at the start of an outage.
     pub(crate) fn begin(&self, has_failed: bool, now: Instant) -> bool {
         let mut guard = self.outage.lock();
-        let new = Outage { skipped_until: now, failures: None, trials: 0, is_on_trial: false };
-        let outage = guard.get_or_insert(new);
-        (outage.skipped_until, outage.is_on_trial) = (now + DURATION, false);
+        let outage = guard.get_or_insert(Outage { failures: None, tests: 0, next_test: now });
         if has_failed {
             outage.failures.get_or_insert((now, now)).1 = now;
+            outage.next_test = now + TEST_BACKOFF.base_delay(outage.tests);
         }
         !self.has_outage.swap(true, Relaxed)
     }
@@ -96,13 +84,11 @@ impl Cooldown {
         }
     }
 
-    pub(crate) fn hedge_delay(&self, purpose: Purpose) -> Duration {
-        let least = match purpose {
-            Purpose::Ordinary | Purpose::Trial => HEDGE_DELAY,
-            Purpose::ExtendedTrial => EXTENDED_HEDGE_DELAY,
-            Purpose::Session => SESSION_HEDGE_DELAY,
-        };
-        (Duration::from_millis(self.connect_ms.load(Relaxed)) * 2).clamp(least, SESSION_HEDGE_DELAY)
+    pub(crate) fn hedge_delay(&self, has_session: bool, now: Instant) -> Duration {
+        if has_session && !self.is_gone(EVIDENCE_TTL, now) {
+            return PATIENT_DELAY;
+        }
+        (Duration::from_millis(self.connect_ms.load(Relaxed)) * 2).clamp(HEDGE_DELAY, PATIENT_DELAY)
     }
 
     #[inline]
@@ -110,42 +96,23 @@ impl Cooldown {
         self.has_outage.load(Relaxed)
     }
 
-    /// Whether other endpoints should be preferred.
-    pub(crate) fn is_active(&self, now: Instant) -> bool {
-        self.outage.lock().as_ref().is_some_and(|outage| now < outage.skipped_until)
+    /// How long connections have been failing, if the last failure is younger than `age_max`.
+    pub(crate) fn failing_for(&self, age_max: Duration, now: Instant) -> Option<Duration> {
+        let (first, last) = self.has_outage().then(|| self.outage.lock().as_ref()?.failures)??;
+        (now - last < age_max).then(|| last - first)
     }
 
-    /// Whether a session has to leave: its own attempt has failed, or those of others have for some time.
-    pub(crate) fn is_gone(&self, was_tried: bool, now: Instant) -> bool {
-        let outage = self.outage.lock();
-        let Some(Outage { failures: Some((first, last)), skipped_until, .. }) = *outage else {
-            return false;
-        };
-        was_tried || (last - first >= DURATION && now < skipped_until)
+    pub(crate) fn is_gone(&self, age_max: Duration, now: Instant) -> bool {
+        self.failing_for(age_max, now) >= Some(BRIEF)
     }
 
-    /// Makes a request the trial if the cooldown is over, and keeps the others away meanwhile.
-    pub(crate) fn admit(&self, purpose: Purpose, now: Instant) -> Purpose {
+    /// True if the caller has to test the endpoint now.
+    pub(crate) fn claim_test(&self, now: Instant) -> bool {
         let mut guard = self.outage.lock();
-        let Some(outage) = guard.as_mut().filter(|outage| now >= outage.skipped_until) else {
-            return purpose;
-        };
-        if outage.is_on_trial {
-            // The last trial has not failed, and a UDP server may never reply.
-            *guard = None;
-            self.has_outage.store(false, Relaxed);
-            return purpose;
-        }
-        let purpose = if purpose == Purpose::Session {
-            purpose
-        } else if outage.trials.is_multiple_of(EXTENDED_EVERY) {
-            Purpose::ExtendedTrial
-        } else {
-            Purpose::Trial
-        };
-        (outage.trials, outage.is_on_trial) = (outage.trials.wrapping_add(1), true);
-        outage.skipped_until = now + self.hedge_delay(purpose) + 2 * HEDGE_DELAY;
-        purpose
+        let Some(outage) = guard.as_mut().filter(|it| now >= it.next_test) else { return false };
+        outage.tests = outage.tests.saturating_add(1);
+        outage.next_test = now + PATIENT_DELAY + TEST_BACKOFF.base_delay(outage.tests);
+        true
     }
 }
 
@@ -154,29 +121,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_request_tries_the_endpoint_after_each_cooldown() {
+    fn tests_back_off_and_do_not_overlap() {
         let (cooldown, mut now) = (Cooldown::default(), Instant::now());
-        for (is_new, trial) in [(true, Purpose::ExtendedTrial), (false, Purpose::Trial)] {
-            assert_eq!(cooldown.begin(false, now), is_new);
-            assert!(cooldown.is_active(now));
-            now += DURATION;
-            assert!(!cooldown.is_active(now));
-            assert_eq!(cooldown.admit(Purpose::Ordinary, now), trial);
-            assert!(cooldown.is_active(now) && !cooldown.is_gone(true, now));
+        for delay in [500, 1000, 2000, 4000, 8000, 8000].map(Duration::from_millis) {
+            cooldown.begin(true, now);
+            assert!(!cooldown.claim_test(now + delay * 9 / 10));
+            now += delay;
+            assert!(cooldown.claim_test(now) && !cooldown.claim_test(now + PATIENT_DELAY));
         }
-        cooldown.admit(Purpose::Ordinary, now + DURATION);
-        assert!(!cooldown.has_outage(), "the trial has not failed");
+        assert!(cooldown.end() && !cooldown.claim_test(now + EVIDENCE_TTL));
     }
 
     #[test]
     fn other_sessions_leave_only_after_lasting_failures() {
         let (cooldown, now) = (Cooldown::default(), Instant::now());
         cooldown.begin(true, now);
-        assert!(cooldown.is_gone(true, now) && !cooldown.is_gone(false, now));
-        cooldown.begin(true, now + DURATION);
-        assert!(cooldown.is_gone(false, now + DURATION));
-        assert!(!cooldown.is_gone(false, now + 2 * DURATION), "the evidence is outdated");
-        assert!(cooldown.end() && !cooldown.is_gone(true, now));
+        assert!(!cooldown.is_gone(BRIEF, now));
+        cooldown.begin(true, now + BRIEF);
+        assert!(cooldown.is_gone(BRIEF, now + BRIEF));
+        assert!(!cooldown.is_gone(BRIEF, now + 2 * BRIEF), "the evidence is outdated");
+        assert_eq!(cooldown.hedge_delay(true, now + 2 * BRIEF), HEDGE_DELAY);
+        assert_eq!(cooldown.hedge_delay(true, now + 2 * EVIDENCE_TTL), PATIENT_DELAY);
     }
 
     #[test]
@@ -184,7 +149,7 @@ mod tests {
         let cooldown = Cooldown::default();
         for (took, delay) in [(400, 800), (20_000, 3250), (1, 250)] {
             cooldown.set_connect_time(Duration::from_millis(took));
-            assert_eq!(cooldown.hedge_delay(Purpose::Ordinary), Duration::from_millis(delay));
+            assert_eq!(cooldown.hedge_delay(false, Instant::now()), Duration::from_millis(delay));
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use pontoon_http::edge::{Cached, Selection, Upstream, offline_copy};
+use pontoon_http::edge::{Cached, Scope, Selection, Servers, Upstream, offline_copy};
 use pontoon_http::{Handler, Needs, Request, Response, ResponseFuture, SharedHandler};
 use sha2::{Digest as _, Sha256};
+use siphasher::sip::SipHasher13;
 
 use super::load_balancer::cached_sessions::{self, WithoutCookie};
 use super::{Options, Service, Wrapped};
@@ -18,22 +19,30 @@ pub struct Definition<'a> {
 }
 
 impl Definition<'_> {
-    /// Equal on all peers and after a restart. Options that only distribute or check requests are left out, so that tuning them
-    /// keeps the cache. `None` for a load balancer without servers.
-    fn digest(self) -> Option<[u8; 32]> {
+    /// Options that only distribute or check requests are left out, so that tuning them keeps the cache.
+    fn scope(self, previous: Option<Scope>) -> Scope {
         let Self { name, options, transport } = self;
-        let text = if let Some(balancer) = &options.load_balancer {
-            let used = balancer.servers.iter().filter(|it| it.weight.is_none_or(|it| it > 0));
-            let mut servers: Vec<_> = used.map(|it| (it.name(), it.preserve_path)).collect();
-            if servers.is_empty() {
-                return None;
-            }
-            servers.sort_unstable();
-            serde_json::to_vec(&(name, servers, balancer.pass_host_header, transport))
-        } else {
-            serde_json::to_vec(&(name, &options.files, &options.respond))
+        let text = match &options.load_balancer {
+            Some(balancer) => serde_json::to_vec(&(name, balancer.pass_host_header, transport)),
+            None => serde_json::to_vec(&(name, &options.files, &options.respond)),
         };
-        Some(Sha256::digest(text.ok()?).into())
+        let ids: Vec<_> = options
+            .load_balancer
+            .iter()
+            .flat_map(|it| &it.servers)
+            .filter(|it| it.weight.is_none_or(|it| it > 0))
+            .map(|it| {
+                SipHasher13::new_with_keys(it.preserve_path.into(), 0).hash(it.name().as_bytes())
+            })
+            .collect();
+        match previous {
+            // Providers remove servers that are not ready. Stored responses bridge that like any other outage.
+            Some(previous) if options.load_balancer.is_some() && ids.is_empty() => previous,
+            _ => Scope {
+                digest: Sha256::digest(text.unwrap_or_else(|_| name.into())).into(),
+                servers: Arc::new(Servers::new(ids, previous.as_ref().map(|it| &*it.servers))),
+            },
+        }
     }
 }
 
@@ -47,17 +56,18 @@ pub fn attach(
     if options.load_balancer.is_none() && options.files.is_none() && options.respond.is_none() {
         return service;
     }
-    // Providers remove servers that are not ready. Stored responses bridge that like any other outage.
-    let digest = definition.digest().or_else(|| previous?.digest());
-    let digest = digest.unwrap_or_else(|| Sha256::digest(definition.name).into());
+    let scope = definition.scope(previous.and_then(|it| it.cache_scope()));
     let is_sticky = options.sticky_cookie().is_some();
     let mut handler: SharedHandler = service.clone();
     if is_sticky {
         handler = Arc::new(WithoutCookie(service.clone()));
     }
-    let handler =
-        Edge { service: service.clone(), upstream: Upstream { handler, digest }, is_sticky };
-    Arc::new(Wrapped { handler, service, digest: Some(digest) })
+    let handler = Edge {
+        service: service.clone(),
+        upstream: Upstream { handler, scope: scope.clone() },
+        is_sticky,
+    };
+    Arc::new(Wrapped { handler, service, cache_scope: Some(scope) })
 }
 
 struct Edge {
@@ -67,13 +77,12 @@ struct Edge {
 }
 
 impl Handler for Edge {
-    fn handle(&self, mut request: Request) -> ResponseFuture<'_> {
-        let Some(Selection { cache, route }) = request.extensions_mut().remove::<Selection>()
-        else {
-            return self.service.handle(request);
+    fn handle(&self, request: Request) -> ResponseFuture<'_> {
+        let serve = move |mut request: Request| match request.extensions_mut().remove() {
+            Some(Selection { cache, route }) => cache.serve(request, route, &self.upstream),
+            None => self.service.handle(request),
         };
-        let serve = move |request: Request| cache.serve(request, route, &self.upstream);
-        if self.is_sticky {
+        if self.is_sticky && request.extensions().get::<Selection>().is_some() {
             return Box::pin(cached_sessions::bind(&*self.service, request, serve));
         }
         serve(request)

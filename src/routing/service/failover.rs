@@ -16,7 +16,7 @@ use pontoon_http::{
 };
 
 use super::ai::FallbackUse;
-use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, edge, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 /// Larger bodies are not copied for the fallback, whatever the options allow.
 const COPY_BYTES_MAX: usize = 32 << 20;
@@ -61,6 +61,17 @@ impl Failover {
 
     fn main_up(&self) -> bool {
         !self.main_watched || self.main.up()
+    }
+
+    /// A first service that only fails its passive check still serves if the fallback cannot.
+    fn skips_main(&self) -> bool {
+        let fallback = &self.fallback;
+        let is_reachable = || {
+            !fallback.has_endpoint(&|_| true)
+                || fallback.has_endpoint(&|it| !it.has_failed_to_connect())
+        };
+        let is_failing = self.main_watched && self.main.is_failing();
+        !self.main_up() || (is_failing && fallback.up() && !fallback.is_failing() && is_reachable())
     }
 
     fn fallback_up(&self) -> bool {
@@ -177,7 +188,7 @@ impl Handler for Failover {
     }
 
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
-        if !self.main_up() {
+        if self.skips_main() {
             return self.without_main(request).await;
         }
         if self.failures.is_empty() {
@@ -195,10 +206,15 @@ impl Service for Failover {
         self.main_up() || self.fallback_up()
     }
 
-    fn has_server(&self, matches: &dyn Fn(&pontoon_upstream::Server) -> bool) -> bool {
-        let uses_fallback = !self.main_up() || !self.failures.is_empty();
-        (self.main_up() && self.main.has_server(matches))
-            || (uses_fallback && self.fallback_up() && self.fallback.has_server(matches))
+    fn is_failing(&self) -> bool {
+        (!self.main_up() || self.main.is_failing())
+            && (!self.fallback_up() || self.fallback.is_failing())
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+        let uses_fallback = !self.main_up() || self.main.is_failing() || !self.failures.is_empty();
+        (self.main_up() && self.main.has_endpoint(matches))
+            || (uses_fallback && self.fallback_up() && self.fallback.has_endpoint(matches))
     }
 
     fn has_queue(&self) -> bool {

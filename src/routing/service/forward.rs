@@ -31,6 +31,7 @@ impl LoadBalancer {
         request.exchange().record().start_attempt(&self.name);
         let spans = self.spans(&mut request);
         let mut outgoing = Outgoing::new(request);
+        outgoing.allows_repeat = self.retries.is_enabled();
         async move {
             // They end with the head of the response.
             let _spans = spans;
@@ -186,13 +187,10 @@ impl<'a, 'r> Search<'a, 'r> {
         self.outgoing.begin_repeat(interruption);
         self.error = result.err();
         self.excluded.clear();
-        if !interruption.allows_same_server() {
+        let stays = choice.ticket.has_session;
+        if !stays && !interruption.allows_same_server() {
             self.excluded.push(choice.ticket.endpoint.upstream.id());
         }
-        // Without GOAWAY, the server may be dead behind a port that still accepts. No other can serve a pinned session.
-        let stays = choice.ticket.has_session()
-            && (interruption.is_routine()
-                || (choice.ticket.needs_pin && interruption.may_be_stale()));
         let (choice, result) = self.send(stays.then_some(choice), true).await?;
         service.conclude(endpoints, choice, result)
     }
@@ -262,7 +260,11 @@ impl<'a, 'r> Search<'a, 'r> {
                 let id = endpoint.upstream.id();
                 excluded.contains(&id) || avoid.covers(&attempts, endpoint)
             };
-            let affinity = service.affinity(endpoints, self.outgoing.request(), &skips);
+            let is_unreachable = |endpoint: &Endpoint| {
+                let id = endpoint.upstream.id();
+                excluded.contains(&id) || (attempts.is_unreachable(id) && skips(endpoint))
+            };
+            let affinity = service.affinity(endpoints, self.outgoing.request(), &is_unreachable);
             let chosen = match endpoints.choose(affinity, &skips) {
                 Err(Unavailable::Busy) => endpoints.wait(affinity, &skips, wait).await,
                 chosen => chosen,
@@ -301,7 +303,11 @@ impl<'a, 'r> Search<'a, 'r> {
             let outcome = if let Some(error) = error {
                 let failure = Failure::from(&error);
                 endpoints.record_failure(ticket, &failure);
-                local_errors.fetch_add(usize::from(!error.is_connect_failure()), Relaxed);
+                if !error.is_connect_failure() {
+                    // A shortage on this peer is no reason to leave the server of a session.
+                    local_errors
+                        .fetch_add(if ticket.has_session { LOCAL_ERRORS_MAX } else { 1 }, Relaxed);
+                }
                 first_error.get_or_insert(error);
                 Outcome::NotSent(failure.kind)
             } else {

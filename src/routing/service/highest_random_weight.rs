@@ -7,7 +7,8 @@ use pontoon_async_methods::async_methods;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Hrw, Member};
-use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, child_choice, edge, options};
+use super::child_choice::Parent;
+use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 pub(crate) struct HighestRandomWeight {
     children: Box<[(Arc<dyn Service>, Member)]>,
@@ -66,12 +67,15 @@ impl Handler for HighestRandomWeight {
 
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let client = request.exchange().connection.remote_ip.as_bytes();
-        let index = child_choice::for_retry(
-            request.exchange(),
-            &|index| self.usable_child(index),
-            &|usable| self.balancer.pick(client, usable),
-        )
-        .or_else(|| self.balancer.pick(client, &|index| self.usable(index)));
+        let index = {
+            let parent = Parent {
+                children: &|index| self.usable_child(index),
+                strategy: &|among| self.balancer.pick(client, among),
+                is_watched: self.watched,
+            };
+            request.exchange().note_affinity();
+            parent.for_retry(&request).or_else(|| parent.any(Some(&request)))
+        };
         if let Some((service, _)) = index.and_then(|index| self.children.get(index)) {
             return service.handle(request).await;
         }
@@ -85,10 +89,17 @@ impl Service for HighestRandomWeight {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn has_server(&self, matches: &dyn Fn(&pontoon_upstream::Server) -> bool) -> bool {
+    fn is_failing(&self) -> bool {
+        self.watched
+            && (0..self.children.len())
+                .filter_map(|index| self.usable_child(index))
+                .all(Service::is_failing)
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
         (0..self.children.len())
             .filter_map(|index| self.usable_child(index))
-            .any(|child| child.has_server(matches))
+            .any(|child| child.has_endpoint(matches))
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 use pontoon_config::reason::{About, Reason};
 use pontoon_http::Handler;
+use pontoon_http::edge::Scope;
 use pontoon_replica::sessions::Sessions;
 use pontoon_upstream as upstream;
 
@@ -49,6 +50,9 @@ pub use sticky::cookie_name;
 
 pub use wrapped::{Endpoint, Wrapped};
 
+/// Selects endpoints of HTTP load balancers.
+pub type Matches<'a> = &'a dyn Fn(&load_balancer::Endpoint) -> bool;
+
 /// Answers requests, and tells how its servers are.
 pub trait Service: Handler {
     /// True while requests have a chance.
@@ -57,9 +61,21 @@ pub trait Service: Handler {
     /// Fails unless [`Service::up`] is backed by a health check, which a parent service may require.
     fn reports_health(&self) -> Result<(), HealthCheckDisabled>;
 
-    /// Whether a request could now go to a server that `matches`, directly or through other services.
-    fn has_server(&self, _matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
+    /// Whether all its servers fail their passive check, without successes. A parent then uses it only as a last resort.
+    fn is_failing(&self) -> bool {
         false
+    }
+
+    /// Whether it leads to an endpoint that `matches`, directly or through other services that are up.
+    fn has_endpoint(&self, _matches: Matches<'_>) -> bool {
+        false
+    }
+
+    /// Whether a request without a session could now go to a server that `matches`.
+    fn has_server(&self, matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
+        self.has_endpoint(&|it| {
+            it.accepts_new_sessions() && it.health.is_up() && matches(&it.upstream)
+        })
     }
 
     /// How each server of its own is. Servers of other services are told by those.
@@ -101,7 +117,7 @@ pub trait Service: Handler {
     }
 
     /// What caches store its responses under, if it has an [`edge`].
-    fn digest(&self) -> Option<[u8; 32]> {
+    fn cache_scope(&self) -> Option<Scope> {
         None
     }
 

@@ -24,7 +24,7 @@ use super::health::{Checker, HttpProbe, Passive, Schedule, Timing};
 use super::options::{self, Concurrency, HealthCheck};
 use super::retry_budget::AutomaticRetries;
 use super::state::{ServerStatus, State};
-use super::{BuildError, HealthCheckDisabled, Service};
+use super::{BuildError, HealthCheckDisabled, Matches, Service};
 
 pub(crate) use session_table::SessionTable;
 
@@ -32,6 +32,7 @@ pub(super) type Endpoints = endpoints::Endpoints<upstream::Server>;
 pub(super) type Endpoint = endpoints::Endpoint<upstream::Server>;
 pub(super) type Choice<'a> = endpoints::Choice<'a, upstream::Server>;
 pub(super) type Ticket<'a> = endpoints::Ticket<'a, upstream::Server>;
+type Keeps<'a> = endpoints::Keeps<'a, upstream::Server>;
 pub(super) type Tried<'a> = endpoints::Tried<'a, upstream::Server>;
 
 pub(crate) struct LoadBalancer {
@@ -127,7 +128,12 @@ impl LoadBalancer {
             Ok(response) if response.status().is_server_error() => {
                 endpoints.record_failure(ticket, &Failure::from_status(response.status().as_u16()));
             }
-            Ok(_) => endpoints.record_success(ticket),
+            Ok(response) => {
+                endpoints.record_success(ticket);
+                if response.status().is_success() {
+                    endpoints.record_working_url(ticket);
+                }
+            }
             Err(error) => endpoints.record_failure(ticket, &error.into()),
         }
     }
@@ -198,12 +204,12 @@ impl Service for LoadBalancer {
         }
     }
 
-    fn has_server(&self, matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
-        self.endpoints.current().all().iter().any(|endpoint| {
-            endpoint.accepts_new_sessions()
-                && endpoint.health.is_up()
-                && matches(&endpoint.upstream)
-        })
+    fn is_failing(&self) -> bool {
+        self.endpoints.is_failing()
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+        self.endpoints.current().all().iter().any(matches)
     }
 
     fn has_queue(&self) -> bool {

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, options};
 
 /// Copies of one service that are on their way at the same time; there are none beyond.
 const COPIES_MAX: usize = 512;
@@ -217,8 +217,12 @@ impl Service for Mirroring {
         !self.watched || self.main.up()
     }
 
-    fn has_server(&self, matches: &dyn Fn(&pontoon_upstream::Server) -> bool) -> bool {
-        self.main.has_server(matches)
+    fn is_failing(&self) -> bool {
+        self.watched && self.main.is_failing()
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+        self.main.has_endpoint(matches)
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

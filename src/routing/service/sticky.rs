@@ -9,7 +9,8 @@ use std::collections::HashMap;
 
 use ::http::{HeaderMap, HeaderValue};
 use pontoon_base::clock;
-use pontoon_http::date_text;
+use pontoon_http::edge::Selection;
+use pontoon_http::{Request, cookies, date_text};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 use tracing::warn;
@@ -68,14 +69,23 @@ impl Sticky {
 
     /// The target that the request's cookie names. Allocates nothing.
     pub fn find(&self, headers: &HeaderMap) -> Option<Target> {
-        pontoon_http::cookies::all(headers)
+        cookies::all(headers)
             .filter(|(name, _)| *name == self.name)
             .find_map(|(_, value)| self.targets.get(value).copied())
     }
 
+    /// Tells the selected cache that the request's cookie identifies no user. An application's cookie may have the same name.
+    pub(crate) fn declare_to_cache(&self, request: &mut Request) {
+        let head = request.parts_mut().0;
+        let Some(Selection { route, .. }) = head.extensions.get_mut() else { return };
+        let own = cookies::all(&head.headers)
+            .find(|(name, value)| *name == self.name && self.targets.contains_key(*value));
+        route.sticky_cookies.extend(own.map(|(name, value)| format!("{name}={value}")));
+    }
+
     /// Whether the request has the cookie, even with an unknown value.
     pub(crate) fn is_present(&self, headers: &HeaderMap) -> bool {
-        pontoon_http::cookies::get(headers, &self.name).is_some()
+        cookies::get(headers, &self.name).is_some()
     }
 
     /// Whether a `Set-Cookie` line is one of [`Self::cookie`].

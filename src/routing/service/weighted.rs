@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, header};
 use pontoon_async_methods::async_methods;
-use pontoon_http::{Exchange, Handler, Needs, ProxyError, Request, Response};
+use pontoon_http::{Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Member, Phases, Wrr};
+use super::child_choice::Parent;
 use super::sticky::Sticky;
-use super::{BuildError, HealthCheckDisabled, Lookup, Service, child, child_choice, edge, options};
+use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 pub(crate) struct Weighted {
     children: Box<[Part]>,
@@ -68,23 +69,29 @@ impl Weighted {
         used.into_iter().map(|(_, part)| &*part.service).collect()
     }
 
-    fn pick(
-        &self,
-        headers: &HeaderMap,
-        exchange: &Exchange,
-    ) -> Option<(&dyn Service, Option<HeaderValue>)> {
-        let (usable, child) = (|index| self.usable(index), |index| self.usable_child(index));
+    fn pick(&self, request: &Request) -> Option<(&dyn Service, Option<HeaderValue>)> {
+        let children = &|index| self.usable_child(index);
         let next = |among: &dyn Fn(usize) -> bool| self.turns.next(among);
-        let pick = || {
-            child_choice::for_retry(exchange, &child, &next)
-                .or_else(|| child_choice::for_pinned_client(exchange, &child, &next))
-                .or_else(|| next(&usable))
+        let parent = Parent { children, strategy: &next, is_watched: self.watched };
+        let keeps = |index| {
+            let stays =
+                children(index).is_some_and(|it| parent.keeps(it, request) || self.is_failing());
+            if stays {
+                request.exchange().note_affinity();
+            }
+            stays
         };
-        let (home, cookie) = Sticky::choose(self.sticky.as_ref(), headers, &usable, pick)?;
-        // The retry of a session may go to another service, but the cookie stays.
-        let stand_in =
-            |among: &dyn Fn(usize) -> bool| if among(home) { Some(home) } else { next(among) };
-        let index = child_choice::for_retry(exchange, &child, &stand_in).unwrap_or(home);
+        let pick = || {
+            parent
+                .for_retry(request)
+                .or_else(|| parent.for_pinned(request))
+                .or_else(|| parent.any(None))
+        };
+        let (home, cookie) = Sticky::choose(self.sticky.as_ref(), request.headers(), &keeps, pick)?;
+        // Another service stands in for one that accepts no connection, but the cookie stays.
+        let strategy =
+            &|among: &dyn Fn(usize) -> bool| if among(home) { Some(home) } else { next(among) };
+        let index = Parent { strategy, ..parent }.for_retry(request).unwrap_or(home);
         Some((&*self.children.get(index)?.service, cookie))
     }
 }
@@ -110,8 +117,11 @@ impl Handler for Weighted {
         self.children.iter().any(|child| child.service.has_guard())
     }
 
-    async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
-        let Some((service, cookie)) = self.pick(request.headers(), request.exchange()) else {
+    async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
+        if let Some(sticky) = &self.sticky {
+            sticky.declare_to_cache(&mut request);
+        }
+        let Some((service, cookie)) = self.pick(&request) else {
             let children = self.by_preference(request.headers());
             return Box::pin(edge::stored(request, children)).await.ok_or(ProxyError::NoServer);
         };
@@ -128,10 +138,17 @@ impl Service for Weighted {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn has_server(&self, matches: &dyn Fn(&pontoon_upstream::Server) -> bool) -> bool {
+    fn is_failing(&self) -> bool {
+        self.watched
+            && (0..self.children.len())
+                .filter_map(|index| self.usable_child(index))
+                .all(Service::is_failing)
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
         (0..self.children.len())
             .filter_map(|index| self.usable_child(index))
-            .any(|child| child.has_server(matches))
+            .any(|child| child.has_endpoint(matches))
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

@@ -4,11 +4,12 @@ use std::any::Any;
 use std::sync::Arc;
 
 use pontoon_async_methods::async_methods;
+use pontoon_http::edge::Scope;
 use pontoon_http::identity::Authenticator;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response, ResponseFuture, SharedHandler};
 
 use super::health::Checker;
-use super::{HealthCheckDisabled, ServerStatus, Service, State};
+use super::{HealthCheckDisabled, Matches, ServerStatus, Service, State};
 
 /// An internal endpoint as a service.
 pub struct Endpoint(pub SharedHandler);
@@ -47,8 +48,8 @@ pub struct Wrapped<H> {
     /// Ends at `service`.
     pub handler: H,
     pub service: Arc<dyn Service>,
-    /// See [`Service::digest`].
-    pub digest: Option<[u8; 32]>,
+    /// See [`Service::cache_scope`].
+    pub cache_scope: Option<Scope>,
 }
 
 impl<H: Handler> Handler for Wrapped<H> {
@@ -86,8 +87,12 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.reports_health()
     }
 
-    fn has_server(&self, matches: &dyn Fn(&pontoon_upstream::Server) -> bool) -> bool {
-        self.service.has_server(matches)
+    fn is_failing(&self) -> bool {
+        self.service.is_failing()
+    }
+
+    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+        self.service.has_endpoint(matches)
     }
 
     fn server_statuses(&self) -> Vec<ServerStatus> {
@@ -114,8 +119,8 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.paths()
     }
 
-    fn digest(&self) -> Option<[u8; 32]> {
-        self.digest
+    fn cache_scope(&self) -> Option<Scope> {
+        self.cache_scope.clone()
     }
 
     fn warnings(&self) -> &[String] {

@@ -101,6 +101,31 @@ async fn an_ntlm_login_stays_on_its_server_and_connection() {
     }
 }
 
+#[tokio::test]
+async fn only_a_request_that_can_be_repeated_takes_a_connection_that_has_been_idle() {
+    let check = async |line: &str, servers: usize, repeats: bool| {
+        let farm = Farm::default();
+        let options = json!({"strategy": "hrw", "automaticRetries": repeats});
+        let proxy =
+            Proxy::start(&farm, json!({"app": farm.service(Protocol::Http1, servers, options)}))
+                .await;
+        proxy.warm_up().await;
+        let idle = farm.received()[0].connection;
+        // The idle time is the input of this test.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(proxy.outcome(line, &[]).await, (200, 1, 1));
+        farm.received()[0].connection == idle
+    };
+    for servers in [1, 2] {
+        let reused = tokio::join!(
+            check("GET /app", servers, true),
+            check("POST /app", servers, true),
+            check("GET /app", servers, false)
+        );
+        assert_eq!(reused, (true, false, false), "{servers}");
+    }
+}
+
 /// The services `http` and `h2c`, whose server reads nothing, and `app`, which works.
 async fn stalled_services(farm: &Farm) -> (Value, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

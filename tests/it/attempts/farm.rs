@@ -11,6 +11,7 @@ use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
@@ -63,6 +64,7 @@ pub(super) struct Received {
 #[derive(Default)]
 pub(super) struct State {
     script: VecDeque<Action>,
+    listeners: HashMap<String, JoinHandle<()>>,
     pub(super) received: Vec<Received>,
     pub(super) pings: usize,
     /// The stream window that the proxy has announced last.
@@ -89,6 +91,13 @@ impl Farm {
         self.state().received.clone()
     }
 
+    /// Its open connections stay.
+    pub(super) async fn stop_accepting(&self, server: &str) {
+        let listener = self.state().listeners.remove(server).unwrap();
+        listener.abort();
+        drop(listener.await);
+    }
+
     /// A load balancer with `options` and `count` new servers.
     pub(super) fn service(&self, protocol: Protocol, count: usize, mut options: Value) -> Value {
         options["servers"] =
@@ -108,7 +117,7 @@ impl Farm {
             Protocol::Http1Tls => ("https", Some(acceptor(b"http/1.1"))),
             Protocol::Http2Tls => ("https", Some(acceptor(b"h2"))),
         };
-        tokio::spawn(async move {
+        let accepting = tokio::spawn(async move {
             let mut number = 0;
             while let Ok((tcp, _)) = listener.accept().await {
                 number += 1;
@@ -119,6 +128,7 @@ impl Farm {
                 tokio::spawn(connection.serve(tcp, tls.clone(), protocol));
             }
         });
+        self.state().listeners.insert(address.to_string(), accepting);
         format!("{scheme}://{address}")
     }
 }
@@ -181,7 +191,9 @@ impl Connection {
                 _ => break,
             };
             let challenge = if status == 401 { "WWW-Authenticate: NTLM\r\n" } else { "" };
-            let response = format!("HTTP/1.1 {status} X\r\n{challenge}Content-Length: 0\r\n\r\n");
+            let response = format!(
+                "HTTP/1.1 {status} X\r\n{challenge}Mcp-Session-Id: 1\r\nContent-Length: 0\r\n\r\n"
+            );
             reader.stream.write_all(response.as_bytes()).await?;
         }
         Ok(())
@@ -218,7 +230,12 @@ impl Connection {
                 continue;
             }
             let head = |status: u16, flags| {
-                frame(HEADERS, END_HEADERS | flags, id, &block(&[(":status", &status.to_string())]))
+                frame(
+                    HEADERS,
+                    END_HEADERS | flags,
+                    id,
+                    &block(&[(":status", &status.to_string()), ("mcp-session-id", "1")]),
+                )
             };
             match self.receive(bodies.remove(&id).unwrap_or_default()) {
                 Action::Respond(status) => out = head(status, END_STREAM),

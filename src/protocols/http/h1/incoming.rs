@@ -269,7 +269,7 @@ impl Interim {
     pub(crate) fn set_deadlines(&self, deadlines: Deadlines) {
         let mut state = self.cell.lock();
         if state.request == self.request {
-            state.deadlines = Some(Box::new(deadlines));
+            state.deadlines = Some(Box::new(deadlines.after(state.deadlines.as_deref().copied())));
             state.wake_connection(None);
         }
     }

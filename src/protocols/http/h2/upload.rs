@@ -363,6 +363,8 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
+        // Its last extension would otherwise stay in the connection's queue.
+        self.interim.take_read_deadline();
         let mut state = self.cell.lock();
         state.is_dropped = true;
         let is_over = state.end.is_some() && state.pop().is_none();

@@ -183,6 +183,8 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
+        // Its last extension would otherwise stay in the connection's queue.
+        self.interim.take_read_deadline();
         if self.state != State::Ended {
             self.incoming.abandon();
         }

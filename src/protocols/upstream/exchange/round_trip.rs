@@ -43,9 +43,10 @@ impl Server {
         &self,
         parts: &mut Parts,
         body: &mut Body,
-        way: SendOptions<'_>,
+        mut way: SendOptions<'_>,
         mut lease: Option<Box<Lease>>,
     ) -> Result<RawResponse, ProxyError> {
+        way.allows_repeat = is_repeatable(parts, body);
         let mut attempts = Attempts::default();
         loop {
             let (error, interruption) = match self.send_once(parts, body, &way, lease).await {
@@ -57,7 +58,8 @@ impl Server {
                 return Err(error);
             }
             attempts.begin_repeat(interruption.repeat());
-            let (want, _) = self.requirement(&parts.headers, way.leaves_http, way.client);
+            let (want, _) =
+                self.requirement(&parts.headers, way.leaves_http, way.allows_repeat, way.client);
             lease = Some(self.dial_for_repeat(want, interruption, way.started).await?.0);
         }
     }
@@ -99,7 +101,8 @@ impl Server {
             parts.headers.insert(HOST, self.host.clone());
         }
         let mut reason = String::new();
-        let (mut want, owner) = self.requirement(&parts.headers, way.leaves_http, way.client);
+        let (mut want, owner) =
+            self.requirement(&parts.headers, way.leaves_http, way.allows_repeat, way.client);
         for _ in 0..CONNECTIONS_MAX {
             let lease = match leased
                 .take()
@@ -239,7 +242,12 @@ fn http1_response(outcome: h1::Outcome, way: &SendOptions<'_>) -> RawResponse {
 }
 
 fn fresh(want: Requirement) -> Requirement {
-    if want == Requirement::Any { Requirement::Fresh } else { want }
+    if want == Requirement::Http1 { want } else { Requirement::Fresh }
+}
+
+/// Whether the request can be sent again if its connection is closed.
+pub(super) fn is_repeatable(parts: &Parts, body: &Body) -> bool {
+    matches!(body, Body::Empty | Body::Full(_)) && is_idempotent(parts)
 }
 
 /// Go's rule. RFC 9110 also lists PUT and DELETE, but many applications do not implement them that way.

@@ -9,14 +9,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hickory_resolver::proto::op::{Message, MessageType, Query, ResponseCode};
+use hickory_resolver::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Error;
@@ -28,6 +28,10 @@ const QUERIES_PER_SOCKET: usize = 16_384;
 const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an unanswered query counts towards [`BURST`].
 const BURST_INTERVAL: Duration = Duration::from_millis(10);
+/// The size that queries offer (RFC 6891). Without EDNS, servers such as Consul silently send only some addresses.
+const EDNS_BYTES: u16 = 1232;
+/// Some firewalls drop queries with EDNS, so later retransmissions lack it.
+const EDNS_TIMEOUT: Duration = Duration::from_millis(1500);
 const DATAGRAM_BYTES_MAX: usize = 4096;
 /// The TC flag, in the third byte of a message.
 const TRUNCATED: u8 = 0b10;
@@ -51,9 +55,10 @@ pub(super) async fn query(
     let name = Name::from_ascii(format!("{name}.")).map_err(|_invalid| Error::NotFound)?;
     let question = Query::query(name, kind);
     let mut failure = Error::Timeout;
-    for _ in 0..config.attempts {
+    for attempt in 0..config.attempts {
+        let edns_for = if attempt == 0 { EDNS_TIMEOUT } else { Duration::ZERO };
         for &server in &config.servers {
-            let exchange = Box::pin(exchange(server, &question, config.uses_tcp));
+            let exchange = Box::pin(exchange(server, &question, config.uses_tcp, edns_for));
             match timeout(config.timeout, exchange).await.unwrap_or(Err(Error::Timeout)) {
                 result @ (Ok(_) | Err(Error::NotFound)) => return result,
                 Err(error) => failure = error,
@@ -63,8 +68,20 @@ pub(super) async fn query(
     Err(failure)
 }
 
-async fn exchange(server: SocketAddr, question: &Query, uses_tcp: bool) -> Result<Message, Error> {
-    let response = if uses_tcp { None } else { over_udp(server, question).await? };
+async fn exchange(
+    server: SocketAddr,
+    question: &Query,
+    uses_tcp: bool,
+    edns_for: Duration,
+) -> Result<Message, Error> {
+    let is_understood = |response: &Message| {
+        matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+            || response.edns.is_some()
+    };
+    let mut response = if uses_tcp { None } else { over_udp(server, question, edns_for).await? };
+    if response.as_ref().is_some_and(|it| !is_understood(it)) {
+        response = over_udp(server, question, Duration::ZERO).await?;
+    }
     let response = match response {
         Some(response) => response,
         None => over_tcp(server, question).await?,
@@ -80,12 +97,13 @@ async fn exchange(server: SocketAddr, question: &Query, uses_tcp: bool) -> Resul
     }
 }
 
-async fn over_udp(server: SocketAddr, question: &Query) -> Reply {
+async fn over_udp(server: SocketAddr, question: &Query, edns_for: Duration) -> Reply {
     let permit = BURST.acquire().await;
     let (sender, mut receiver) = oneshot::channel();
     let slot = Slot::new(Channel::to(server)?, question, sender)?;
-    let bytes = encode(slot.id, question)?;
-    slot.channel.socket.send(&bytes).await?;
+    let started = Instant::now();
+    let bytes = || encode(slot.id, question, started.elapsed() < edns_for);
+    slot.channel.socket.send(&bytes()?).await?;
     let mut waited = timeout(BURST_INTERVAL, &mut receiver).await;
     drop(permit);
     // The caller's timeout ends this.
@@ -95,14 +113,14 @@ async fn over_udp(server: SocketAddr, question: &Query) -> Reply {
         }
         waited = timeout(RETRANSMIT_INTERVAL, &mut receiver).await;
         if waited.is_err() {
-            slot.channel.socket.send(&bytes).await?;
+            slot.channel.socket.send(&bytes()?).await?;
         }
     }
 }
 
 async fn over_tcp(server: SocketAddr, question: &Query) -> io::Result<Message> {
     let _permit = TCP_CONNECTIONS.acquire().await;
-    let bytes = encode(rand::random(), question)?;
+    let bytes = encode(rand::random(), question, false)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(&[length.to_be_bytes().as_slice(), bytes.as_slice()].concat()).await?;
@@ -111,11 +129,14 @@ async fn over_tcp(server: SocketAddr, question: &Query) -> io::Result<Message> {
     decode(&bytes, question).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-fn encode(id: u16, question: &Query) -> io::Result<Vec<u8>> {
+fn encode(id: u16, question: &Query, has_edns: bool) -> io::Result<Vec<u8>> {
     let mut message = Message::query();
     message.metadata.id = id;
     message.metadata.recursion_desired = true;
     message.add_query(question.clone());
+    if has_edns {
+        message.edns.insert(Edns::new()).set_max_payload(EDNS_BYTES);
+    }
     message.to_vec().map_err(io::Error::other)
 }
 
@@ -243,7 +264,7 @@ mod tests {
     fn reply_to(id: u16, name: &str, flags: u8) -> Option<Reply> {
         let (sender, mut receiver) = oneshot::channel();
         let pending = Mutex::new(HashMap::from([(7, (question("app.test."), Some(sender)))]));
-        let mut datagram = encode(id, &question(name)).unwrap();
+        let mut datagram = encode(id, &question(name), true).unwrap();
         datagram[2] |= flags;
         deliver(&pending, &datagram);
         receiver.try_recv().ok()

@@ -12,9 +12,10 @@ use super::{Listing, Target};
 pub(super) const STALE_MAX: Duration = Duration::from_hours(1);
 /// Further addresses of a name are ignored.
 pub(super) const RECORDS_MAX: usize = 512;
-/// A name rotates through subsets of its addresses if this many of its last eight answers brought back a missing one.
+/// A name rotates through subsets of its addresses if this many of its last eight answers brought back a missing one,
+/// and one address has returned twice. Rolling maintenance returns each only once.
 const RETURNS_FOR_ROTATION: u32 = 3;
-/// For how many answers a missing address is remembered and, if the name rotates, still used.
+/// For how many answers a missing address is remembered and, if the name rotates, keeps its sessions.
 const MISSES_MAX: u8 = 12;
 
 /// The result of a successful lookup.
@@ -75,6 +76,8 @@ struct Known {
     expires: Instant,
     /// Consecutive answers without it.
     misses: u8,
+    /// How often it has come back since the name was last stable.
+    returns: u8,
 }
 
 impl Records {
@@ -89,11 +92,22 @@ impl Records {
             let earlier = missing.iter().position(is_same).map(|index| missing.remove(index));
             let has_returned = earlier.as_ref().is_some_and(|known| known.misses > 0);
             self.returns |= u8::from(has_returned && !record.is_fallback);
+            let returns = earlier
+                .as_ref()
+                .filter(|_| self.returns != 0)
+                .map_or(0, |it| it.returns.saturating_add(has_returned.into()));
             let listing = earlier.map(|known| known.listing).unwrap_or_default();
             listing.set_removed(false);
-            self.known.push(Known { record, listing, expires: now + answer.stale_max, misses: 0 });
+            self.known.push(Known {
+                record,
+                listing,
+                expires: now + answer.stale_max,
+                misses: 0,
+                returns,
+            });
         }
-        let rotates = self.returns.count_ones() >= RETURNS_FOR_ROTATION;
+        let rotates = self.returns.count_ones() >= RETURNS_FOR_ROTATION
+            && self.known.iter().chain(&missing).any(|known| known.returns > 1);
         for mut known in missing {
             let is_in_doubt = answer.incomplete.contains(&known.record.host) && now < known.expires;
             known.misses += u8::from(!is_in_doubt);
@@ -135,13 +149,16 @@ impl Records {
 
     /// A `port` other than 0 replaces those of the records.
     pub(super) fn targets(&self, port: u16) -> Vec<Target> {
-        let target = |record: &Record| Target {
+        let target = |Known { record, misses, .. }: &Known| Target {
+            is_withdrawn: *misses > 0,
             address: with_port(record.address, port),
             priority: record.priority,
             weight: record.weight,
             fallback: self.fallback_of(record).map(|address| with_port(address, port)),
         };
-        let mut targets: Vec<_> = self.listed().filter(|it| !it.is_fallback).map(target).collect();
+        let kept =
+            self.known.iter().filter(|it| !it.listing.is_removed() && !it.record.is_fallback);
+        let mut targets: Vec<_> = kept.map(target).collect();
         targets.sort_by_key(|target| (target.address, target.priority));
         targets.dedup_by_key(|target| target.address);
         targets.sort_by_key(|target| target.priority);
@@ -194,7 +211,10 @@ impl Records {
     }
 
     fn listed(&self) -> impl Iterator<Item = &Record> {
-        self.known.iter().filter(|known| !known.listing.is_removed()).map(|known| &known.record)
+        self.known
+            .iter()
+            .filter(|known| known.misses == 0 && !known.listing.is_removed())
+            .map(|known| &known.record)
     }
 }
 
@@ -234,16 +254,27 @@ mod tests {
     }
 
     #[test]
-    fn rotating_subsets_are_merged_until_the_rotation_ends() {
+    fn rotating_subsets_keep_their_sessions_until_the_rotation_ends() {
         let mut records = Records::default();
         for round in 0..30 {
             let targets = after(&mut records, answer(&[round % 3]));
             assert!(round < 6 || targets.len() == 3, "{round}: {targets:?}");
+            let listed = records.targets(80).into_iter().filter(|it| !it.is_withdrawn);
+            assert_eq!(listed.map(|it| it.address).collect::<Vec<_>>(), [address(round % 3)]);
         }
         for _ in 0..5 {
             after(&mut records, answer(&[9]));
         }
         assert_eq!(after(&mut records, answer(&[9])), [address(9)]);
+    }
+
+    #[test]
+    fn rolling_maintenance_is_no_rotation() {
+        let mut records = Records::default();
+        for absent in 0..9 {
+            let present: Vec<_> = (1..9).filter(|number| *number != absent).collect();
+            assert!(!after(&mut records, answer(&present)).contains(&address(absent)));
+        }
     }
 
     #[test]

@@ -9,25 +9,29 @@ use tokio::time::{Instant, timeout_at};
 use super::endpoint::Tier;
 use super::queue::Place;
 use super::{Endpoint, Endpoints, Permit, Strategy, Upstream};
-use crate::cooldown::Purpose;
-use crate::health::{Ejection, UrlHash};
+use crate::cooldown::EVIDENCE_TTL;
+use crate::health::Sample;
 
 /// How often a queued request checks whether endpoints have failed or recovered.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a pick is repeated because another core has taken the last slot or changed a tier.
 const PICKS_MAX: usize = 4;
 
-/// True for the endpoints that an attempt must not use.
+/// True for the endpoints that an attempt must not use, except that of its session.
 pub type Tried<'a, U> = &'a (dyn Fn(&Endpoint<U>) -> bool + Sync);
+/// True for the endpoints that would keep the session of a request.
+pub(crate) type Keeps<'a, U> = &'a dyn Fn(&Endpoint<U>) -> bool;
 
 /// What ties a request to an endpoint. The default is nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Affinity {
     /// The index of its session's endpoint.
     pub(crate) home: Option<u32>,
+    /// That endpoint has not accepted a connection for this request, so another stands in.
+    pub(crate) needs_stand_in: bool,
     /// The hash of the client, for `hrw`.
     pub(crate) client: u64,
-    pub(crate) url: UrlHash,
+    pub(crate) sample: Sample,
     pub(crate) needs_cookie: bool,
     /// The response has to identify its endpoint with [`pontoon_http::Pinned`].
     pub(crate) needs_pin: bool,
@@ -43,8 +47,10 @@ pub struct Choice<'a, U> {
 /// Identifies an attempt when its outcome is recorded.
 pub struct Ticket<'a, U> {
     pub endpoint: &'a Endpoint<U>,
-    pub(super) purpose: Purpose,
-    pub(super) url: UrlHash,
+    pub(crate) has_session: bool,
+    /// Only then does its success show that the outage is over.
+    pub(super) began_in_outage: bool,
+    pub(super) sample: Sample,
     pub(crate) needs_cookie: bool,
     pub(crate) needs_pin: bool,
 }
@@ -60,11 +66,7 @@ impl<U> Copy for Ticket<'_, U> {}
 impl<U> Ticket<'_, U> {
     /// How long its connection attempt runs before another endpoint is tried too.
     pub fn hedge_delay(&self) -> Duration {
-        self.endpoint.cooldown.hedge_delay(self.purpose)
-    }
-
-    pub fn has_session(&self) -> bool {
-        self.purpose == Purpose::Session
+        self.endpoint.cooldown.hedge_delay(self.has_session, Instant::now())
     }
 }
 
@@ -73,8 +75,9 @@ impl<U> Endpoint<U> {
     pub fn ticket(&self) -> Ticket<'_, U> {
         Ticket {
             endpoint: self,
-            purpose: Purpose::Session,
-            url: UrlHash::default(),
+            has_session: true,
+            began_in_outage: true,
+            sample: Sample::default(),
             needs_cookie: false,
             needs_pin: false,
         }
@@ -136,7 +139,7 @@ impl<U: Upstream> Endpoints<U> {
         affinity: Affinity,
         tried: Tried<'_, U>,
     ) -> Result<Choice<'_, U>, Unavailable> {
-        if let Some(home) = self.home(affinity, tried) {
+        if let Some(home) = self.home(affinity) {
             return self.admit(home, affinity).ok_or(Unavailable::Busy);
         }
         let random = LazyCell::new(rand::random::<f64>);
@@ -219,8 +222,11 @@ impl<U: Upstream> Endpoints<U> {
     }
 
     /// Whether a hash may place a session on it. This ignores load and brief trouble, on which peers would disagree.
-    pub(crate) fn is_hash_target(&self, endpoint: &Endpoint<U>, tried: Tried<'_, U>) -> bool {
-        self.has_precedence(endpoint, |one| one.is_established() && one.keeps_session(tried(one)))
+    pub(crate) fn is_hash_target(&self, endpoint: &Endpoint<U>, keeps: Keeps<'_, U>) -> bool {
+        let is_gone = |one: &Endpoint<U>| {
+            one.cooldown.has_outage() && one.cooldown.is_gone(EVIDENCE_TTL, Instant::now())
+        };
+        self.has_precedence(endpoint, |one| one.is_established() && keeps(one) && !is_gone(one))
     }
 
     /// The endpoint for the session of a request that is not forwarded. This takes no slot.
@@ -238,16 +244,15 @@ impl<U: Upstream> Endpoints<U> {
     }
 
     /// The endpoint of a client under `hrw`.
-    pub(crate) fn hashed(&self, client: u64, tried: Tried<'_, U>) -> Option<&Endpoint<U>> {
-        self.picker.pick(self.all(), client, |endpoint| self.is_hash_target(endpoint, tried))
+    pub(crate) fn hashed(&self, client: u64, keeps: Keeps<'_, U>) -> Option<&Endpoint<U>> {
+        self.picker.pick(self.all(), client, |endpoint| self.is_hash_target(endpoint, keeps))
     }
 
     /// The session's endpoint, unless another has to stand in for this attempt.
-    fn home(&self, affinity: Affinity, tried: Tried<'_, U>) -> Option<&Endpoint<U>> {
+    fn home(&self, affinity: Affinity) -> Option<&Endpoint<U>> {
         let home = self.all().get(affinity.home? as usize)?;
-        // The outcome at another endpoint shows whether the URL is at fault.
-        let is_suspect = home.health.ejection() == Some(Ejection::OneUrl(affinity.url));
-        (!is_suspect && !tried(home) && home.keeps_session(false)).then_some(home)
+        (!affinity.needs_stand_in && home.keeps_session(false, affinity.sample.client))
+            .then_some(home)
     }
 
     fn candidates(
@@ -256,7 +261,7 @@ impl<U: Upstream> Endpoints<U> {
         tried: Tried<'_, U>,
         draw: f64,
     ) -> Result<Vec<&Endpoint<U>>, Unavailable> {
-        if let Some(home) = self.home(affinity, tried) {
+        if let Some(home) = self.home(affinity) {
             return Ok(vec![home]);
         }
         self.eligible(tried, draw)
@@ -279,7 +284,11 @@ impl<U: Upstream> Endpoints<U> {
         let has_healthy = self.all().iter().any(|endpoint| endpoint.tier() == Some(Tier::Healthy));
         let tiers =
             self.all().iter().filter(|endpoint| !tried(endpoint)).filter_map(Endpoint::tier);
-        tiers.filter(|tier| !has_healthy || !matches!(tier, Tier::Unverified | Tier::Ejected)).min()
+        tiers
+            .filter(|tier| {
+                !has_healthy || !matches!(tier, Tier::Unverified | Tier::Ejected | Tier::Withdrawn)
+            })
+            .min()
     }
 
     fn is_candidate(&self, endpoint: &Endpoint<U>, tier: Tier, tried: Tried<'_, U>) -> bool {
@@ -292,6 +301,7 @@ impl<U: Upstream> Endpoints<U> {
         endpoint: &Endpoint<U>,
         is_usable: impl Fn(&Endpoint<U>) -> bool,
     ) -> bool {
+        self.test_if_due(endpoint);
         let precedes =
             |other: &Endpoint<U>| other.priority() < endpoint.priority() && is_usable(other);
         is_usable(endpoint) && !(endpoint.is_backup && self.siblings(endpoint).iter().any(precedes))
@@ -317,17 +327,23 @@ impl<U: Upstream> Endpoints<U> {
         affinity: Affinity,
         has_slot: bool,
     ) -> Choice<'a, U> {
-        let Affinity { home, url, needs_cookie, needs_pin, .. } = affinity;
+        let Affinity { home, sample, needs_cookie, needs_pin, .. } = affinity;
         let is_home = home.is_some_and(|home| home as usize == endpoint.index);
-        let mut purpose = if is_home { Purpose::Session } else { Purpose::Ordinary };
-        if endpoint.cooldown.has_outage() {
-            purpose = endpoint.cooldown.admit(purpose, Instant::now());
-        }
         let permit = has_slot.then(|| {
             let is_timed = self.policy().strategy == Strategy::LeastTime;
             Permit::new(endpoint.load.clone(), self.config.queue.clone(), is_timed)
         });
         let needs_cookie = needs_cookie && (is_home || home.is_none());
-        Choice { ticket: Ticket { endpoint, purpose, url, needs_cookie, needs_pin }, permit }
+        Choice {
+            ticket: Ticket {
+                endpoint,
+                has_session: is_home,
+                began_in_outage: endpoint.cooldown.has_outage(),
+                sample,
+                needs_cookie,
+                needs_pin,
+            },
+            permit,
+        }
     }
 }

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::Upstream;
 use crate::balancer::Load;
-use crate::cooldown::Cooldown;
-use crate::health::{Ejection, Health, ProbeResult};
+use crate::cooldown::{BRIEF, Cooldown, EVIDENCE_TTL};
+use crate::health::{Health, ProbeResult};
 use crate::state::{AddressStatus, AdminState, ServerStatus, State};
 
 /// Clones share their state.
@@ -56,6 +56,7 @@ pub(super) enum Tier {
     Unverified,
     CoolingDown,
     Ejected,
+    Withdrawn,
     Unresolved,
 }
 
@@ -115,17 +116,28 @@ impl<U> Endpoint<U> {
             && !matches!(self.location, Location::Unresolved)
     }
 
-    /// Whether a session stays with it. `was_tried`: by the session's current request.
-    pub(crate) fn keeps_session(&self, was_tried: bool) -> bool {
-        let is_gone =
-            self.cooldown.has_outage() && self.cooldown.is_gone(was_tried, Instant::now());
+    /// Whether the session of `client` stays with it. `is_unreachable`: for the session's current request.
+    pub(crate) fn keeps_session(&self, is_unreachable: bool, client: u32) -> bool {
+        let is_gone = self.cooldown.has_outage()
+            && if is_unreachable {
+                self.has_failed_to_connect()
+            } else {
+                self.cooldown.is_gone(BRIEF, Instant::now())
+            };
         self.weight > 0
             && self.admin.keeps_sessions()
             && !is_gone
             && !self.is_down()
-            && self.health.ejection() != Some(Ejection::Responses)
+            && !self.health.is_broken_for(client)
     }
 
+    /// Whether its last connection attempt has failed, and is recent.
+    pub(crate) fn has_failed_to_connect(&self) -> bool {
+        self.cooldown.failing_for(EVIDENCE_TTL, Instant::now()).is_some()
+    }
+}
+
+impl<U: Upstream> Endpoint<U> {
     #[inline]
     pub(super) fn tier(&self) -> Option<Tier> {
         if !self.accepts_new_sessions() {
@@ -133,9 +145,13 @@ impl<U> Endpoint<U> {
         }
         Some(if matches!(self.location, Location::Unresolved) {
             Tier::Unresolved
-        } else if self.health.ejection().is_some() {
+        } else if self.target().is_some_and(|target| target.is_withdrawn) {
+            Tier::Withdrawn
+        } else if self.health.is_ejected() {
             Tier::Ejected
-        } else if self.cooldown.has_outage() && self.cooldown.is_active(Instant::now()) {
+        } else if self.cooldown.has_outage()
+            && (U::TEST.is_some() || self.cooldown.failing_for(BRIEF, Instant::now()).is_some())
+        {
             Tier::CoolingDown
         } else if self.health.is_unverified() {
             Tier::Unverified

@@ -18,13 +18,14 @@ mod tests;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, join_all, pending, select_all};
 use parking_lot::Mutex;
 use pontoon_base::core_local::Local;
+use pontoon_http::Failure;
 use pontoon_http::outcomes::Subject;
 use pontoon_upstream::peer::{Path, without_owner};
 use pontoon_upstream::resolver::{Name, Resolution, Target};
@@ -35,6 +36,7 @@ use crate::state::{AdminState, ServerStatus, State};
 use crate::timestamp::Timestamp;
 
 pub use crate::balancer::Strategy;
+pub(crate) use choose::Keeps;
 pub use choose::{Affinity, Choice, Ticket, Tried, Unavailable, Wait};
 pub use endpoint::Endpoint;
 pub use paths::{Paths, ServerPath};
@@ -44,8 +46,14 @@ pub use snapshot::Endpoints;
 /// How long a pending lookup delays a service's requests, which then go to the servers that have addresses.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 
+/// Opens a connection, and closes it again.
+pub type ConnectionTest<U> = fn(&U) -> BoxFuture<'_, Result<(), Failure>>;
+
 /// What a protocol connects to.
 pub trait Upstream: Clone + Send + Sync + 'static {
+    /// `None` for a protocol without connections, where only a session can show that a server is back.
+    const TEST: Option<ConnectionTest<Self>> = None;
+
     /// `None` for a literal address or a socket.
     fn name(&self) -> Option<&Name>;
 
@@ -113,6 +121,8 @@ struct Config<U> {
     generation: u64,
     /// When an endpoint last returned from an outage, while that is recent.
     recovered: Timestamp,
+    /// For tests, which outlive the request that starts them.
+    latest: OnceLock<Weak<Latest<U>>>,
 }
 
 impl<U: Upstream> Config<U> {
@@ -168,11 +178,13 @@ impl<U: Upstream> EndpointSet<U> {
             queue,
             generation,
             recovered: Timestamp::default(),
+            latest: OnceLock::new(),
         });
         let resolutions = config.resolutions(Name::peek);
         let endpoints = Arc::new(Endpoints::new(&config, &resolutions, previous.as_deref()));
         let fixed = endpoints.versions.is_empty().then(|| endpoints.clone());
         let latest = Arc::new(Latest { snapshot: ArcSwap::new(endpoints), update: Mutex::new(()) });
+        config.latest.get_or_init(|| Arc::downgrade(&latest));
         let checker = config.policy.schedule.map(|schedule| {
             Arc::new(Checker::new(config.service.clone(), schedule, latest.clone()))
         });
@@ -212,6 +224,18 @@ impl<U: Upstream> EndpointSet<U> {
         let is_up =
             |endpoints: &Endpoints<U>| endpoints.all().iter().any(Endpoint::accepts_new_sessions);
         self.fixed.as_deref().map_or_else(|| is_up(&self.latest.snapshot.load()), is_up)
+    }
+
+    /// Whether all its endpoints fail their passive check, without successes.
+    pub(crate) fn is_failing(&self) -> bool {
+        let is_failing = |endpoints: &Endpoints<U>| {
+            let Policy { passive: Some(passive), schedule, .. } = endpoints.policy() else {
+                return false;
+            };
+            let mut used = endpoints.all().iter().filter(|it| it.accepts_new_sessions());
+            used.all(|it| passive.fails_everything(&it.health, schedule.as_ref()))
+        };
+        self.fixed.as_deref().map_or_else(|| is_failing(&self.latest.snapshot.load()), is_failing)
     }
 
     pub fn is_probed(&self) -> bool {

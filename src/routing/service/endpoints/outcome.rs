@@ -1,16 +1,17 @@
 //! Records the outcomes of attempts for the cooldown, the strategy, the passive check and the list of problems.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{Failure, FailureKind};
-use tokio::time::Instant;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
 use tracing::field::display;
 use tracing::{error, warn};
 
 use super::{Endpoint, Endpoints, Ticket, Upstream};
-use crate::cooldown::Purpose;
+use crate::cooldown::PATIENT_DELAY;
 use crate::health::Health;
 
 const CONNECT_FAILURES: [FailureKind; 5] = [
@@ -38,14 +39,44 @@ impl<U: Upstream> Endpoints<U> {
     pub fn record_slow_connect(&self, ticket: Ticket<'_, U>) {
         let failure =
             Failure::new(FailureKind::ConnectTimeout, "other servers accept connections sooner");
-        match ticket.purpose {
-            Purpose::Session => self.record_failure(ticket, &failure),
-            Purpose::Ordinary => self.begin_cooldown(ticket.endpoint, &failure, false),
-            Purpose::Trial | Purpose::ExtendedTrial => {
-                self.report(ticket.endpoint, &failure);
-                self.begin_cooldown(ticket.endpoint, &failure, false);
-            }
+        if ticket.has_session {
+            self.record_failure(ticket, &failure);
+        } else {
+            self.begin_cooldown(ticket.endpoint, &failure, false);
         }
+    }
+
+    /// Requests call this for the endpoints that they consider, so an unused service is not tested. Nor is an only endpoint,
+    /// which gets the requests anyway.
+    #[inline]
+    pub(super) fn test_if_due(&self, endpoint: &Endpoint<U>) {
+        if endpoint.cooldown.has_outage() && self.all().len() > 1 && endpoint.accepts_new_sessions()
+        {
+            self.test(endpoint);
+        }
+    }
+
+    #[cold]
+    fn test(&self, endpoint: &Endpoint<U>) -> Option<()> {
+        let started = Instant::now();
+        let connect = U::TEST.filter(|_| endpoint.cooldown.claim_test(started))?;
+        let (latest, endpoint) =
+            (self.config.latest.get().and_then(Weak::upgrade)?, endpoint.clone());
+        Handle::try_current().ok()?.spawn(async move {
+            let timed_out =
+                |_| Err(Failure::new(FailureKind::ConnectTimeout, "connecting timed out"));
+            let result = timeout(PATIENT_DELAY, connect(&endpoint.upstream)).await;
+            let (endpoints, ticket) = (latest.snapshot.load(), endpoint.ticket());
+            match result.unwrap_or_else(timed_out) {
+                Ok(()) => endpoints.record_connected(ticket, started.elapsed()),
+                Err(failure) if endpoint.cooldown.has_outage() => {
+                    endpoints.record_failure(ticket, &failure);
+                }
+                // A request has connected meanwhile.
+                Err(_outdated) => {}
+            }
+        });
+        Some(())
     }
 
     #[inline]
@@ -53,15 +84,20 @@ impl<U: Upstream> Endpoints<U> {
         let endpoint = ticket.endpoint;
         endpoint.outcomes.succeeded();
         endpoint.cooldown.set_dropping(false);
-        // An ordinary request may have been sent before the outage.
-        if ticket.purpose != Purpose::Ordinary {
+        if ticket.began_in_outage {
             self.end_cooldown(endpoint);
         }
         if self.policy().tracks_load() {
             endpoint.load.record_success();
         }
+        endpoint.health.record_response();
+    }
+
+    /// The request's URL works. A redirect or a rejection does not show that: the server may only lack the session.
+    #[inline]
+    pub(crate) fn record_working_url(&self, ticket: Ticket<'_, U>) {
         if let Some(passive) = &self.policy().passive {
-            passive.record_success(&endpoint.health, ticket.url, self.alternatives(endpoint));
+            passive.record_working_url(ticket.sample.url, self.alternatives(ticket.endpoint));
         }
     }
 
@@ -83,8 +119,8 @@ impl<U: Upstream> Endpoints<U> {
         self.report(endpoint, failure);
         let Some(passive) = &self.policy().passive else { return };
         let others: Vec<_> = self.alternatives(endpoint).collect();
-        let url = (!is_unreachable).then_some(ticket.url);
-        if passive.record_failure(&endpoint.health, url, &others, now) {
+        let sample = (!is_unreachable).then_some(ticket.sample);
+        if passive.record_failure(&endpoint.health, sample, &others, now) {
             let (service, address) = (&self.config.service, endpoint.address().map(display));
             warn!(%service, url = %endpoint.server, address, "server is skipped: requests fail");
         }
@@ -98,7 +134,11 @@ impl<U: Upstream> Endpoints<U> {
 
     fn report(&self, endpoint: &Endpoint<U>, failure: &Failure) {
         let subject = || U::subject(self.config.service.clone(), endpoint.server.clone());
-        endpoint.outcomes.failed(subject, failure);
+        let mut failure = failure.clone();
+        if let Some(address) = endpoint.address().filter(|_| self.siblings(endpoint).len() > 1) {
+            failure.message = format!("{} (at {address})", failure.message).into();
+        }
+        endpoint.outcomes.failed(subject, &failure);
     }
 
     fn begin_cooldown(&self, endpoint: &Endpoint<U>, failure: &Failure, has_failed: bool) {

@@ -40,6 +40,7 @@ fn resolve(old: &Endpoints<()>, records: &[(u8, u16, u16)]) -> Endpoints<()> {
         priority,
         weight,
         fallback: None,
+        is_withdrawn: false,
     });
     let resolution =
         Resolution { version: 1, targets: targets.collect(), is_pending: false, error: None };

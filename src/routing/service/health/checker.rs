@@ -131,7 +131,7 @@ impl From<&HealthCheck> for Timing {
 /// The intervals and timeout of a health check, with defaults applied.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
-    interval: Duration,
+    pub(super) interval: Duration,
     unhealthy_interval: Duration,
     pub timeout: Duration,
     rise: u32,

@@ -17,7 +17,7 @@ use crate::timestamp::Timestamp;
 pub use checker::{Checker, Probe, ProbeError, Schedule, Timing};
 pub(crate) use checker::{Probed, Source};
 pub use passive::Passive;
-pub(crate) use passive::{Ejection, UrlHash};
+pub(crate) use passive::Sample;
 pub(crate) use probe::HttpProbe;
 
 /// The health of one endpoint. It is healthy until it is known not to be.
@@ -54,7 +54,7 @@ impl Health {
 
     /// Whether neither check has removed it.
     pub(crate) fn is_up(&self) -> bool {
-        !self.is_down() && self.ejection().is_none()
+        !self.is_down() && !self.is_ejected()
     }
 
     /// Whether probes have removed it.
@@ -71,6 +71,9 @@ impl Health {
     /// Applies the verdict of probes. True if it differs from the last one.
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.contrary.store(0, Relaxed);
+        if up && self.is_down() {
+            self.record_response();
+        }
         if up && (!self.is_up() || self.is_unverified()) {
             self.started.set(Instant::now());
             self.is_unverified.store(false, Relaxed);
@@ -82,6 +85,7 @@ impl Health {
     /// Probes at short intervals, as after a start: what has failed was the path and not the server.
     pub(crate) fn recheck(&self) {
         self.failures.clear();
+        self.record_response();
         self.progress.restart();
     }
 

@@ -1,66 +1,98 @@
 //! `passiveHealthCheck`: ejects an endpoint whose requests fail while those of others do not.
 //!
+//! An ejection only diverts requests without a session. Moving sessions, or telling a parent that the service is down, costs
+//! logins, and so needs a [`Run`] of failures without any success.
+//!
 //! Differs: Traefik judges each server alone, so one broken URL can eject them all.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::Uri;
+use http::header::{AUTHORIZATION, COOKIE};
 use parking_lot::Mutex;
+use pontoon_http::Request;
 use tokio::time::Instant;
 
-use super::Health;
+use super::{Health, Schedule};
 use crate::balancer::{FNV_OFFSET_BASIS, fnv1a};
+use crate::cooldown::BRIEF;
 use crate::options::PassiveHealthCheck;
 
 /// Failing URLs that a service remembers; the oldest is dropped.
 const SUSPECTS_MAX: usize = 32;
-/// Further consecutive failures that it takes to eject more than half of the endpoints.
-const MAJORITY_FAILURES: u32 = 5;
+/// Further consecutive failures that it takes to eject more than half of the endpoints, or for one URL to fail a service.
+const FURTHER_FAILURES: u32 = 5;
 
-/// Identifies the path and query of a request.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct UrlHash(u32);
+/// Hashes of a request's path and query, and of who has sent it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Sample {
+    pub(crate) url: u32,
+    pub(crate) client: u32,
+}
 
-impl UrlHash {
-    pub(crate) fn of(uri: &Uri) -> Self {
-        let text = uri.path_and_query().map_or("", http::uri::PathAndQuery::as_str);
-        Self((fnv1a(FNV_OFFSET_BASIS, text.as_bytes()) & 0xffff_ffff) as u32)
+impl Sample {
+    pub(crate) fn of(request: &Request) -> Self {
+        let short = |hash: u64| (hash & 0xffff_ffff) as u32;
+        let url = request.uri().path_and_query().map_or("", http::uri::PathAndQuery::as_str);
+        let (headers, address) = (request.headers(), &request.exchange().connection.remote_ip);
+        let client =
+            [Some(address), headers.get(COOKIE), headers.get(AUTHORIZATION)].into_iter().flatten();
+        Self {
+            url: short(fnv1a(FNV_OFFSET_BASIS, url.as_bytes())),
+            client: short(client.fold(FNV_OFFSET_BASIS, |hash, part| fnv1a(hash, part.as_bytes()))),
+        }
     }
 }
 
-/// The evidence against an ejected endpoint.
+/// What has failed at an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ejection {
-    /// Only this URL has failed, and may be at fault itself. Sessions stay.
-    OneUrl(UrlHash),
-    /// Several URLs have failed, or one that works elsewhere.
+enum Evidence {
+    /// Only this URL, which may be at fault itself.
+    OneUrl(u32),
+    /// Several URLs, or one that works elsewhere.
     Responses,
     Connections,
 }
 
-/// An endpoint's consecutive failures.
-#[derive(Default)]
-pub(super) struct Failures {
-    /// Whether there is a `streak`, so that ordinary requests take no lock.
-    exist: AtomicBool,
-    streak: Mutex<Option<Streak>>,
+impl Evidence {
+    fn and(self, other: Self) -> Self {
+        if self == other { self } else { Self::Responses }
+    }
 }
 
+#[derive(Default)]
+pub(super) struct Failures {
+    /// Whether there is a streak or a run, so that ordinary requests take no lock.
+    exist: AtomicBool,
+    known: Mutex<(Option<Streak>, Option<Run>)>,
+}
+
+/// The failures that count toward an ejection.
 #[derive(Clone, Copy)]
 struct Streak {
     count: u32,
-    evidence: Ejection,
+    evidence: Evidence,
     is_ejected: bool,
     /// `None`: at the next successful probe.
     expires: Option<Instant>,
 }
 
+/// All failures since the last success.
+#[derive(Clone, Copy)]
+struct Run {
+    count: u32,
+    evidence: Evidence,
+    /// `None` once the requests of several clients have failed.
+    only_client: Option<u32>,
+    first: Instant,
+    last: Instant,
+}
+
 impl Failures {
-    fn update<T>(&self, change: impl FnOnce(&mut Option<Streak>) -> T) -> T {
-        let mut streak = self.streak.lock();
-        let result = change(&mut streak);
-        self.exist.store(streak.is_some(), Relaxed);
+    fn update<T>(&self, change: impl FnOnce(&mut Option<Streak>, &mut Option<Run>) -> T) -> T {
+        let (streak, run) = &mut *self.known.lock();
+        let result = change(streak, run);
+        self.exist.store(streak.is_some() || run.is_some(), Relaxed);
         result
     }
 
@@ -69,26 +101,61 @@ impl Failures {
     }
 
     fn clear_if(&self, matches: impl FnOnce(&mut Streak) -> bool) {
-        if self.exist.load(Relaxed) {
-            self.update(|streak| streak.take_if(matches));
-        }
+        self.update(|streak, _| streak.take_if(matches));
+    }
+
+    #[inline]
+    fn run(&self) -> Option<Run> {
+        self.exist.load(Relaxed).then(|| self.known.lock().1)?
+    }
+
+    fn extend_run(&self, evidence: Evidence, only_client: Option<u32>, now: Instant) {
+        self.update(|_, run| {
+            let run =
+                run.get_or_insert(Run { count: 0, evidence, only_client, first: now, last: now });
+            (run.count, run.evidence, run.last) =
+                (run.count.saturating_add(1), run.evidence.and(evidence), now);
+            run.only_client.take_if(|only| Some(*only) != only_client);
+        });
     }
 }
 
 impl Health {
     #[inline]
-    pub(crate) fn ejection(&self) -> Option<Ejection> {
-        if self.failures.exist.load(Relaxed) { self.ejection_at(Instant::now()) } else { None }
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.failures.exist.load(Relaxed) && self.is_ejected_at(Instant::now())
     }
 
-    fn ejection_at(&self, now: Instant) -> Option<Ejection> {
-        self.failures.update(|streak| {
+    fn is_ejected_at(&self, now: Instant) -> bool {
+        self.failures.update(|streak, _| {
             let expired = streak.take_if(|streak| streak.expires.is_some_and(|at| at <= now));
             if expired.is_some_and(|streak| streak.is_ejected) {
                 self.started.set(now);
             }
-            streak.filter(|streak| streak.is_ejected).map(|streak| streak.evidence)
+            streak.is_some_and(|streak| streak.is_ejected)
         })
+    }
+
+    /// Whether the session of `client` has to leave.
+    pub(crate) fn is_broken_for(&self, client: u32) -> bool {
+        self.is_ejected()
+            && self.has_only_failed(client)
+            && self.failures.run().is_some_and(|run| run.evidence == Evidence::Responses)
+    }
+
+    /// Whether it has failed for some time without a success. What fails for one client alone counts for nobody else.
+    pub(crate) fn has_only_failed(&self, client: u32) -> bool {
+        self.failures.run().is_some_and(|run| {
+            run.last - run.first >= BRIEF && run.only_client.is_none_or(|only| only == client)
+        })
+    }
+
+    /// It has responded without an error. That does not end an ejection: the request may be older.
+    #[inline]
+    pub(crate) fn record_response(&self) {
+        if self.failures.exist.load(Relaxed) {
+            self.failures.update(|streak, run| (streak.take_if(|it| !it.is_ejected), run.take()));
+        }
     }
 }
 
@@ -105,7 +172,7 @@ pub struct Passive {
 
 /// A URL that has failed recently.
 struct Suspect {
-    url: UrlHash,
+    url: u32,
     verdict: Verdict,
     expires: Instant,
 }
@@ -130,14 +197,22 @@ impl Passive {
         }
     }
 
-    pub(crate) fn record_success<'a>(
+    /// The verdict expires, so that a parent sends requests again, which show whether it still holds.
+    pub(crate) fn fails_everything(&self, health: &Health, probes: Option<&Schedule>) -> bool {
+        let Some(run) = health.failures.run() else { return false };
+        let further =
+            if matches!(run.evidence, Evidence::OneUrl(_)) { FURTHER_FAILURES } else { 0 };
+        let lifetime = probes.map_or(self.window, |probes| probes.interval.min(self.window));
+        health.is_ejected()
+            || (run.count >= self.failures_max.saturating_add(further)
+                && run.last.elapsed() < lifetime)
+    }
+
+    pub(crate) fn record_working_url<'a>(
         &self,
-        health: &Health,
-        url: UrlHash,
+        url: u32,
         others: impl Iterator<Item = &'a Health>,
     ) {
-        // A late response does not bring back an endpoint that has been ejected since.
-        health.failures.clear_if(|streak| !streak.is_ejected);
         if !self.has_suspects.load(Relaxed) {
             return;
         }
@@ -149,82 +224,76 @@ impl Passive {
             return;
         }
         for other in others {
-            if let Some(streak) = &mut *other.failures.streak.lock()
-                && streak.evidence == Ejection::OneUrl(url)
+            if let Some(streak) = &mut other.failures.known.lock().0
+                && streak.evidence == Evidence::OneUrl(url)
             {
-                streak.evidence = Ejection::Responses;
+                streak.evidence = Evidence::Responses;
             }
         }
     }
 
-    /// True if this failure ejects the endpoint. `url` is `None` for a failed connection; `others` are the endpoints that
+    /// True if this failure ejects the endpoint. `sample` is `None` for a failed connection; `others` are the endpoints that
     /// could take its requests if they were not ejected.
     pub(crate) fn record_failure(
         &self,
         health: &Health,
-        url: Option<UrlHash>,
+        sample: Option<Sample>,
         others: &[&Health],
         now: Instant,
     ) -> bool {
         let mut suspects = self.suspects.lock();
-        let evidence = match url.map(|url| (url, self.judge(&mut suspects, url, health, now))) {
-            None => Ejection::Connections,
-            Some((_, Verdict::Works)) => Ejection::Responses,
-            Some((url, Verdict::Open(_))) => Ejection::OneUrl(url),
-            Some((url, Verdict::Broken)) => {
-                for other in others {
-                    other.failures.clear_if(|streak| streak.evidence == Ejection::OneUrl(url));
-                }
-                health.progress.expedite();
-                return false;
-            }
+        let judged = sample.map(|it| (it.url, self.judge(&mut suspects, it.url, health, now)));
+        let evidence = match judged {
+            None => Evidence::Connections,
+            Some((_, Verdict::Works)) => Evidence::Responses,
+            Some((url, Verdict::Open(_) | Verdict::Broken)) => Evidence::OneUrl(url),
         };
-        let was_ejected = health.ejection_at(now).is_some();
+        health.failures.extend_run(evidence, sample.map(|it| it.client), now);
+        if matches!(judged, Some((_, Verdict::Broken))) {
+            for other in others {
+                other.failures.clear_if(|streak| streak.evidence == evidence);
+            }
+            health.progress.expedite();
+            return false;
+        }
+        let was_ejected = health.is_ejected_at(now);
         let streak = self.count(health, evidence, now);
         if was_ejected || streak.count < self.failures_max {
             return false;
         }
-        let remaining = others.iter().filter(|other| other.ejection_at(now).is_none()).count();
+        let remaining = others.iter().filter(|other| !other.is_ejected_at(now)).count();
         if remaining == 0 {
-            // All fail alike, so they share the load again. Only a probe can declare the service down.
+            // All fail alike, so they share the load again.
             for other in others {
-                other.failures.clear_if(|streak| streak.evidence != Ejection::Connections);
+                other.failures.clear_if(|streak| streak.evidence != Evidence::Connections);
             }
             health.progress.expedite();
             return false;
         }
         let is_majority = 2 * remaining <= others.len();
-        if is_majority && url.is_some() && streak.count - self.failures_max < MAJORITY_FAILURES {
+        if is_majority && sample.is_some() && streak.count - self.failures_max < FURTHER_FAILURES {
             return false;
         }
         let expires = (!self.is_probed).then(|| now + self.window);
         health
             .failures
-            .update(|known| *known = Some(Streak { is_ejected: true, expires, ..streak }));
+            .update(|known, _| *known = Some(Streak { is_ejected: true, expires, ..streak }));
         true
     }
 
-    fn count(&self, health: &Health, evidence: Ejection, now: Instant) -> Streak {
+    fn count(&self, health: &Health, evidence: Evidence, now: Instant) -> Streak {
         let first =
             Streak { count: 0, evidence, is_ejected: false, expires: Some(now + self.window) };
-        health.failures.update(|streak| {
+        health.failures.update(|streak, _| {
             let streak = streak.get_or_insert(first);
             streak.count = streak.count.saturating_add(1);
-            if streak.evidence != evidence {
-                streak.evidence = Ejection::Responses;
-            }
+            streak.evidence = streak.evidence.and(evidence);
             *streak
         })
     }
 
     /// A URL is broken if it has failed at two endpoints and has not succeeded since the first failure.
-    fn judge(
-        &self,
-        suspects: &mut Vec<Suspect>,
-        url: UrlHash,
-        at: &Health,
-        now: Instant,
-    ) -> Verdict {
+    fn judge(&self, suspects: &mut Vec<Suspect>, url: u32, at: &Health, now: Instant) -> Verdict {
         let open = Verdict::Open(std::ptr::from_ref(at).addr());
         suspects.retain(|suspect| now < suspect.expires);
         if let Some(suspect) = suspects.iter_mut().find(|suspect| suspect.url == url) {
@@ -252,6 +321,7 @@ mod tests {
     struct Farm {
         passive: Passive,
         all: [Health; 4],
+        client: u32,
         now: Instant,
     }
 
@@ -262,6 +332,7 @@ mod tests {
             Self {
                 passive: Passive::new(&options, is_probed),
                 all: Default::default(),
+                client: 1,
                 now: Instant::now(),
             }
         }
@@ -273,23 +344,20 @@ mod tests {
         fn fail(&self, index: usize, url: Option<u32>) -> bool {
             self.passive.record_failure(
                 &self.all[index],
-                url.map(UrlHash),
+                url.map(|url| Sample { url, client: self.client }),
                 &self.others(index),
                 self.now,
             )
         }
 
         fn succeed(&self, index: usize, url: u32) {
-            self.passive.record_success(
-                &self.all[index],
-                UrlHash(url),
-                self.others(index).into_iter(),
-            );
+            self.all[index].record_response();
+            self.passive.record_working_url(url, self.others(index).into_iter());
         }
 
         fn ejected_after(&mut self, seconds: u64) -> usize {
             self.now += Duration::from_secs(seconds);
-            self.all.iter().filter_map(|health| health.ejection_at(self.now)).count()
+            self.all.iter().filter(|health| health.is_ejected_at(self.now)).count()
         }
     }
 
@@ -301,6 +369,22 @@ mod tests {
         assert_eq!(farm.ejected_after(99), 1);
         assert!(!farm.fail(0, Some(1)), "it is ejected already");
         assert_eq!(farm.ejected_after(1), 0);
+    }
+
+    #[test]
+    fn sessions_leave_only_after_lasting_failures_without_a_success() {
+        let mut farm = Farm::new(1, false);
+        let leaving = |farm: &Farm| [1, 2, 3].map(|client| farm.all[0].is_broken_for(client));
+        assert_eq!((0..30).filter(|url| farm.fail(0, Some(*url))).count(), 1);
+        assert_eq!(leaving(&farm), [false; 3], "one page with many broken images");
+        farm.now += BRIEF;
+        farm.fail(0, Some(1));
+        assert_eq!(leaving(&farm), [true, false, false]);
+        farm.client = 2;
+        farm.fail(0, Some(1));
+        assert_eq!(leaving(&farm), [true; 3]);
+        farm.succeed(0, 99);
+        assert_eq!(leaving(&farm), [false; 3]);
     }
 
     #[test]

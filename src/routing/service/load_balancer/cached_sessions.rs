@@ -48,17 +48,21 @@ fn is_sticky_cookie(service: &dyn Service, cookie: &HeaderValue) -> bool {
 /// Runs `serve`, and adds the cookie that the client needs.
 pub(crate) async fn bind<'a>(
     service: &'a dyn Service,
-    request: Request,
+    mut request: Request,
     serve: impl FnOnce(Request) -> ResponseFuture<'a>,
 ) -> Result<Response, ProxyError> {
     let Some(balancer) = balancer(service) else { return serve(request).await };
     let (exchange, endpoints) = (request.exchange().clone(), balancer.endpoints.current());
     let affinity = balancer.affinity(&endpoints, &request, &|_| false);
+    let sticky = balancer.session_table(&endpoints).and_then(super::SessionTable::sticky);
+    if let Some(sticky) = sticky {
+        sticky.declare_to_cache(&mut request);
+    }
     let mut response = serve(request).await?;
     let withheld = exchange.record().notes.remove::<Withheld>();
     let cookie = withheld.map(|withheld| withheld.0).or_else(|| {
         Cached::of(&response).filter(|_| affinity.needs_cookie)?;
-        balancer.session_table(&endpoints)?.sticky()?.cookie(endpoints.assign(affinity)?.index)
+        sticky?.cookie(endpoints.assign(affinity)?.index)
     });
     if let Some(cookie) = cookie {
         response.headers_mut().append(SET_COOKIE, cookie);

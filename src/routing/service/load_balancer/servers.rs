@@ -12,10 +12,12 @@ use pontoon_upstream::descriptors::Account;
 use pontoon_upstream::peer::{Path, Placement};
 use pontoon_upstream::resolver::{Name, Target};
 
-use crate::endpoints::{Server, Upstream};
+use crate::endpoints::{ConnectionTest, Server, Upstream};
 use crate::{BuildError, options};
 
 impl Upstream for upstream::Server {
+    const TEST: Option<ConnectionTest<Self>> = Some(|server| Box::pin(server.test_connection()));
+
     fn name(&self) -> Option<&Name> {
         Self::name(self)
     }

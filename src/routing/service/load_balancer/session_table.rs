@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use pontoon_http::Request;
 use pontoon_replica::sessions::Sessions;
 
-use super::{Endpoint, Endpoints, Ticket, Tried};
+use super::{Endpoint, Endpoints, Keeps, Ticket};
 use crate::BuildError;
 use crate::learned::LearnedSessions;
 use crate::options::ServerSticky;
@@ -68,11 +68,11 @@ impl SessionTable {
         &self,
         endpoints: &'a Endpoints,
         request: &Request,
-        tried: Tried<'_>,
+        keeps_session: Keeps<'_>,
     ) -> Session<'a> {
         let kept = |entry: usize| {
             let endpoint = endpoints.all().get(self.entries.get(entry)?.endpoint)?;
-            endpoint.keeps_session(tried(endpoint)).then_some(endpoint)
+            keeps_session(endpoint).then_some(endpoint)
         };
         let is_ambiguous =
             |entry: usize| self.entries.get(entry).is_some_and(|entry| entry.is_ambiguous);
@@ -96,7 +96,8 @@ impl SessionTable {
                     let keeps = |entry| kept(entry).is_some();
                     let candidate = |entry: usize| endpoints.all().get(entry);
                     let is_preferred = |entry| {
-                        candidate(entry).is_some_and(|one| endpoints.is_hash_target(one, tried))
+                        candidate(entry)
+                            .is_some_and(|one| endpoints.is_hash_target(one, keeps_session))
                     };
                     let is_possible = |entry| {
                         keeps(entry) && candidate(entry).is_some_and(Endpoint::accepts_new_sessions)

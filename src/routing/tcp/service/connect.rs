@@ -10,7 +10,8 @@ use pontoon_http::Failure;
 use pontoon_http::outcomes::Subject;
 use pontoon_service::cooldown::RECONNECT_DELAY;
 use pontoon_service::endpoints::{
-    Affinity, Choice, Endpoint, EndpointSet, Endpoints, Permit, Ticket, Unavailable, Upstream, Wait,
+    Affinity, Choice, ConnectionTest, Endpoint, EndpointSet, Endpoints, Permit, Ticket,
+    Unavailable, Upstream, Wait,
 };
 use pontoon_upstream::hedged_connect::race_with_delay;
 use pontoon_upstream::peer::Path;
@@ -19,6 +20,7 @@ use pontoon_upstream::{Dial, ServerStream, StreamServer, descriptors};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::proxy_protocol::Version;
 use crate::{Error, POSTGRES_ANSWER, POSTGRES_REQUEST};
 
 /// How long a server may take to respond to the request for TLS.
@@ -27,23 +29,40 @@ const STARTTLS_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCAL_ERRORS_MAX: u8 = 2;
 
 #[derive(Clone)]
-pub(super) struct TcpServer(pub(super) StreamServer);
+pub(super) struct TcpServer {
+    pub(super) server: StreamServer,
+    /// The PROXY header that it expects.
+    pub(super) header: Option<Version>,
+}
 
 impl Upstream for TcpServer {
+    const TEST: Option<ConnectionTest<Self>> = Some(|Self { server, header }| {
+        Box::pin(async move {
+            let header = header.map(Version::header_of_our_own).unwrap_or_default();
+            let name =
+                server.socket_address().map_or("the server".into(), |it| it.to_string().into());
+            server
+                .connect(&header)
+                .await
+                .map(drop)
+                .map_err(|error| (&connect_error(&name, error)).into())
+        })
+    });
+
     fn name(&self) -> Option<&Name> {
-        self.0.name()
+        self.server.name()
     }
 
     fn bind(&self, target: &Target) -> Self {
-        Self(self.0.bound_to(target.address))
+        Self { server: self.server.bound_to(target.address), header: self.header }
     }
 
     fn path(&self) -> Option<&Path> {
-        self.0.path()
+        self.server.path()
     }
 
     fn socket_address(&self) -> Option<SocketAddr> {
-        self.0.socket_address()
+        self.server.socket_address()
     }
 
     fn subject(service: Arc<str>, address: Arc<str>) -> Subject {
@@ -144,14 +163,9 @@ fn dial<'a>(
     let Choice { ticket, permit } = choice;
     Box::pin(async move {
         let (server, started) = (ticket.endpoint.id().clone(), Instant::now());
-        let failed = |source: io::Error| {
-            if descriptors::is_local(&source) {
-                return Error::Local(source);
-            }
-            Error::Connect { server: server.clone(), source }
-        };
+        let failed = |source| connect_error(&server, source);
         let mut stream =
-            ticket.endpoint.upstream.0.connect(preamble.proxy_header).await.map_err(failed)?;
+            ticket.endpoint.upstream.server.connect(preamble.proxy_header).await.map_err(failed)?;
         if preamble.starttls {
             let response = timeout(STARTTLS_TIMEOUT, request_tls(&mut stream)).await;
             let response =
@@ -164,6 +178,13 @@ fn dial<'a>(
         endpoints.record_success(ticket);
         Ok(Connected { stream, server, _permit: permit })
     })
+}
+
+fn connect_error(server: &Arc<str>, source: io::Error) -> Error {
+    if descriptors::is_local(&source) {
+        return Error::Local(source);
+    }
+    Error::Connect { server: server.clone(), source }
 }
 
 async fn request_tls(stream: &mut ServerStream) -> io::Result<u8> {

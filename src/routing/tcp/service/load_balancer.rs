@@ -66,11 +66,14 @@ impl LoadBalancer {
             let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let upstream = StreamServer::new(address, None, *tls, transport.stream.clone())
                 .map_err(|error| health::bad_server(address, &error))?;
-            let upstream = TcpServer(upstream.placed(placement).charged_to(account.clone()));
+            let upstream = TcpServer {
+                server: upstream.placed(placement).charged_to(account.clone()),
+                header,
+            };
             let mut server = Server::new(configured.name().into(), upstream);
             if let (Some(check), Some(schedule)) = (check, &schedule) {
                 let probe = TcpProbe::new(check, schedule.timeout, configured, transport, header)?;
-                server.probe = Some(Arc::new(probe.with_path(server.upstream.0.path())));
+                server.probe = Some(Arc::new(probe.with_path(server.upstream.server.path())));
             }
             servers.push(server);
         }

@@ -5,6 +5,7 @@ import socket
 import struct
 import tempfile
 import threading
+import time
 import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -101,6 +102,36 @@ class Health(Balancing):
         main.failing = "/"
         eventually(lambda: self.get().json == backup.server_port)
 
+    def test_a_service_that_fails_its_passive_check_is_down_for_its_parent_unless_all_are(self):
+        children = {"healthCheck": {}, "services": [{"name": "a"}, {"name": "b"}]}
+        checks = {"healthCheck": HOURLY, "passiveHealthCheck": {"failureWindow": "1h"}}
+        for parent in [
+            {"failover": {"service": "a", "fallback": "b"}},
+            {"failover": {"service": "mirrored", "fallback": "b"}},
+            {"weighted": children},
+            {"weighted": {**children, "sticky": {"cookie": {}}}},
+            {"highestRandomWeight": children},
+        ]:
+            mains, backup = [Origin(failing="/page"), Origin(failing="/page")], Origin()
+            services = {"a": self.balancer(*mains, **checks), "b": self.balancer(backup, **checks)}
+            services["mirrored"] = {"mirroring": {"service": "a", "healthCheck": {}}}
+            self.route(service=parent, services=services)
+            users = self.users("app.test", 12)
+            eventually(lambda users=users, port=backup.server_port: {user.visit("/page") for user in users} == {port})
+            backup.failing = "/page"
+            self.assertEqual({self.get("/page").status for _ in range(12)}, {500}, parent)
+            self.assertEqual(self.get().status, 200, parent)
+
+    def test_a_dead_server_is_tested_by_no_visitor_and_used_again_when_it_returns(self):
+        good, dead = Origin(), Origin()
+        dead.drop_packets()
+        self.route(service=self.balancer(good, dead))
+        self.problem(f"{dead.url} of main@file fails", lambda: (time.sleep(0.3), self.get("/visit")))
+        requests = self.api("GET", "requests").json
+        self.assertEqual(sum(dead.host in str(one.get("attempts")) for one in requests), 1, requests)
+        dead.accept_packets()
+        eventually(lambda: self.get().json == dead.server_port)
+
     def test_an_added_server_waits_for_its_first_probe_which_survives_changes(self):
         for strategy in STRATEGIES:
             old, new = Origin(), Origin(held="/health")
@@ -186,9 +217,15 @@ class Sessions(Balancing):
                 user.visit("/broken")
             self.assert_at(self.home, users)
         self.home.failing = "/"
-        for user in users[::2]:
-            user.visit()
-        self.assert_at(self.other, users)
+        eventually(lambda: {user.visit() for user in users} == {self.other.server_port})
+
+    def test_pages_that_fail_for_one_user_move_no_session_while_others_are_served(self):
+        users = self.start_sessions(passiveHealthCheck={"failureWindow": "1h"})
+        self.other.failing, end = (), time.monotonic() + 3
+        while time.monotonic() < end:
+            for user in users[::2]:
+                self.assertEqual({user.visit(f"/broken/{page}") for page in range(4)}, {self.home.server_port})
+            self.assert_at(self.home, users[1::2])
 
 
 class Protection(Balancing):
@@ -250,6 +287,7 @@ class Addresses(Balancing):
     PEERS = 2
     url = "http://_web._tcp.app.test"
     origins = ()
+    edns = "required"
 
     @classmethod
     def setUpClass(cls):
@@ -268,6 +306,13 @@ class Addresses(Balancing):
             question = query[12 : query.index(0, 12) + 5]
             kind = question[-3]
             targets = [struct.pack("!3H", 0, 1, origin.server_port) + b"\4host\4test\0" for origin in cls.origins]
+            has_edns = query[11] == 1
+            if has_edns and cls.edns != "required":
+                if cls.edns == "rejected":
+                    listener.sendto(query[:2] + struct.pack("!5H", 0x8181, 0, 0, 0, 0), client)
+                continue
+            if not has_edns and cls.edns == "required":
+                del targets[1:]  # Consul also shortens its answer without saying so.
             records = {1: [socket.inet_aton("127.0.0.1")], 33: targets}.get(kind, [])
             answers = b"".join(struct.pack("!3HIH", 0xC00C, kind, 1, 1, len(data)) + data for data in records)
             listener.sendto(query[:2] + struct.pack("!5H", 0x8180, 1, len(records), 0, 0) + question + answers, client)
@@ -297,6 +342,21 @@ class Addresses(Balancing):
             self.assertEqual({user.visit(peer=peer) for user in own for peer in [1, 1, 0]}, {origin.server_port})
         self.resolve_to(SESSIONS, low)
         self.assertEqual({user.visit() for own in users.values() for user in own}, {low.server_port})
+
+    def test_all_addresses_are_found_whatever_the_name_server_makes_of_edns(self):
+        self.route(service=self.balancer(self, healthCheck=HOURLY))
+        for Addresses.edns in ["rejected", "dropped", "required"]:
+            self.resolve_to(["main"], Origin(), Origin())
+
+    def test_a_rotating_name_keeps_its_sessions_and_gives_others_its_latest_answer(self):
+        origins = Addresses.origins = [Origin(), Origin()]
+        self.by_host({name: self.balancer(self, **kind) for name, kind in {**SESSIONS, "app.test": {}}.items()})
+        eventually(lambda: len(self.spread(4)) == 2)
+        users = [user for name in SESSIONS for user in self.users_of(name, origins[0], 1)]
+        for origin in origins * 3:
+            Addresses.origins = [origin]
+            eventually(lambda origin=origin: self.spread(4) == {origin.server_port: 4})
+        self.assertEqual({user.visit() for user in users}, {origins[0].server_port})
 
     def test_a_queued_request_uses_an_address_that_is_added_meanwhile(self):
         old, new = Origin(held="/held"), Origin()
