@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use parking_lot::Mutex;
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use super::{Connection, Connector, Error};
+
+/// An error reply replaces only connections of this age, so that a lasting error does not cost a handshake per command.
+const AGE_MIN: Duration = Duration::from_secs(1);
 
 type Connections = Shared<BoxFuture<'static, Result<Arc<[Connection]>, Error>>>;
 
@@ -17,7 +22,8 @@ pub(super) struct Pool {
     pub(super) address: String,
     connector: Connector,
     size: usize,
-    connections: Mutex<Option<Connections>>,
+    /// With the time at which they were opened.
+    connections: Mutex<Option<(Connections, Instant)>>,
     next: AtomicUsize,
 }
 
@@ -27,7 +33,7 @@ impl Pool {
         Self { address, connector, size, connections: Mutex::default(), next: AtomicUsize::new(0) }
     }
 
-    /// Retries once if the connection was already open, because the server may have closed it meanwhile.
+    /// Retries once if the connection was already open, because the server may have closed it or become a replica meanwhile.
     pub(super) async fn send(&self, command: &Cmd, is_asking: bool) -> Result<Value, Error> {
         let mut may_retry = true;
         loop {
@@ -37,10 +43,16 @@ impl Pool {
             let next = self.next.fetch_add(1, Ordering::Relaxed) % open.len();
             let connection = open.get(next).expect("the index is below the length");
             let reply = connection.send(command, is_asking).await;
-            if !reply.as_ref().is_err_and(Error::is_transport) {
+            let Err(error) = &reply else { return reply };
+            if matches!(error.code(), Some("NOSCRIPT" | "MOVED" | "ASK" | "TRYAGAIN")) {
                 return reply;
             }
-            self.connections.lock().take_if(|current| current.ptr_eq(&connections));
+            // Whatever the error, the address may lead to a better server by now, or a new login may help.
+            self.connections.lock().take_if(|(current, opened)| {
+                current.ptr_eq(&connections)
+                    && (error.is_transport() || opened.elapsed() >= AGE_MIN)
+            });
+            may_retry &= error.is_transport() || error.code() == Some("READONLY");
             if !std::mem::take(&mut may_retry) {
                 return reply;
             }
@@ -49,8 +61,8 @@ impl Pool {
 
     fn connections(&self) -> Connections {
         let mut current = self.connections.lock();
-        current.take_if(|connections| matches!(connections.peek(), Some(Err(_))));
-        current.get_or_insert_with(|| self.open()).clone()
+        current.take_if(|(connections, _)| matches!(connections.peek(), Some(Err(_))));
+        current.get_or_insert_with(|| (self.open(), Instant::now())).0.clone()
     }
 
     /// Succeeds if any connection does.
