@@ -21,7 +21,7 @@ use tracing::{error, info};
 
 use crate::damping::{Damper, Observation};
 use crate::ledger::Ledger;
-use crate::message::Message;
+use crate::message::{Event, Message};
 use crate::receiver::{self, Error, Receiver};
 use crate::sender::{ATTEMPTS_PER_TURN, Candidacy, Rivals, Standing};
 use crate::{Peer, digest};
@@ -31,6 +31,8 @@ pub(crate) const EXCHANGE: Topic<Request, Option<Response>> =
     Topic::json("webhooks", Duration::from_secs(5));
 const FAILING: &str = "webhook_failing";
 const EVENTS_MAX: usize = 100;
+/// How long a dropped event is a problem. Later deliveries do not make up for it.
+const DROPPED_TTL: Duration = Duration::from_hours(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -57,7 +59,25 @@ pub(crate) struct Channel {
     ledger: Mutex<Ledger>,
     standing: Mutex<Standing>,
     error: Mutex<Option<Error>>,
+    /// When and why an event was last dropped.
+    dropped: Mutex<Option<(Instant, Error)>>,
     pub(crate) removed: CancellationToken,
+}
+
+/// How much the next message may contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Events(usize),
+    /// One event without its details.
+    Title,
+}
+
+impl Size {
+    const FULL: Self = Self::Events(EVENTS_MAX);
+
+    fn events(self) -> usize {
+        if let Self::Events(count) = self { count } else { 1 }
+    }
 }
 
 /// What only the loop needs.
@@ -70,6 +90,7 @@ struct Worker {
     observed: Instant,
     /// When the pending events are sent.
     due: Option<Instant>,
+    size: Size,
     /// The digest of the ledger on disk.
     saved: String,
 }
@@ -91,6 +112,7 @@ impl Channel {
             ledger,
             standing: Mutex::default(),
             error: Mutex::default(),
+            dropped: Mutex::default(),
             removed: CancellationToken::new(),
         }
     }
@@ -105,6 +127,7 @@ impl Channel {
             candidacy: Candidacy::default(),
             observed: Instant::now(),
             due: None,
+            size: Size::FULL,
             saved,
         };
         self.removed.run_until_cancelled(Box::pin(worker.run())).await;
@@ -120,7 +143,13 @@ impl Channel {
     }
 
     pub(crate) fn problem(&self) -> Option<Diagnostic> {
-        let detail = format!("Notifications are not delivered: {}.", self.error.lock().as_ref()?);
+        let detail = if let Some(error) = &*self.error.lock() {
+            format!("Notifications are not delivered: {error}.")
+        } else {
+            let dropped = self.dropped.lock();
+            let (_, error) = dropped.as_ref().filter(|(at, _)| at.elapsed() < DROPPED_TTL)?;
+            format!("A notification was dropped: {error}.")
+        };
         Some(Diagnostic {
             severity: Severity::Warn,
             kind: FAILING,
@@ -168,7 +197,8 @@ impl Worker {
     async fn validate(&mut self, webhook: &Webhook) {
         let was_invalid = self.channel.error.lock().as_ref().is_some_and(Error::is_in_options);
         if self.webhook.as_ref() != Some(webhook) {
-            (self.webhook, self.due) = (Some(webhook.clone()), None);
+            (self.webhook, self.due, self.size) = (Some(webhook.clone()), None, Size::FULL);
+            *self.channel.dropped.lock() = None;
             self.channel.standing.lock().failures = 0;
         } else if !was_invalid {
             return;
@@ -214,7 +244,7 @@ impl Worker {
 
     /// All is delivered, possibly by another peer. That one stays preferred for one turn.
     fn settle(&mut self) {
-        self.due = None;
+        (self.due, self.size) = (None, Size::FULL);
         self.channel.error.lock().take_if(|error| !error.is_in_options());
         let mut standing = self.channel.standing.lock();
         standing.failures = standing.failures.min(ATTEMPTS_PER_TURN);
@@ -224,27 +254,53 @@ impl Worker {
         let channel = self.channel.clone();
         // A successor must know the events before the receiver does, to repeat them with their ids.
         self.publish().await;
-        let events = channel.ledger.lock().pending(scope, EVENTS_MAX);
+        let mut events = channel.ledger.lock().pending(scope, self.size.events());
         if events.is_empty() {
             return;
         }
-        let message = Message::new(&self.peer.name, events);
-        if let Err(error) = receiver::send(webhook, &message).await {
-            let mut standing = channel.standing.lock();
-            self.due =
-                Some(Instant::now() + BACKOFF.delay(standing.failures).max(error.retry_after()));
-            standing.failures = standing.failures.saturating_add(1);
-            channel.set_error(Some(error));
-            return;
+        if self.size == Size::Title {
+            events.iter_mut().for_each(Event::shorten);
         }
-        channel.ledger.lock().acknowledge(&message.events);
-        channel.standing.lock().failures = 0;
-        channel.set_error(None);
+        let message = Message::new(&self.peer.name, events);
+        match receiver::send(webhook, &message).await {
+            Ok(()) => {
+                self.acknowledge(&message).await;
+                info!(webhook = channel.name, id = message.id, "notification delivered");
+            }
+            Err(error) if !error.is_in_message() => {
+                let mut standing = channel.standing.lock();
+                self.due = Some(
+                    Instant::now() + BACKOFF.delay(standing.failures).max(error.retry_after()),
+                );
+                standing.failures = standing.failures.saturating_add(1);
+                channel.set_error(Some(error));
+            }
+            Err(error) if self.size == Size::Title => {
+                let problem = message.events.first().map(|event| event.problem.title.as_str());
+                error!(webhook = channel.name, problem, %error, "a notification was dropped");
+                *channel.dropped.lock() = Some((Instant::now(), error));
+                self.acknowledge(&message).await;
+            }
+            Err(error) => {
+                let half = message.events.len() / 2;
+                self.size = if half == 0 { Size::Title } else { Size::Events(half) };
+                channel.set_error(Some(error));
+            }
+        }
+    }
+
+    /// No peer sends the events of `message` again.
+    async fn acknowledge(&mut self, message: &Message) {
+        self.channel.ledger.lock().acknowledge(&message.events);
+        self.channel.standing.lock().failures = 0;
+        self.channel.set_error(None);
         // A backlog has waited already.
-        self.due = self.due.filter(|_| message.events.len() == EVENTS_MAX);
+        self.due = self.due.filter(|_| message.events.len() == self.size.events());
+        if self.size == Size::Title {
+            self.size = Size::FULL;
+        }
         self.publish().await;
         self.save().await;
-        info!(webhook = channel.name, id = message.id, "notification delivered");
     }
 
     async fn publish(&self) {

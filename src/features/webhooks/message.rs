@@ -12,6 +12,7 @@ use serde_json::json;
 /// ntfy turns a message above 4,096 bytes into an attachment, and Slack splits one above 4,000 characters.
 const TEXT_BYTES_MAX: usize = 3600;
 const LINE_BYTES_MAX: usize = 500;
+const SHORT_TITLE_BYTES_MAX: usize = 200;
 /// With more events, each has only its title, so that more of them fit.
 const DETAILED_MAX: usize = 5;
 
@@ -116,6 +117,15 @@ impl Message {
 }
 
 impl Event {
+    /// Keeps of the problem's texts only the start of its title.
+    pub(crate) fn shorten(&mut self) {
+        let ReportedProblem { title, detail, hint, sites, .. } = &mut self.problem;
+        title.truncate(title.floor_char_boundary(SHORT_TITLE_BYTES_MAX));
+        detail.clear();
+        "Run `pontoon problems` for the details.".clone_into(hint);
+        sites.clear();
+    }
+
     fn text(&self, is_detailed: bool) -> String {
         let ReportedProblem { severity, title, detail, hint, sites, peers, .. } = &self.problem;
         let label = match (self.transition, severity) {

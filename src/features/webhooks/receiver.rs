@@ -37,6 +37,11 @@ impl Error {
         !matches!(self, Self::Request(_) | Self::Status { .. })
     }
 
+    /// Whether the receiver objects to the message itself, so that repeating it cannot help.
+    pub(crate) fn is_in_message(&self) -> bool {
+        matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+
     pub(crate) fn retry_after(&self) -> Duration {
         if let Self::Status { retry_after, .. } = self { *retry_after } else { Duration::ZERO }
     }

@@ -166,6 +166,31 @@ class Alone(Sites):
         eventually(lambda: "ended" in history("object_error", "late@file"))
         self.assertFalse(any(b"late@file" in call.body for call in messages("/other")))
 
+    def test_a_rejected_message_is_split_shortened_or_dropped(self):
+        statuses, texts = {"slack": 400, "ntfy": 413, "json": 422}, {}
+
+        def choose(call):
+            name, text = call.path[1:], call.body.decode()
+            is_wordy = "wordy@" in text and "for the details" not in text
+            if len(set(re.findall(r"site\d+@", text))) > 3 or is_wordy or "poison@" in text:
+                return statuses[name], b"", []
+            texts[name] = texts.get(name, "") + text
+            return 200, b"", []
+
+        def have_arrived(*names):
+            return all(f"{name}@" in texts.get(it, "") for it in statuses for name in names)
+
+        url, names = Server(choose).url, ["wordy", *(f"site{n}" for n in range(8))]
+        self.configure(
+            **{it: {"url": f"{url}/{it}", "format": it, "ignoreKinds": ["webhook_failing"]} for it in statuses}
+        ).check_returncode()
+        self.publish("poison", *names)
+        eventually(lambda: have_arrived(*names), 60)
+        self.publish("poison", "later", *names)
+        eventually(lambda: have_arrived("later"))
+        eventually(lambda: ["was dropped" in it["detail"] for it in self.problems("webhook_failing")] == [True] * 3)
+        self.assertEqual(len(re.findall("a notification was dropped.*poison@", self.peers[0].log())), 3)
+
     def test_prometheus_names_the_failing_site(self):
         # Without webhooks, only the periodic diagnosis updates the metrics.
         self.configure().check_returncode()
