@@ -119,7 +119,8 @@ async def complete(call: Call) -> None:
     common = {"id": "1", "model": "m", "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}}
     if b'"stream"' in call.body:
         choices = [{"index": 0, "delta": {"content": text}}, {"index": 0, "delta": {}, "finish_reason": "stop"}]
-        await stream(call, [*(json.dumps({**common, "choices": [choice]}) for choice in choices), "[DONE]"])
+        chunks = [[choice] for choice in choices] + ([[]] if b"include_usage" in call.body else [])
+        await stream(call, [*(json.dumps({**common, "choices": chunk}) for chunk in chunks), "[DONE]"])
     else:
         choice = {"index": 0, "message": {"role": "assistant", "content": text}, "finish_reason": "stop"}
         call.respond_json({**common, "choices": [choice]})

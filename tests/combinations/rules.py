@@ -11,7 +11,7 @@ from .origin import SECRET
 from .people import STRANGER, USERS
 from .routes import Place, Route, alone
 from .samples import MAINTENANCE, Sample
-from .script import PREFLIGHT, REPEAT, REPEATED_CALL, SHARED, Step
+from .script import CALL, PREFLIGHT, REPEAT, REPEATED_CALL, REPEATED_STREAM, SHARED, STREAM, Step
 
 Transcripts = dict[Route, dict[Step, Reply]]
 # The cache's own headers, framing, and the mock's counter.
@@ -50,7 +50,13 @@ class Judge:
 
     def violations(self, finding: str) -> list[Violation]:
         """A `finding` of `pontoon check` excuses a route that does not work, but never one that is unsafe."""
-        safety = {"marker": self.markers(), "guard": self.guards(), "cache": self.cache(), "sample": self.sample()}
+        safety = {
+            "marker": self.markers(),
+            "guard": self.guards(),
+            "cache": self.cache(),
+            "shape": self.shapes(),
+            "sample": self.sample(),
+        }
         function = {"ends": self.ends(), "works": self.works(), "effect": self.effects(), "hit": self.hits()}
         unsafe, broken = (
             [Violation(rule, self.route, *found) for rule, all_found in rules.items() for found in all_found]
@@ -102,6 +108,15 @@ class Judge:
                 if names := [name for name in {**cached, **plain} if cached.get(name) != plain.get(name)]:
                     texts = (f"{it}: {cached.get(it)!r:.110} instead of {plain.get(it)!r:.110}" for it in names[:3])
                     yield step.name, "; ".join([*texts, *names[3:]])
+
+    def shapes(self) -> Iterator[tuple[str, str]]:
+        """A hit of the AI cache is what its miss was."""
+        for first, second in (CALL, REPEATED_CALL), (STREAM, REPEATED_STREAM):
+            if second in self.replies and "x-cache-id" in self.replies[second].headers:
+                miss, hit = (comparable(self.replies[step]) for step in (first, second))
+                for name in "status", "content-type", "body":
+                    if hit.get(name) != miss.get(name):
+                        yield second.name, f"the {name} of the hit differs, and ends with {hit.get(name, '')[-150:]!r}"
 
     def ends(self) -> Iterator[tuple[str, str]]:
         """Redirects end, and streams stream: the upstream finishes only after the client has its first event."""

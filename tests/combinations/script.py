@@ -59,7 +59,10 @@ UPGRADE = {
 }
 REPEAT = Step("Ann reads the shared page again", ANN, "shared", "cache")
 SHARED = Step("Ann reads the shared page", ANN, "shared", "cache")
+CALL = chat("Ann calls a model", ANN)
 REPEATED_CALL = chat("Ann repeats her call", ANN)
+STREAM = chat("Ann streams from the model", ANN, stream=True)
+REPEATED_STREAM = chat("Ann repeats her stream", ANN, stream=True)
 PREFLIGHT = Step(
     "a browser sends a preflight",
     ANN,
@@ -102,12 +105,13 @@ BEFORE = [
     Step("Ann reads the tenant's page", ANN, "tenant", "tenant cache"),
     Step("Ann reads from another site", ANN, "shared", "cors", CROSS_SITE),
     PREFLIGHT,
-    chat("Ann calls a model", ANN),
+    CALL,
     REPEATED_CALL,
     *(chat(f"Ann calls the model without {proof}", ANN, lacks=proof) for proof in PROOFS),
     chat("Ann sends the model a secret", ANN, SECRET),
     chat("Ann asks the model for a secret", ANN, "reveal"),
-    chat("Ann streams from the model", ANN, stream=True),
+    STREAM,
+    REPEATED_STREAM,
     tool("Ann calls a tool", ANN, "read"),
     tool("Ann calls a forbidden tool", ANN, "delete"),
 ]

@@ -346,12 +346,22 @@ impl Cashier {
             response = metered(response, &call, Charged { report, tab }).await;
         } else {
             drop(tab);
+            // A cache or a guard has also seen the request for usage that `forward` has added.
+            if is_free && call.lacks_usage && body::is_stream(&response) {
+                response = Box::pin(metered(response, &call, Uncharged)).await;
+            }
         }
         if let Some(account) = account {
             budget::tell(&account, call.format, response.headers_mut());
         }
         Ok(response)
     }
+}
+
+struct Uncharged;
+
+impl Meter for Uncharged {
+    fn finish(self, _: &Progress, _: Option<&[u8]>) {}
 }
 
 /// Follows a response for its quotas, and for its bill if the service makes none.
