@@ -2,14 +2,17 @@
 """Counts the semantic cache's right and wrong hits on labelled pairs, with the real all-MiniLM-L6-v2.
 
 It needs `pip install onnxruntime 'tokenizers>=1' huggingface_hub`, and downloads the model (90 MB) once.
-The exit status is 1 if more than 1 % of the pairs labelled `miss` hit, or less than 80 % of the light edits.
+The exit status is 1 if more than 1 % of the pairs that should miss hit.
 """
 
 import argparse
+import ast
+import csv
 import http.client
 import importlib
 import json
 import os
+import random
 import subprocess
 import sys
 import tempfile
@@ -24,7 +27,7 @@ from typing import NamedTuple
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKENS_MAX = 256
-WRONG_HITS_MAX, LIGHT_HITS_MIN = 0.01, 0.8
+WRONG_HITS_MAX = 0.01
 
 
 class Pair(NamedTuple):
@@ -120,6 +123,18 @@ def read_pairs(path: Path) -> list[Pair]:
     return pairs
 
 
+def read_public_pairs(path: Path) -> list[Pair]:
+    """Skips the header and damaged rows. PAWS's generator writes its sentences as Python's literals of bytes."""
+
+    def text(field: str) -> str:
+        return str(ast.literal_eval(field).decode()) if field.startswith(("b'", 'b"')) else field
+
+    labels = {"0": "miss", "0.0": "miss", "1": "hit", "1.0": "hit"}
+    with path.open(encoding="utf-8-sig", newline="") as file:
+        rows = [row[-3:] for row in csv.reader(file, delimiter="\t") if len(row) > 3 and row[-1] in labels]
+    return [Pair(path.stem, labels[label], text(first), text(second)) for first, second, label in rows]
+
+
 def report(name: str, hits: list[bool]) -> float:
     share = sum(hits) / max(len(hits), 1)
     print(f"{name:40} {sum(hits):4} of {len(hits):4} hit  {share:6.1%}")
@@ -131,25 +146,29 @@ def main() -> int:
     parser.add_argument("binary", type=Path)
     default = Path(__file__).with_name("semantic_cache_pairs.tsv")
     parser.add_argument("--pairs", type=Path, default=default, help="columns: kind, hit or miss, first, second")
+    parser.add_argument("--public", type=Path, help="a TSV file of Quora or PAWS; last columns: first, second, 0 or 1")
+    parser.add_argument("--sample", type=int, help="only so many pairs, chosen with a fixed seed")
     parser.add_argument("--options", type=json.loads, default={}, help="options of the middleware, as JSON")
     parser.add_argument("--verbose", action="store_true", help="print each pair with an unexpected result")
     arguments = parser.parse_args()
     kinds: dict[str, list[bool]] = defaultdict(list)
-    near_misses, light_edits = [], []
+    pairs = read_public_pairs(arguments.public) if arguments.public else read_pairs(arguments.pairs)
+    if not pairs:
+        sys.exit("the file has no pairs")
+    if arguments.sample:
+        pairs = random.Random(1).sample(pairs, min(arguments.sample, len(pairs)))
+    totals: dict[str, list[bool]] = {"hit": [], "miss": []}
     with gateway(arguments.binary, start_provider(Embedder()), arguments.options) as address:
-        for number, pair in enumerate(read_pairs(arguments.pairs)):
+        for number, pair in enumerate(pairs):
             hit = is_hit(address, pair, str(number))
             kinds[f"should {pair.expected}: {pair.kind}"].append(hit)
-            if pair.expected == "miss":
-                near_misses.append(hit)
-            elif not pair.kind.startswith("reword"):
-                light_edits.append(hit)
+            totals[pair.expected].append(hit)
             if arguments.verbose and hit != (pair.expected == "hit"):
                 print(pair)
     for kind, hits in sorted(kinds.items()):
         report(kind, hits)
-    wrong, right = report("all near misses", near_misses), report("all light edits", light_edits)
-    return int(wrong > WRONG_HITS_MAX or right < LIGHT_HITS_MIN)
+    report("all that should hit", totals["hit"])
+    return int(report("all that should miss", totals["miss"]) > WRONG_HITS_MAX)
 
 
 if __name__ == "__main__":

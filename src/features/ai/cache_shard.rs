@@ -1,5 +1,6 @@
 //! The part of the answer cache that one peer holds: in memory, and least recently used first out.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -12,8 +13,10 @@ use crate::cache::shadow;
 
 const BYTES_MAX: usize = 256 << 20;
 /// Each look-up compares with all entries of its scope.
-const SCOPE_ENTRIES_MAX: usize = 512;
+pub(crate) const SCOPE_ENTRIES_MAX: usize = 512;
 const LISTED_MAX: usize = 500;
+/// Bounds a [`Listing`], and with it the text that one request compares.
+const LISTING_BYTES_MAX: usize = 64 << 10;
 
 /// What the API shows of an entry: nothing that was asked or answered.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -34,9 +37,9 @@ pub struct Entry {
     pub about: About,
     /// The hash of the tenant and of all that must be equal: vectors are compared only within it.
     pub(crate) scope: String,
-    /// Empty for an answer to this very request alone.
+    /// Empty until another question has to be compared with it.
     pub(crate) vector: Vec<f32>,
-    /// The text behind `vector`. A peer of 0.2.0 neither sends nor stores it.
+    /// Empty for an answer to this very request alone. A peer of 0.2.0 neither sends nor stores it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) question: String,
     pub(crate) ttl: Option<Duration>,
@@ -68,7 +71,21 @@ impl Filter {
 
 #[derive(Serialize, Deserialize)]
 pub enum Question {
-    Find { scope: String, id: String, vector: Vec<f32>, distance_max: f32 },
+    Find {
+        scope: String,
+        id: String,
+        vector: Vec<f32>,
+        distance_max: f32,
+        /// Without a hit, the reply lists up to so many questions of the scope.
+        #[serde(default)]
+        listed_max: usize,
+    },
+    /// For an entry of a [`Listing`]. After an empty vector, it matches only identical requests.
+    SetVector {
+        scope: String,
+        id: String,
+        vector: Vec<f32>,
+    },
     Put(Box<Entry>),
     List(Filter),
     Drop(Filter),
@@ -91,6 +108,23 @@ pub struct Reply {
     /// The most recently used of those that are counted.
     pub entries: Vec<About>,
     pub count: usize,
+    #[serde(default)]
+    pub(crate) listing: Listing,
+}
+
+/// Questions of one scope, those without a vector first. Peers before 0.4.0 list none.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub(crate) questions: Vec<StoredQuestion>,
+    /// The scope has no others, and there is room for one more.
+    pub(crate) is_complete: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredQuestion {
+    pub(crate) id: String,
+    pub(crate) text: String,
+    pub(crate) has_vector: bool,
 }
 
 struct Stored {
@@ -123,9 +157,13 @@ impl Shard {
     pub fn answer(&mut self, question: Question) -> Reply {
         let (mut reply, now) = (Reply::default(), Instant::now());
         match question {
-            Question::Find { scope, id, vector, distance_max } => {
+            Question::Find { scope, id, vector, distance_max, listed_max } => {
                 reply.hit = self.find(&scope, &id, &vector, distance_max);
+                if reply.hit.is_none() && listed_max > 0 {
+                    reply.listing = self.list(&scope, listed_max, now);
+                }
             }
+            Question::SetVector { scope, id, vector } => self.set_vector(&scope, &id, vector),
             Question::Put(entry) => self.insert(Stored { entry, at: now }),
             Question::List(filter) => {
                 let found = self
@@ -161,6 +199,38 @@ impl Shard {
             .into_iter()
             .flatten()
             .filter_map(|turn| Some((*turn, self.entries.get(turn)?)))
+    }
+
+    fn list(&self, scope: &str, listed_max: usize, now: Instant) -> Listing {
+        let mut all: Vec<_> = self
+            .within(scope)
+            .filter(|(_, stored)| stored.is_fresh(now) && !stored.entry.question.is_empty())
+            .collect();
+        all.sort_by_key(|(turn, stored)| (!stored.entry.vector.is_empty(), Reverse(*turn)));
+        let (mut questions, mut bytes) = (Vec::new(), 0);
+        for (_, Stored { entry, .. }) in all.iter().take(listed_max) {
+            let (id, text) = (entry.about.id.clone(), entry.question.clone());
+            bytes += text.len();
+            questions.push(StoredQuestion { id, text, has_vector: !entry.vector.is_empty() });
+            if bytes >= LISTING_BYTES_MAX {
+                break;
+            }
+        }
+        Listing { questions, is_complete: all.len() <= listed_max && bytes < LISTING_BYTES_MAX }
+    }
+
+    fn set_vector(&mut self, scope: &str, id: &str, vector: Vec<f32>) {
+        let turn = self
+            .within(scope)
+            .find(|(_, stored)| stored.entry.about.id == id && stored.entry.vector.is_empty())
+            .map(|(turn, _)| turn);
+        let Some(mut stored) = turn.and_then(|turn| self.remove(turn)) else { return };
+        if vector.is_empty() {
+            stored.entry.question = String::new();
+        } else if !stored.entry.question.is_empty() {
+            stored.entry.vector = vector;
+        }
+        self.insert(stored);
     }
 
     fn find(&mut self, scope: &str, id: &str, vector: &[f32], distance_max: f32) -> Option<Hit> {

@@ -29,6 +29,7 @@ const RETENTION: Duration = Duration::from_hours(24);
 pub(crate) enum ConfirmedBy {
     Wording,
     Verifier,
+    Distance,
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]

@@ -1,5 +1,6 @@
 //! `semantic-cache`: answers a request that was made before, and with a `vectorizer` also one that means the same.
 
+mod search;
 mod tenant;
 
 use std::collections::BTreeMap;
@@ -28,8 +29,7 @@ use super::deny::ClientFormat;
 use super::step::{Context, Halt, Place, Step};
 use crate::body;
 use crate::budget::Ceiling;
-use crate::cache::remote_model::{self, RemoteModel, Role};
-use crate::cache::shadow::{ConfirmedBy, ShadowPair};
+use crate::cache::remote_model::{self, EMBEDDED_BYTES_MAX, RemoteModel, Role};
 use crate::cache_shard::{About, Entry, Hit, Question};
 use crate::meter::Served;
 use crate::statistics::Kind;
@@ -39,6 +39,7 @@ const ANSWER_BYTES_MAX: usize = 512 << 10;
 /// A longer question matches only an identical request.
 const QUESTION_BYTES_MAX: usize = 16 << 10;
 const DISTANCE_MAX: f32 = 0.35;
+const UNCONFIRMED_DISTANCE_MAX: f32 = 0.05;
 
 /// Serves repeated or similar model requests from a cache.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -51,7 +52,10 @@ pub(super) struct Options {
     /// Chat model that decides on proposed entries with other differences, under the name of a provider. It
     /// receives both messages. Default: none, they are misses. Pontoon extension.
     verifier: BTreeMap<String, remote_model::Options>,
-    /// Maximum cosine distance of a proposed entry. Default: 0.35.
+    /// Serves the proposed entry without comparing the words, as Traefik Hub does. More rewordings hit, but so
+    /// do questions with swapped words or another number. Default: false. Pontoon extension.
+    distance_only: bool,
+    /// Maximum cosine distance of a proposed entry. Default: 0.35, or 0.05 with `distanceOnly`.
     max_distance: Option<f32>,
     /// Lifetime of an entry; 0 never expires. Default: 1h.
     ttl: Option<value::Duration>,
@@ -100,7 +104,7 @@ pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Share
     let distance_max = options
         .max_distance
         .or_else(|| of_store("maxDistance").map(|text| text.parse().unwrap_or(f32::NAN)))
-        .unwrap_or(DISTANCE_MAX);
+        .unwrap_or(if options.distance_only { UNCONFIRMED_DISTANCE_MAX } else { DISTANCE_MAX });
     if !(0.0..=2.0).contains(&distance_max) {
         return Err("`maxDistance` is a cosine distance, from 0 to 2".to_owned());
     }
@@ -112,6 +116,9 @@ pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Share
     let model = |role, named| RemoteModel::new(role, named, context.core.name, context.gateway);
     let vectorizer = model(Role::Vectorizer, std::mem::take(&mut options.vectorizer))?;
     let verifier = model(Role::Verifier, std::mem::take(&mut options.verifier))?;
+    if options.distance_only && (vectorizer.is_none() || verifier.is_some()) {
+        return Err("`distanceOnly` needs a `vectorizer`, and excludes a `verifier`".to_owned());
+    }
     if verifier.is_some() && vectorizer.is_none() {
         context.core.warn(
             "`verifier` has no effect: add a `vectorizer`, which proposes the entries to verify",
@@ -167,7 +174,10 @@ impl Cache {
     /// What all questions that could be confirmed for this one have in common. As part of the scope, it keeps a
     /// nearer but wrong entry from hiding the right one.
     fn invariant(&self, question: &str) -> String {
-        if self.verifier.is_some() {
+        if self.options.distance_only {
+            // The vector of a long question says nothing about its middle.
+            if question.len() > EMBEDDED_BYTES_MAX { question.to_owned() } else { String::new() }
+        } else if self.verifier.is_some() {
             question.chars().filter(|c| c.is_numeric()).collect()
         } else {
             Wording::of(question).outline()
@@ -201,54 +211,6 @@ impl Cache {
             ..About::default()
         };
         Some(Entry { about, scope, question, ttl: self.ttl, ..Entry::default() })
-    }
-
-    async fn look_up(&self, scope: &str, id: &str, vector: &[f32]) -> Option<Hit> {
-        let find = Question::Find {
-            scope: scope.to_owned(),
-            id: id.to_owned(),
-            vector: vector.to_vec(),
-            distance_max: self.distance_max,
-        };
-        self.place.gateway.cache.ask(scope, find).await.hit
-    }
-
-    /// Looks for an identical request first, which needs no vector.
-    async fn find(&self, entry: &mut Entry, exchange: &Arc<Exchange>) -> Option<Hit> {
-        let Entry { scope, about, question, vector, .. } = entry;
-        let identical = self.look_up(scope, &about.id, &[]).await;
-        if identical.is_some() || question.is_empty() {
-            return identical;
-        }
-        *vector = self.vectorizer.as_ref()?.embed(question, exchange).await?;
-        let candidate = self.look_up(scope, &about.id, vector).await?;
-        if candidate.id == about.id {
-            return Some(candidate);
-        }
-        let confirmed_by = self.confirm(&candidate.question, question, exchange).await?;
-        let hit = self.look_up(scope, &candidate.id, &[]).await?;
-        if self.options.shadow {
-            let pair = ShadowPair::new(about, question, &candidate, confirmed_by);
-            self.place.gateway.cache.shard.lock().shadow.record(pair);
-        }
-        Some(Hit { distance: candidate.distance, ..hit })
-    }
-
-    async fn confirm(
-        &self,
-        cached: &str,
-        asked: &str,
-        exchange: &Arc<Exchange>,
-    ) -> Option<ConfirmedBy> {
-        // A peer of 0.2.0 holds the entry.
-        if cached.is_empty() {
-            return None;
-        }
-        if Wording::of(cached).matches(&Wording::of(asked)) {
-            return Some(ConfirmedBy::Wording);
-        }
-        let is_confirmed = self.verifier.as_ref()?.confirms(cached, asked, exchange).await;
-        is_confirmed.then_some(ConfirmedBy::Verifier)
     }
 
     fn serve(&self, hit: &mut Hit) -> Response {
@@ -334,11 +296,8 @@ fn completed(mut entry: Entry, stop: Stop, response: &[u8]) -> Option<Entry> {
     match stop {
         Stop::End => {}
         // Its arguments come from the exact words of the question.
-        Stop::ToolUse => entry.vector.clear(),
+        Stop::ToolUse => (entry.vector, entry.question) = (Vec::new(), String::new()),
         Stop::Length | Stop::Refusal | Stop::Other => return None,
-    }
-    if entry.vector.is_empty() {
-        entry.question = String::new();
     }
     str::from_utf8(response).ok()?.clone_into(&mut entry.body);
     Some(entry)

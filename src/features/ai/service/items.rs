@@ -129,6 +129,7 @@ async fn find(gateway: &Gateway, scope: String) -> Vec<Value> {
             id: scope.clone(),
             vector: Vec::new(),
             distance_max: 0.0,
+            listed_max: 0,
         };
         gateway.cache.ask(&scope, question)
     };

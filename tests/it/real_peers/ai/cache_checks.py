@@ -67,6 +67,35 @@ class Alone(CacheCase):
             self.assertEqual(self.statuses(QUESTION, EDITED, REWORDED, user=str(plan)), ["Miss", "Hit", "Miss"], plan)
         self.assertEqual([one["role"] for one in self.failures(name)], ["verifier"])
 
+    def test_distance_alone_serves_whatever_is_near(self):
+        vectors = {REWORDED: [1, 0.3], EDITED: [1, -0.4]}  # at 0.042 and 0.072 from all others
+        self.vectors.does(reply=lambda it: ({}, {"data": [{"embedding": vectors.get(it.body["input"], [1, 0])}]}))
+        self.serve_cache(distanceOnly=True)
+        self.assertEqual(self.statuses(QUESTION, REVERSED, REWORDED, EDITED), ["Miss", "Hit", "Hit", "Miss"])
+        self.assertEqual(self.statuses(*(it.center(2000, ".") for it in ("up", "no"))), ["Miss"] * 2)
+        self.serve_cache(maxDistance=0.05)
+        self.assertEqual(self.statuses("Hello", QUESTION, EDITED), ["Miss"] * 3)
+        name = self.serve_cache(distanceOnly=True, maxDistance=0.1, shadow=True)
+        self.assertEqual(self.statuses(QUESTION, EDITED), ["Miss", "Shadow"])
+        self.assertIn("confirmed by distance", self.command("ai", "shadow"))
+        self.api("DELETE", f"ai/cache?middleware={name}")
+        self.refused("needs a `vectorizer`", plain(self.provider), {"semantic-cache": {"distanceOnly": True}})
+
+    def test_questions_beyond_what_one_request_compares_still_hit(self):
+        self.vectors.does(
+            reply=lambda it: ({}, {"data": [{"embedding": [float(name in it.body["input"]) for name in names]}]})
+        )
+        names = ["Paris", "London", "Berlin", "Madrid", "Vienna", "Lisbon", "Dublin"]
+        texts = [f"Describe {name} {'x' * 15_000} briefly" for name in names]
+        self.serve_cache()
+        self.assertEqual(self.statuses(*texts, *(it + "." for it in texts)), ["Miss"] * 7 + ["Hit"] * 7)
+
+    def test_a_stored_question_that_cannot_be_embedded_is_tried_once(self):
+        self.vectors.does(reply=lambda it: ({}, {}) if it.body["input"] == QUESTION else same_vector(it))
+        self.serve_cache()
+        self.assertEqual(self.statuses("Hello", QUESTION, EDITED, QUESTION + ".", QUESTION), ["Miss"] * 3 + ["Hit"] * 2)
+        self.assertEqual([it.body["input"] for it in self.vectors.requests].count(QUESTION), 1)
+
     def test_a_hanging_vectorizer_delays_only_the_first_request(self):
         released = threading.Event()
         self.vectors.does(reply=lambda request: released.wait() and same_vector(request))
@@ -83,7 +112,7 @@ class Alone(CacheCase):
         self.vectors.does(status=400, times=1, reply=same_vector)
         self.assertEqual(self.statuses(REVERSED, QUESTION, EDITED), ["Miss", "Miss", "Hit"])
         self.vectors.does(status=400)
-        eventually(lambda: self.statuses(os.urandom(4).hex()) and self.failures(name))
+        eventually(lambda: self.statuses(QUESTION, EDITED, user=os.urandom(4).hex()) and self.failures(name))
         self.serve_cache()
         eventually(lambda: not self.failures(name))
 
@@ -124,6 +153,23 @@ class Cluster(CacheCase):
         self.assertNotIn(QUESTION.encode(), self.api("GET", "ai/cache").raw)
         self.api("DELETE", f"ai/cache?middleware={name}")
         self.assertEqual(self.api("GET", "ai/cache/shadow").json["pairs"], [])
+
+    def test_the_embedder_is_called_only_if_an_entry_could_match(self):
+        verifier = {"verifier": {"openai": {"baseUrl": Provider(text="No").url, "model": "v"}}}
+        for options, others in [
+            ({}, ["Send 100 USD to EUR", REVERSED]),
+            (verifier, ["And 200?"]),
+            ({"distanceOnly": True}, []),
+        ]:
+            self.serve_cache(**options)
+            self.statuses("The first question checks the model.")
+            for user in map(str, range(8)):
+                self.vectors.does(reply=same_vector)
+                self.assertEqual(
+                    (set(self.statuses(QUESTION, *others, user=user)), self.vectors.requests), ({"Miss"}, [])
+                )
+                self.assertEqual(self.statuses(EDITED, EDITED, user=user), ["Hit"] * 2)
+                self.assertEqual([it.body["input"] for it in self.vectors.requests], [EDITED, QUESTION, EDITED])
 
     def test_a_missing_model_shows_where_operators_look(self):
         self.vectors.does(status=404)
