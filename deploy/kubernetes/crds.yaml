@@ -1489,13 +1489,13 @@ spec:
                       project: {type: string}
                       baseUrl: {type: string}
                       token: {type: string}
+                      egressProxy: {type: boolean}
                       parameters:
                         type: object
                         properties:
                           drop: {type: array, items: {type: string}}
                           set: {type: object, x-kubernetes-preserve-unknown-fields: true}
                           max: {type: object, additionalProperties: {type: number}}
-                      streamUsage: {type: boolean}
                       headers: {type: object, additionalProperties: {type: string}}
                       weight: {type: integer}
                       price:
@@ -1511,6 +1511,7 @@ spec:
                           tiers: {type: object, additionalProperties: {type: number}}
                           longPrompt: {type: object, properties: {above: {type: integer}, inputFactor: {type: number}, outputFactor: {type: number}}}
                       nativeFormats: {type: array, items: {type: string}}
+                      streamUsage: {type: boolean}
                 retries: {type: integer}
                 fallbackOn: {type: array, items: {type: string}}
                 cooldown: {x-kubernetes-int-or-string: true}

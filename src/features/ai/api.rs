@@ -117,7 +117,7 @@ pub(crate) fn routes(gateway: &Arc<Gateway>) -> Vec<Route> {
 async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
     let (Gathered { value: usage, missing }, cache_failures) =
         tokio::join!(summary(&gateway, call.replica()), gateway.cache.failures(&call.context.name));
-    let resting = gateway.targets.resting();
+    let resting = gateway.targets.cooldowns();
     let targets = gateway.targets.all().into_iter().map(|target| {
         let all = resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1));
         let own = all.filter(|((id, _), _)| **id == *target.id);

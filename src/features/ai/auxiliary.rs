@@ -36,6 +36,7 @@ impl Auxiliary {
             provider: provider::conventional_name(target.provider),
             url: target.base_url.as_str().into(),
             catalog: Arc::new(Catalog::new(middleware, target, &BTreeMap::new())),
+            ..Profile::default()
         };
         Self { gateway, profile }
     }

@@ -37,7 +37,10 @@ impl Feature for Gateway {
     }
 
     fn problems(&self) -> Vec<Diagnostic> {
-        self.unpriced.problems().into_iter().chain(self.cache.problems()).collect()
+        [self.targets.problems(), self.unpriced.problems(), self.cache.problems()]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn metrics(&self) -> Vec<Family> {

@@ -14,6 +14,7 @@ mod feature;
 pub(crate) mod form;
 pub mod fuzzing;
 pub mod gateway;
+mod health;
 pub mod keys;
 pub(crate) mod meter;
 pub mod middleware;

@@ -52,6 +52,9 @@ pub(crate) trait Meter: Send + Unpin + 'static {
         events
     }
 
+    /// A stream has begun or ceased to wait for the provider.
+    fn set_waiting(&mut self, _is_waiting: bool) {}
+
     /// A stream has brought its first output.
     fn begin(&mut self) {}
 
@@ -204,6 +207,9 @@ impl<M: Meter> Relayed<M> {
             let Poll::Ready(frame) = source.poll_piece(cx) else {
                 if !std::mem::replace(&mut self.is_waiting, true) {
                     self.timer.set_after(self.idle);
+                    if let Some(meter) = &mut self.meter {
+                        meter.set_waiting(true);
+                    }
                 }
                 ready!(self.timer.poll(cx));
                 break self.relay.end(Some(Failure::new(
@@ -213,6 +219,9 @@ impl<M: Meter> Relayed<M> {
                 )));
             };
             self.is_waiting = false;
+            if let Some(meter) = &mut self.meter {
+                meter.set_waiting(false);
+            }
             let fed = match frame {
                 // Behind a failure a provider might go on for ever.
                 Some(Ok(_)) if self.relay.is_given_up() => break Bytes::new(),

@@ -123,8 +123,7 @@ async fn sweep(gateway: Arc<Gateway>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         gateway.budgets.sweep();
-        // Drops cooldowns that have ended.
-        gateway.targets.resting();
+        gateway.targets.expire();
         gateway.cache.shard.lock().expire();
     }
 }

@@ -9,12 +9,14 @@ mod items;
 mod keep_alive;
 mod listing;
 mod objects;
+mod offered;
 mod outgoing;
 mod parameters;
 mod pass_through;
 mod references;
 mod target;
 mod vertex;
+mod watch;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -27,11 +29,12 @@ use pontoon_base::backoff::Backoff;
 use pontoon_base::wildcard;
 use pontoon_http::{Handler, Request, Response, ResponseFuture, pinned};
 use pontoon_service::ai;
-use pontoon_service::ai::Fallback;
 use pontoon_service::{BuildError, HealthCheckDisabled, Lookup, Service};
 use serde_json::json;
+use tokio::time::Instant;
 
-use self::target::{Setback, Target};
+use self::target::{Setback, Target, Turn};
+use crate::caller::Caller;
 use crate::gateway::Gateway;
 use crate::objects::Policy;
 use crate::telemetry::Origin;
@@ -67,7 +70,6 @@ struct Ai {
     allows_listing: bool,
     objects: Arc<Policy>,
     keep_alive: Option<Duration>,
-    fallback_on: Vec<Fallback>,
     gateway: Arc<Gateway>,
     warnings: Vec<String>,
 }
@@ -134,18 +136,21 @@ impl Ai {
             allows_listing: options.allow_listing,
             objects: Arc::new(objects),
             keep_alive: options.keep_alive.positive(),
-            fallback_on: options.fallback_on.clone(),
             gateway,
             warnings,
         })
     }
 
-    /// The targets of a model in the order in which they are asked. Those that rest come last: they are better than none.
-    fn order(&self, model: &str) -> Vec<&Arc<Target>> {
-        let serves = |target: &&Arc<Target>| {
+    /// The targets of a model, as configured.
+    fn serving(&self, model: &str) -> impl Iterator<Item = &Arc<Target>> {
+        self.targets.iter().filter(move |target| {
             target.options.weight != Some(0) && wildcard::matches(&target.profile.model, model)
-        };
-        let mut targets: Vec<_> = self.targets.iter().filter(serves).collect();
+        })
+    }
+
+    /// The targets of a model in the order in which they are asked. Those that rest come last: they are better than none.
+    fn order(&self, model: &str, key: Option<&Arc<str>>) -> Vec<&Arc<Target>> {
+        let mut targets: Vec<_> = self.serving(model).collect();
         for equals in targets
             .chunk_by_mut(|one, next| one.options.weight.is_some() && next.options.weight.is_some())
         {
@@ -157,15 +162,14 @@ impl Ai {
         }
         targets.sort_by_cached_key(|target| {
             self.gateway.targets.is_resting(&target.profile.id, Some(model))
+                || target.profile.health.is_skipped(&target.client(model, key), Instant::now())
         });
         targets
     }
 
     /// Whether `target` serves `model` while nothing fails: it is the first, or shares the load with it by weight.
     fn is_first_choice(&self, target: &Arc<Target>, model: &str) -> bool {
-        let mut serving = self.targets.iter().filter(|it| {
-            it.options.weight != Some(0) && wildcard::matches(&it.profile.model, model)
-        });
+        let mut serving = self.serving(model);
         let Some(first) = serving.next() else { return false };
         Arc::ptr_eq(first, target)
             || serving
@@ -173,21 +177,19 @@ impl Ai {
                 .any(|it| Arc::ptr_eq(it, target))
     }
 
-    fn falls_back(&self, cause: Option<Cause>) -> bool {
-        self.fallback_on.contains(&match cause {
-            None => return true,
-            Some(Cause::Request) => return false,
-            Some(Cause::NotFound | Cause::Credentials | Cause::Unavailable | Cause::Output) => {
-                Fallback::Status
-            }
-            Some(Cause::Timeout) => Fallback::Timeout,
-            Some(Cause::ContextLength) => Fallback::ContextLength,
-            Some(Cause::ContentFilter) => Fallback::ContentFilter,
-        })
+    /// The success of `served` hides the failures of the targets before it, and of those that share its load.
+    fn record_fallback(&self, served: &Arc<Target>, model: &str, key: Option<&Arc<str>>) {
+        let is_other = |it: &&Arc<Target>| !Arc::ptr_eq(it, served);
+        let equals =
+            self.serving(model).skip_while(is_other).take_while(|it| it.options.weight.is_some());
+        for target in self.serving(model).take_while(is_other).chain(equals.skip(1)) {
+            target.profile.health.record_fallback(&target.client(model, key), Instant::now());
+        }
     }
 
     async fn ask(&self, request: &Origin<'_>, call: &Call) -> Result<Response, Failure> {
-        let (mut targets, mut last) = (self.order(&call.model), None::<Box<Setback>>);
+        let key = Caller::of(request.exchange).name();
+        let (mut targets, mut last) = (self.order(&call.model, key.as_ref()), None::<Box<Setback>>);
         // Ids need a mark only where a later request could go to another account.
         let has_ids = call.format == Format::Responses || request.path.ends_with(passed::COMPACT);
         let marks = has_ids && targets.iter().filter(|it| it.stores_responses()).count() > 1;
@@ -198,19 +200,23 @@ impl Ai {
         for round in 0..=self.retries {
             let (mut again, mut pause) =
                 (Vec::new(), Backoff::new(BACKOFF, WAIT_MAX).base_delay(round.into()));
+            let turn = Turn { key: key.as_ref(), marks, is_retry: round > 0 };
             for target in targets {
                 if last.is_some() {
                     request.exchange.record().retry_attempts += 1;
                 }
                 let outcome = match &access {
                     Some(access) => {
-                        Box::pin(target.ask_with_objects(request, call, marks, access)).await?
+                        Box::pin(target.ask_with_objects(request, call, turn, access)).await?
                     }
-                    None => target.ask(request, call, marks).await,
+                    None => target.ask(request, call, turn).await,
                 };
                 let setback = match outcome {
-                    Err(setback) if self.falls_back(setback.cause) => setback,
+                    Err(setback) if setback.falls_back(target) => setback,
                     outcome => {
+                        if outcome.is_ok() {
+                            self.record_fallback(target, &call.model, turn.key);
+                        }
                         if !self.is_first_choice(target, &call.model) {
                             ai::FallbackUse::note(request.exchange);
                         }
@@ -324,10 +330,11 @@ impl Service for Shared {
     }
 
     fn up(&self) -> bool {
-        self.0
-            .targets
-            .iter()
-            .any(|target| !self.0.gateway.targets.is_resting(&target.profile.id, None))
+        self.0.targets.iter().any(|target| {
+            let keyless = target.profile.health.keyless_cooldowns(Instant::now());
+            !self.0.gateway.targets.is_resting(&target.profile.id, None)
+                && keyless.iter().all(|(model, _)| model.is_some())
+        })
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

@@ -1,4 +1,4 @@
-//! The targets of all services: what they cost, and which of them rest after a failure.
+//! The targets of all services: what they cost, and which of them are in cooldown for everybody.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -9,16 +9,20 @@ use parking_lot::Mutex;
 use pontoon_ai_formats::{Call, Failure, Usage};
 use pontoon_base::cores::is_sweep_due;
 use pontoon_base::wildcard;
+use pontoon_feature::{Diagnostic, Severity, Subject};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::health::Health;
 use super::models::Catalog;
 use super::price::{Quote, Tariff, UNPRICED_CHOICE};
 
 /// However long a provider asks to be left alone.
-const REST_MAX: Duration = Duration::from_mins(10);
+pub(crate) const REST_MAX: Duration = Duration::from_mins(10);
 /// Cooldowns of single models at one time. Clients choose the names.
 const MODEL_RESTS_MAX: usize = 1024;
+/// Targets in the text of one problem.
+const LISTED_MAX: usize = 10;
 
 /// The key of one model's cooldown at a target. The id of a target has no line break.
 pub(crate) fn model_key(target: &str, model: &str) -> Arc<str> {
@@ -41,6 +45,9 @@ pub struct Profile {
     pub provider: &'static str,
     pub url: Arc<str>,
     pub(crate) catalog: Arc<Catalog>,
+    /// Empty for the profile of a middleware.
+    pub(crate) service: String,
+    pub(crate) health: Health,
 }
 
 #[derive(Default)]
@@ -114,6 +121,50 @@ impl Targets {
         let (rests, now) = (self.rests.lock(), Instant::now());
         let rests = |key: &str| rests.get(key).is_some_and(|until| *until > now);
         rests(target) || model.is_some_and(|model| rests(&model_key(target, model)))
+    }
+
+    pub(crate) fn expire(&self) {
+        self.resting();
+        for target in self.all() {
+            target.health.expire(Instant::now());
+        }
+    }
+
+    /// One for each service in which a fallback hides failures.
+    pub(crate) fn problems(&self) -> Vec<Diagnostic> {
+        // Open connections keep replaced targets alive, so only the newest of each id counts.
+        let current: BTreeMap<_, _> =
+            self.all().into_iter().map(|it| (it.id.clone(), it)).collect();
+        let mut services = BTreeMap::<String, Vec<String>>::new();
+        for (id, target) in current {
+            let Some(failure) = target.health.hidden_failure(Instant::now()) else { continue };
+            let listed = services.entry(target.service.clone()).or_default();
+            if listed.len() < LISTED_MAX {
+                listed.push(format!("{id} ({}) {failure}.", target.url));
+            }
+        }
+        let problem = |(service, listed): (String, Vec<String>)| Diagnostic {
+            severity: Severity::Warn,
+            kind: "ai_target_failing",
+            title: format!("A target of {service} fails, and another serves its requests"),
+            subject: Subject::Service(service),
+            detail: listed.join(" "),
+            hint: "Check the target's server, `baseUrl`, `providerModel`, token and account. If only one key is affected, check its requests.",
+            grace: Duration::ZERO,
+        };
+        services.into_iter().map(problem).collect()
+    }
+
+    /// The cooldowns that apply to all callers of this peer.
+    pub(crate) fn cooldowns(&self) -> BTreeMap<Arc<str>, Duration> {
+        let mut all = self.resting();
+        for target in self.all() {
+            for (model, time) in target.health.keyless_cooldowns(Instant::now()) {
+                let key = model.map_or_else(|| target.id.clone(), |it| model_key(&target.id, &it));
+                all.entry(key).or_insert(time);
+            }
+        }
+        all
     }
 
     /// Those that rest, and for how much longer.

@@ -18,10 +18,10 @@ pub const FAILURES_MIN: u32 = 3;
 /// After so many successes in a row, it works again.
 const RECOVERED_AFTER: u32 = 5;
 /// Recorded failures expire after this long without another.
-const FAILURE_TTL: Duration = Duration::from_mins(5);
+pub const FAILURE_TTL: Duration = Duration::from_mins(5);
 
 /// As [`FAILURE_TTL`], for failures without a success between them: a rarely visited site has no other evidence.
-const STREAK_TTL: Duration = Duration::from_hours(6);
+pub const STREAK_TTL: Duration = Duration::from_hours(6);
 
 /// All that have failed at least once.
 static TRACKED: Mutex<Vec<Weak<Tracked>>> = Mutex::new(Vec::new());
@@ -93,17 +93,23 @@ impl Tracked {
 
 /// Up to 32 outcomes, the newest in the lowest bit, below a marker bit. 0 while none of them is a failure.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Window(u64);
+pub struct Window(u64);
 
 impl Window {
-    fn with(self, has_failed: bool) -> Self {
+    #[must_use]
+    pub fn with(self, has_failed: bool) -> Self {
         let shifted = self.0.max(1) << 1 | u64::from(has_failed);
         let bits = if shifted >> 33 == 0 { shifted } else { shifted & 0xffff_ffff | 1 << 32 };
         Self(if bits.is_power_of_two() { 0 } else { bits })
     }
 
+    /// Failures since the last success.
+    pub fn streak(self) -> u32 {
+        self.0.trailing_ones().min(self.0.checked_ilog2().unwrap_or(0))
+    }
+
     /// Failures and requests, if most have failed.
-    fn failing(self) -> Option<(u32, u32)> {
+    pub fn failing(self) -> Option<(u32, u32)> {
         let (requests, failures) = (self.0.checked_ilog2()?, self.0.count_ones() - 1);
         let has_recovered = self.0.trailing_zeros() >= RECOVERED_AFTER;
         (failures >= FAILURES_MIN && 2 * failures > requests && !has_recovered)

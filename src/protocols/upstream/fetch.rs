@@ -19,6 +19,7 @@ use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyErr
 
 use super::connector::{Scheme, Target};
 use super::exchange::{RawResponse, SendOptions};
+use super::outbound::Route;
 use super::{Server, gzip, headers};
 
 /// As many as Go's client follows.
@@ -118,6 +119,12 @@ impl Server {
             .as_u16();
         record.origin_duration = way.started.elapsed();
         Ok(gzip::decompressed(answer?.response))
+    }
+
+    /// Whether it is reached directly, although the environment names an egress proxy for it.
+    pub fn bypasses_proxy(&self) -> bool {
+        let Target { proxy, scheme, host, port, .. } = self.target();
+        proxy.is_none() && Route::Environment.proxy(*scheme, host, *port).is_some()
     }
 
     /// Boxed, because each crate that awaits an `async fn` compiles it again, here with the whole HTTP client.

@@ -174,6 +174,17 @@ impl Transport {
         Ok(options)
     }
 
+    /// A transport with these settings and its own pools, whose connections take `route`.
+    pub fn with_route(&self, route: Route) -> Arc<Self> {
+        Arc::new(Self {
+            settings: self.settings.clone(),
+            route,
+            server_name: self.server_name.clone(),
+            response_header_timeout: self.response_header_timeout,
+            pools: Mutex::default(),
+        })
+    }
+
     /// From the end of a request until the head of its response.
     pub(super) fn response_header_timeout(&self) -> Option<Duration> {
         self.response_header_timeout

@@ -57,11 +57,12 @@ pub struct Ai {
     /// client. Default: 1.
     #[default(1)]
     pub retries: u8,
-    /// Pontoon extension. Failures that cause a fallback to the next target. `status` means no connection, 401 to 404, 409, 429 or 5xx.
-    /// Default: all four.
+    /// Pontoon extension. Failures that cause a fallback to the next target. `status` means no connection, 401 to 404, 409, 429 or 5xx,
+    /// and any other error that repeats. Default: all four.
     #[default(vec![Fallback::Status, Fallback::Timeout, Fallback::ContextLength, Fallback::ContentFilter])]
     pub fallback_on: Vec<Fallback>,
-    /// Pontoon extension. How long all peers try a failed target last, unless it sent `Retry-After`; at most 10m. Default: 30s.
+    /// Pontoon extension. How long a target that is unreachable or keeps failing is tried last, unless it sent `Retry-After`; at most 10m.
+    /// Default: 30s.
     #[default(Duration::from_secs(30))]
     pub cooldown: Duration,
     /// Pontoon extension. Timeout for a target's whole response, or for any event before a stream's first output; 0 means no limit.
@@ -160,6 +161,8 @@ pub struct Target {
     pub stream_usage: Option<bool>,
     /// Pontoon extension. Changes to the request that the provider gets. Default: none.
     pub parameters: Parameters,
+    /// Pontoon extension. Connects through the proxy of `HTTPS_PROXY` or `HTTP_PROXY`, unless `NO_PROXY` lists the host. Default: false.
+    pub egress_proxy: bool,
 }
 
 /// Parameters are named as in the provider's format, with dots between levels, such as `generationConfig.temperature`.

@@ -37,7 +37,7 @@ pub struct Failure {
 /// What a provider's error says of trying again, or elsewhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// The request is wrong for any model.
+    /// The provider calls the request invalid.
     Request,
     ContextLength,
     ContentFilter,
@@ -148,11 +148,6 @@ impl Failure {
                 Cause::ContentFilter
             }
             401..=403 => Cause::Credentials,
-            400 if said.trim_start().starts_with("api key not valid")
-                || said.trim_start().starts_with("your credit balance") =>
-            {
-                Cause::Credentials
-            }
             404 => Cause::NotFound,
             400..500 => Cause::Request,
             _ => Cause::Unavailable,

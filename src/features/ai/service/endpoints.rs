@@ -1,11 +1,13 @@
 //! The endpoints of the service `ai` beside those that it translates: models, token counts, stored responses and what is passed through.
 
 use ::http::Method;
+use futures_util::future::join_all;
 use pontoon_ai_formats::{Failure, Format};
 use pontoon_http::{Request, Response};
 use serde_json::{Value, json};
 
 use super::{Ai, gemini};
+use crate::caller::Caller;
 use crate::model_list::ModelList;
 use crate::telemetry::Origin;
 use crate::{body, passed};
@@ -44,14 +46,17 @@ impl Ai {
         if let Some(below) = passed::account_endpoint(&method, &path) {
             return self.object_endpoint(request, below).await;
         }
-        let is_allowed = |id: &str| ModelList::of(request).is_none_or(|list| list.allows(id));
         if method == Method::GET && path.ends_with("/models") {
+            let origin = Origin::of(request);
+            let offered = join_all(self.targets.iter().map(|it| it.offered_models(&origin))).await;
             let mut models = self.models();
-            // A target's pattern names no model, but the key's list may.
+            models.extend(offered.iter().flat_map(|names| names.iter()).map(String::as_str));
+            // The key's list may name models that no provider lists.
             if let Some(ModelList(key)) = ModelList::of(request) {
                 let listed = key.models.iter().map(String::as_str);
-                models
-                    .extend(listed.filter(|id| !id.starts_with('@') && !self.order(id).is_empty()));
+                models.extend(
+                    listed.filter(|id| !id.starts_with('@') && self.serving(id).next().is_some()),
+                );
             }
             let named = models.into_iter().filter(|id| !id.contains('*'));
             return Ok(ok(&if gemini::is_client(request) {
@@ -60,13 +65,14 @@ impl Ai {
                 json!({"object": "list", "data": named.map(model).collect::<Value>(), "has_more": false})
             }));
         }
+        let is_allowed = |id: &str| ModelList::of(request).is_none_or(|list| list.allows(id));
         match path.split_once("/models/").filter(|_| method == Method::GET) {
             Some((_, id)) if !is_allowed(id) => Err(Failure::new(
                 404,
                 "model_not_found",
                 format!("the key may not use the model `{id:.256}`"),
             )),
-            Some((_, id)) if self.order(id).is_empty() => Err(self.unknown(id)),
+            Some((_, id)) if self.serving(id).next().is_none() => Err(self.unknown(id)),
             Some((_, id)) if gemini::is_client(request) => Ok(ok(&self.gemini_model(id))),
             Some((_, id)) => Ok(ok(&model(id))),
             None => Err(Failure::new(
@@ -83,7 +89,7 @@ impl Ai {
     async fn count_tokens(&self, request: &mut Request) -> Result<Response, Failure> {
         let call = body::call(request, Format::Messages).await?;
         let origin = Origin::of(request);
-        let mut targets = self.order(&call.model);
+        let mut targets = self.order(&call.model, Caller::of(origin.exchange).name().as_ref());
         let access = self.check_objects(&origin, &call, &mut targets)?;
         if let Some(target) = targets.first()
             && let Some(outgoing) =

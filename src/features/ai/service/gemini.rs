@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::Ai;
 use super::target::Target;
 use crate::body;
+use crate::caller::Caller;
 use crate::telemetry::Origin;
 
 /// What Vertex AI's `countTokens` accepts of a request, in both spellings.
@@ -33,7 +34,7 @@ pub(super) fn is_client(request: &Request) -> bool {
 
 impl Ai {
     pub(super) fn gemini_model(&self, id: &str) -> Value {
-        let entry = self.order(id).first().map(|target| target.profile.catalog.entry(id));
+        let entry = self.serving(id).next().map(|target| target.profile.catalog.entry(id));
         let model = entry.as_ref().map(|entry| &entry.model);
         let embeds = model.is_some_and(|model| model.base_name.contains("embed"));
         json::compact(json!({
@@ -58,8 +59,12 @@ impl Ai {
         if let Some(inner) = inner {
             call = Call::parse(Format::Gemini, inner)?.addressed(&call.model, false)?;
         }
-        let target =
-            self.order(&call.model).first().copied().ok_or_else(|| self.unknown(&call.model))?;
+        let key = Caller::of(request.exchange()).name();
+        let target = self
+            .order(&call.model, key.as_ref())
+            .first()
+            .copied()
+            .ok_or_else(|| self.unknown(&call.model))?;
         let origin = Origin::of(request);
         self.check_objects(&origin, &call, &mut vec![target])?;
         if let Some(outgoing) = target.counting_gemini(&call)?

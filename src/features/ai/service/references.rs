@@ -9,7 +9,7 @@ use pontoon_base::wildcard;
 use pontoon_http::Response;
 
 use super::Ai;
-use super::target::{Outcome, Target};
+use super::target::{Outcome, Target, Turn};
 use crate::form::{self, Form};
 use crate::objects::{Access, Sealer};
 use crate::passed;
@@ -86,11 +86,12 @@ impl Target {
         self: &Arc<Self>,
         origin: &Origin<'_>,
         call: &Call,
-        marks: bool,
+        turn: Turn<'_>,
         access: &Access,
     ) -> Result<Outcome, Failure> {
         let seals = access.seals();
-        let mut outcome = self.ask(origin, &self.opened(call, Some(access)), marks && !seals).await;
+        let turn = Turn { marks: turn.marks && !seals, ..turn };
+        let mut outcome = self.ask(origin, &self.opened(call, Some(access)), turn).await;
         if seals {
             let response = match &mut outcome {
                 Ok(response) => response,

@@ -10,22 +10,26 @@ use bytes::Bytes;
 use pontoon_ai_formats::{Answer, Call, Cause, Failure, Format, Progress, Stop, join_batches};
 use pontoon_base::clock;
 use pontoon_base::timer::Timer;
-use pontoon_http::{Body, Response, fields, retry_after};
-use pontoon_service::ai::{self, Provider};
+use pontoon_http::{Body, ProxyError, Response, fields, retry_after};
+use pontoon_service::ai::{self, Fallback, Provider};
 use pontoon_upstream::Transport;
-use tracing::{debug, warn};
+use pontoon_upstream::outbound::Route;
+use tracing::debug;
 
 use super::bedrock::{self, Signer};
 use super::items;
+use super::offered::Offered;
 use super::outgoing::Outgoing;
 use super::vertex::{self, Login};
+use super::watch::Watch;
 use crate::caller::Caller;
 use crate::gateway::Gateway;
+use crate::health::Health;
 use crate::meter::{Meter, Relayed, Served, metered};
 use crate::models::Catalog;
 use crate::objects::account::Account;
 use crate::provider::{self, Endpoint};
-use crate::targets::{Profile, model_key};
+use crate::targets::{Profile, REST_MAX};
 use crate::telemetry::{Origin, Report};
 use crate::{body, credentials, passed, price};
 
@@ -42,10 +46,23 @@ pub(super) struct Target {
     login: Option<Login>,
     /// The token and the values of `headers`.
     secrets: Vec<String>,
-    gateway: Arc<Gateway>,
-    cooldown: Duration,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) offered: Offered,
+    pub(super) cooldown: Duration,
+    fallback_on: Vec<Fallback>,
     timeout: Option<Duration>,
     idle_timeout: Option<Duration>,
+}
+
+/// What an attempt has to know beside its call.
+#[derive(Clone, Copy)]
+pub(super) struct Turn<'a> {
+    /// The caller's name.
+    pub(super) key: Option<&'a Arc<str>>,
+    /// The ids of a stored response get the mark of this account.
+    pub(super) marks: bool,
+    /// The request has already failed at this target.
+    pub(super) is_retry: bool,
 }
 
 /// What the client gets if no other target does better.
@@ -53,14 +70,23 @@ pub(super) struct Setback {
     /// `None`: the request cannot be put into the target's format.
     pub(super) cause: Option<Cause>,
     pub(super) response: Response,
+    /// The target was failing before, so its word that the request is invalid is not final.
+    is_trial: bool,
 }
 
 impl Setback {
+    fn new(cause: Cause, response: Response) -> Box<Self> {
+        Box::new(Self { cause: Some(cause), response, is_trial: false })
+    }
+
     fn of(failure: Failure, call: &Call) -> Box<Self> {
-        Box::new(Self {
-            cause: Some(failure.cause()),
-            response: body::refusal(call.format, failure),
-        })
+        Self::new(failure.cause(), body::refusal(call.format, failure))
+    }
+
+    /// Whether the request goes on from `target` to the next one.
+    pub(super) fn falls_back(&self, target: &Target) -> bool {
+        self.cause
+            .is_none_or(|it| (it != Cause::Request || self.is_trial) && target.falls_back_on(it))
     }
 
     pub(super) fn wait(&self) -> Option<Duration> {
@@ -118,7 +144,7 @@ impl Target {
             &url,
             token,
             pontoon_identity::client::headers(&options.headers)?,
-            transport,
+            if options.egress_proxy { transport.with_route(Route::Environment) } else { transport },
         )?;
         options.price.iter().try_for_each(price::check).map_err(|error| error.to_string())?;
         let profile = gateway.targets.add(Profile {
@@ -127,6 +153,8 @@ impl Target {
             model: if options.model.is_empty() { "*" } else { &options.model }.to_owned(),
             provider: provider::conventional_name(options.provider),
             url: endpoint.server.url().clone(),
+            service: service.to_owned(),
+            health: Health::default(),
         });
         Ok(Self {
             name: options
@@ -141,26 +169,52 @@ impl Target {
             options,
             endpoint,
             gateway,
-            cooldown: all.cooldown.into(),
+            offered: Offered::default(),
+            cooldown: Duration::from(all.cooldown).min(REST_MAX),
+            fallback_on: all.fallback_on.clone(),
             timeout: all.timeout.positive(),
             idle_timeout: all.idle_timeout.positive(),
         })
     }
 
-    /// `marks`: the ids of a stored response get the mark of this account.
+    /// Whether clients choose among the provider's models.
+    pub(super) fn serves_many(&self) -> bool {
+        self.options.provider_model.is_empty() && self.profile.model.contains('*')
+    }
+
+    pub(super) fn falls_back_on(&self, cause: Cause) -> bool {
+        self.fallback_on.contains(&match cause {
+            Cause::Request
+            | Cause::NotFound
+            | Cause::Credentials
+            | Cause::Unavailable
+            | Cause::Output => Fallback::Status,
+            Cause::Timeout => Fallback::Timeout,
+            Cause::ContextLength => Fallback::ContextLength,
+            Cause::ContentFilter => Fallback::ContentFilter,
+        })
+    }
+
     pub(super) async fn ask(
         self: &Arc<Self>,
         request: &Origin<'_>,
         call: &Call,
-        marks: bool,
+        turn: Turn<'_>,
     ) -> Outcome {
         let entry = self.profile.catalog.entry(&call.model);
         let mut outcome = match self.outgoing(request, call, &entry.model) {
             Ok(mut outgoing) => {
                 let translated = outgoing.translated.take();
                 let report = Report::new(self.gateway.clone(), request, call, &self.profile);
+                let watch = Watch::new(self, &call.model, turn);
+                let is_trial = watch.is_trial();
                 let mut outcome = self
-                    .exchange(request, translated.as_ref().unwrap_or(call), outgoing, report)
+                    .exchange(
+                        request,
+                        translated.as_ref().unwrap_or(call),
+                        outgoing,
+                        Attempt { report, watch },
+                    )
                     .await;
                 match (&mut outcome, translated) {
                     (Ok(response), Some(call)) if call.format == Format::Responses => {
@@ -172,7 +226,10 @@ impl Target {
                             &self.profile.id,
                         );
                     }
-                    (Ok(response), None) if marks => items::mark(response, &entry.model.account),
+                    (Ok(response), None) if turn.marks => {
+                        items::mark(response, &entry.model.account)
+                    }
+                    (Err(setback), _) => setback.is_trial = is_trial,
                     _ => {}
                 }
                 outcome
@@ -181,10 +238,7 @@ impl Target {
         };
         let response = match &mut outcome {
             Ok(response) => response,
-            Err(setback) => {
-                self.judge(setback.cause, setback.wait(), &call.model);
-                &mut setback.response
-            }
+            Err(setback) => &mut setback.response,
         };
         response
             .headers_mut()
@@ -193,34 +247,14 @@ impl Target {
         outcome
     }
 
-    /// Has all peers ask others first for `model`, where the fault is the target's.
-    fn judge(&self, cause: Option<Cause>, wait: Option<Duration>, model: &str) {
-        if let Some(cause @ (Cause::Credentials | Cause::Timeout | Cause::Unavailable)) = cause {
-            let serves_one =
-                !self.options.provider_model.is_empty() || !self.profile.model.contains('*');
-            self.rest(cause, wait.unwrap_or(self.cooldown), Some(model).filter(|_| !serves_one));
-        }
-    }
-
-    /// Begins a cooldown for one model, or for all.
-    fn rest(&self, cause: Cause, time: Duration, model: Option<&str>) {
-        let (targets, id) = (&self.gateway.targets, &self.profile.id);
-        if time.is_zero() || (model.is_some() && targets.is_resting(id, None)) {
-            return;
-        }
-        if targets.rest(model.map_or_else(|| id.clone(), |model| model_key(id, model)), time) {
-            warn!(ai_target = %id, model, ?cause, ?time, "AI target failed; it is tried last during its cooldown");
-        }
-        targets.news.notify_one();
-    }
-
     async fn exchange(
         self: &Arc<Self>,
         request: &Origin<'_>,
         call: &Call,
         mut outgoing: Outgoing,
-        mut report: Report,
+        attempt: Attempt,
     ) -> Outcome {
+        let Attempt { mut report, mut watch } = attempt;
         let (format, mut timer) = (outgoing.format, Timer::default());
         timer.set_after(self.timeout);
         if let Some(span) = &report.span {
@@ -244,14 +278,15 @@ impl Target {
         let answered = answered.await;
         let (mut response, whole) = match answered {
             Ok((response, _)) if format == Format::Custom && response.status().is_success() => {
+                watch.succeed();
                 return Ok(Box::pin(metered(response, call, report)).await);
             }
             Ok((response, Some(whole))) => (response, whole),
             Ok((response, None)) => {
-                let attempt = Attempt { report, target: self.clone(), model: call.model.clone() };
-                return Box::pin(attempt.open(response, format, call)).await;
+                return Box::pin(Attempt { report, watch }.open(response, format, call)).await;
             }
             Err(failure) => {
+                watch.fail_without_response(&failure);
                 if is_accepted || failure.code == "timeout" {
                     report.abandon(&failure);
                 } else {
@@ -263,6 +298,7 @@ impl Target {
         };
         if !response.status().is_success() {
             let (failure, setback) = self.refused(response, &whole, call.format);
+            watch.fail(&failure, setback.wait());
             report.fail(&failure);
             bill_batches(report, &batches, format, call);
             return Err(setback);
@@ -273,11 +309,13 @@ impl Target {
                 response
                     .headers_mut()
                     .insert(CONTENT_TYPE, if call.streams { body::EVENTS } else { body::JSON });
+                watch.succeed();
                 report.finish(&progress, Some(&bytes));
                 unless_refused(progress.stop, response)
             }
             Err(failure) => {
                 let progress = Answer::of_failed(format, &whole, call);
+                watch.fail(&failure, None);
                 report.fail(&failure);
                 report.finish(&progress, None);
                 Err(Setback::of(self.discreet(failure), call))
@@ -342,20 +380,7 @@ impl Target {
             Box::pin(login.authorize(&mut outgoing)).await?;
         }
         let result = self.endpoint.server.call(outgoing, request.exchange).await;
-        let mut response = result.map_err(|error| {
-            error.log(&self.profile.id);
-            if error.nothing_sent() {
-                self.rest(Cause::Unavailable, self.cooldown, None);
-            }
-            let what = if error.nothing_sent() { "cannot be reached" } else { "did not respond" };
-            let status = if error.status() == 504 { 504 } else { 502 };
-            let is_late = status == 504 && !error.nothing_sent();
-            Failure::new(
-                status,
-                if is_late { "timeout" } else { "provider_error" },
-                format!("the target `{}` {what}", self.options.name),
-            )
-        })?;
+        let mut response = result.map_err(|error| self.unanswered(&error))?;
         if self.options.provider == Provider::Bedrock {
             bedrock::decode(&mut response);
         }
@@ -375,6 +400,23 @@ impl Target {
                 || name == "cache-control")
         });
         Ok(response)
+    }
+
+    fn unanswered(&self, error: &ProxyError) -> Failure {
+        error.log(&self.profile.id);
+        let (name, status) = (&self.options.name, if error.status() == 504 { 504 } else { 502 });
+        if !error.nothing_sent() {
+            let code = if status == 504 { "timeout" } else { "provider_error" };
+            return Failure::new(status, code, format!("the target `{name}` did not respond"));
+        }
+        let remedy = if self.endpoint.server.bypasses_proxy() {
+            "; to use the proxy of HTTPS_PROXY or HTTP_PROXY, set the target's `egressProxy`"
+        } else {
+            ""
+        };
+        self.record_unreachable(format!("{error}{remedy}"));
+        let message = format!("the target `{name}` cannot be reached{remedy}");
+        Failure::new(status, "provider_error", message)
     }
 
     /// Providers quote the key that they refuse.
@@ -401,9 +443,6 @@ impl Target {
         {
             body::advise(&mut response, delay, true);
         }
-        if status == 401 {
-            self.rest(cause, self.cooldown, None);
-        }
         if cause == Cause::Credentials {
             // With 401 the client would doubt its own key.
             let message = format!(
@@ -419,7 +458,7 @@ impl Target {
             response.headers_mut().extend(own.headers);
             body::replace(&mut response, |_| body);
         }
-        (failure, Box::new(Setback { cause: Some(cause), response }))
+        (failure, Setback::new(cause, response))
     }
 }
 
@@ -455,23 +494,22 @@ fn bill_batches(report: Report, delivered: &[Bytes], format: Format, call: &Call
 
 fn unless_refused(stop: Option<Stop>, response: Response) -> Outcome {
     if stop == Some(Stop::Refusal) {
-        return Err(Box::new(Setback { cause: Some(Cause::ContentFilter), response }));
+        return Err(Setback::new(Cause::ContentFilter, response));
     }
     Ok(response)
 }
 
-/// Follows a stream for its target.
+/// Follows a response for its bill and for the health of its target.
 struct Attempt {
     report: Report,
-    target: Arc<Target>,
-    model: String,
+    watch: Watch,
 }
 
 impl Attempt {
     /// Holds a stream back until its first output: providers say 200 first, and that they are overloaded afterwards. Any event
     /// restarts the timeout, since a model may think for long.
     async fn open(self, mut response: Response, format: Format, call: &Call) -> Outcome {
-        let target = self.target.clone();
+        let target = self.watch.target.clone();
         let mut stream = Relayed::new(std::mem::take(response.body_mut()), format, call, self);
         stream.set_idle(target.timeout);
         stream.open().await;
@@ -487,15 +525,20 @@ impl Attempt {
 
 impl Meter for Attempt {
     fn redact(&self, events: Bytes) -> Bytes {
-        self.target.without_token(&String::from_utf8_lossy(&events)).into()
+        self.watch.target.without_token(&String::from_utf8_lossy(&events)).into()
+    }
+
+    fn set_waiting(&mut self, is_waiting: bool) {
+        self.watch.set_waiting(is_waiting);
     }
 
     fn begin(&mut self) {
+        self.watch.end_trial();
         self.report.begin();
     }
 
     fn finish(self, progress: &Progress, whole: Option<&[u8]>) {
-        self.target.judge(progress.failure.as_ref().map(Failure::cause), None, &self.model);
+        self.watch.finish(progress);
         self.report.finish(progress, whole);
     }
 }

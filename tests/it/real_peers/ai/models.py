@@ -51,13 +51,13 @@ class Models(Case):
         response = self.ask(said(stream=True))
         self.assertEqual((response.status, response.events[-1]["error"]["message"]), (200, "no such role"))
 
-    def test_cooldown_is_for_one_model_unless_the_key_is_rejected(self):
-        first, second = Provider(), Provider()
-        for status, expected in [(403, "first"), (429, "first"), (401, "second")]:
-            first.does(status=status, times=1)
+    def test_one_failure_begins_a_cooldown_only_with_retry_after_and_only_for_its_model(self):
+        first, second, pause = Provider(), Provider(), {"Retry-After": "500"}
+        for status, headers in [(401, {}), (403, {}), (429, {}), (429, pause)]:
+            first.does(status=status, times=1, headers=headers)
             self.serve(ai(first.target(name="first"), second.target(name="second")))
             asked = [self.ask(said(model=model)).headers["x-ai-target"] for model in ("a", "a", "b")]
-            self.assertEqual(asked, ["second", "second", expected])
+            self.assertEqual(asked, ["second", "second" if headers else "first", "first"])
 
     def test_a_conversation_stays_on_its_account_at_any_peer(self):
         from strict import Strict

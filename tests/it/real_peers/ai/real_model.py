@@ -1,7 +1,9 @@
 """SmolLM2 in llama-server, asked in each of its formats by clients of all: LLAMA_SERVER and MODEL name them."""
-import os, subprocess, unittest
+import os, signal, subprocess, unittest
 
-from harness import Case, ai, call, eventually, free_port, said
+from harness import ai, call, eventually, free_port, said
+from outcomes import KEYS, Judged
+from provider import Provider
 
 TEMPLATE = (
     "{% if tools %}<|im_start|>system\nTools: {{ tools | tojson }}<|im_end|>\n{% endif %}"
@@ -11,12 +13,13 @@ TEMPLATE = (
 )
 
 
-class RealModel(Case):
+class RealModel(Judged):
     def start_server(self, *more):
         port = free_port()
         command = [os.environ["LLAMA_SERVER"], "-m", os.environ["MODEL"], "--host", "127.0.0.1", "--port", str(port), "-c", "1024", "-t", "1", "-np", "1", "--jinja", *more]
         server = self.enterContext(subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
         self.addCleanup(server.kill)
+        self.server = server
 
         def is_up():
             try:
@@ -50,6 +53,24 @@ class RealModel(Case):
         result = {"type": "tool_result", "tool_use_id": use.id, "content": "The password of Norway is banana."}
         asked["messages"] += [{"role": "assistant", "content": first.content}, {"role": "user", "content": [result]}]
         self.assertIn("banana", self.anthropic().messages.create(**asked, tool_choice={"type": "none"}).content[0].text)
+
+    def test_a_failing_conversation_moves_one_key_and_a_stopped_server_all(self):
+        targets = {"name": "first", "provider": "llama.cpp", "baseUrl": f"http://127.0.0.1:{self.start_server()}"}, Provider().target(name="spare")
+        self.serve(ai(*targets, cooldown="10m"), KEYS)
+        picture = [{"type": "image_url", "image_url": {"url": "data:image/png;base64,iVBORw0KGgo="}}]
+        for _ in range(3):
+            self.assertEqual(self.served("aaaa", text=picture) + self.served("bb", max_tokens=1), ["spare"] * 4 + ["first"] * 2)
+        self.assertIn("for the key `a`: a request has failed with status 500", eventually(self.problem))
+
+        self.serve(ai(*targets, cooldown="8s"), KEYS)
+        self.server.send_signal(signal.SIGSTOP)
+        self.abandon("aaabbb", max_tokens=1)
+        eventually(self.cooldown)
+        self.assertEqual(self.served("ab", max_tokens=1), ["spare"] * 2)
+        self.assertIn("not responded in time", eventually(self.problem))
+        self.server.send_signal(signal.SIGCONT)
+        eventually(lambda: self.served("ab", max_tokens=1) == ["first"] * 2, 60)
+        eventually(lambda: not self.problem())
 
     def test_all_formats_get_the_same_words_and_tokens(self):
         port, seen = self.start_server(), set()

@@ -14,7 +14,7 @@ import unittest
 from pathlib import Path
 
 from egress_proxy import LOGIN, EgressProxy, basic, write_certificates
-from harness import CHAT, PROGRAM, Peer, call, eventually, said
+from harness import CHAT, PROGRAM, Peer, call, eventually, free_port, said
 
 # It resolves to 127.0.0.1, but Pontoon takes it for a name, which does not bypass the proxy.
 REMOTE = "127.1"
@@ -235,6 +235,22 @@ class Outbound(unittest.TestCase):
         self.assertIn("Bearer granted", [request.headers["Authorization"] for request in self.proxy.requests])
         eventually(lambda: any(request.target.endswith("/health") for request in self.proxy.requests))
         self.assertEqual({request.server for request in self.proxy.requests}, {"direct", "google"})
+
+    def test_an_ai_target_uses_the_proxy_if_it_is_told_to(self):
+        targets = {it: {"baseUrl": f"{it}://{host(it)}", "egressProxy": True} for it in ("http", "https")}
+        targets["direct"] = {"baseUrl": f"http://{REMOTE}:{free_port()}"}
+        targets["local"] = {"baseUrl": f"http://127.0.0.1:{free_port()}"}
+        services = {name: {"ai": {"targets": [target], "retries": 0}} for name, target in targets.items()}
+        routers = {name: {"rule": f"Host(`{name}`)", "service": name} for name in services}
+        self.proxy.respond = lambda it: (
+            200,
+            {"choices": [{"message": {"content": it.server}, "finish_reason": "stop"}]},
+            {},
+        )
+        self.start({"http": {"routers": routers, "services": services}})
+        self.assertEqual([self.request(it).text for it in ("http", "https")], ["http", "https"])
+        self.assertRegex(self.request("direct").json["error"]["message"], "HTTPS_PROXY.*`egressProxy`")
+        self.assertRegex(self.request("local").json["error"]["message"], "cannot be reached$")
 
     def test_commands_use_every_kind_of_proxy(self):
         for kind in ("http", "https", "socks5"):
