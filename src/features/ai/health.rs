@@ -91,6 +91,11 @@ impl Record {
         self.moved_until.max(self.trial_until) > Some(now)
     }
 
+    /// Without a fallback that has done better, the requests may simply be invalid.
+    fn is_doubtful(&self) -> bool {
+        self.hidden.is_none() && matches!(self.reason, Reason::Status(400 | 404..=407 | 410..=428))
+    }
+
     fn is_problem(&self, now: Instant) -> bool {
         let is_failing = self.moved_until.is_some()
             || self.paused_until > Some(now)
@@ -263,6 +268,20 @@ impl Health {
         self.has_records.store(!records.0.is_empty(), Relaxed);
     }
 
+    /// Whether a parent service should move a key. It cannot know the request's model, so the cause must concern all models.
+    pub(crate) fn fails_key(&self, key: impl Fn() -> Option<Arc<str>>, now: Instant) -> bool {
+        if !self.has_records.load(Relaxed) {
+            return false;
+        }
+        let key = key();
+        self.records.lock().0.iter().any(|(scope, record)| {
+            let Scope::Key(client) = scope else { return false };
+            let is_general =
+                client.model.is_none() || matches!(record.reason, Reason::Status(401..=403));
+            client.key == key && is_general && record.is_skipped(now) && !record.is_doubtful()
+        })
+    }
+
     /// The remaining cooldowns by model, if nobody has a key. They then apply to everybody at this peer.
     pub(crate) fn keyless_cooldowns(&self, now: Instant) -> Vec<(Option<Arc<str>>, Duration)> {
         if !self.has_records.load(Relaxed) || self.has_keys.load(Relaxed) {
@@ -271,10 +290,7 @@ impl Health {
         let records = self.records.lock();
         let cooldowns = records.0.iter().filter_map(|(scope, record)| {
             let Scope::Key(client) = scope else { return None };
-            // Without a fallback that has done better, the requests may simply be invalid.
-            let is_doubtful = record.hidden.is_none()
-                && matches!(record.reason, Reason::Status(400 | 404..=407 | 410..=428));
-            let until = record.moved_until.filter(|until| *until > now && !is_doubtful)?;
+            let until = record.moved_until.filter(|until| *until > now && !record.is_doubtful())?;
             Some((client.model.clone(), until - now))
         });
         cooldowns.collect()

@@ -337,6 +337,16 @@ impl Service for Shared {
         })
     }
 
+    fn is_failing(&self, request: &Request) -> bool {
+        self.0.targets.iter().all(|target| {
+            target
+                .profile
+                .health
+                .fails_key(|| Caller::of(request.exchange()).name(), Instant::now())
+                || self.0.gateway.targets.is_resting(&target.profile.id, None)
+        })
+    }
+
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
         Ok(())
     }

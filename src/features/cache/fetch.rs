@@ -48,7 +48,7 @@ pub(crate) struct Fetch {
 /// A request with credentials that finds no entry probably gets a private response. So it fares as without a cache: it is not
 /// edited, waits for no other, and ends with its client.
 pub(crate) fn is_private(key: &Key, stored: Option<&Entry>) -> bool {
-    key.privacy != Privacy::Anonymous && stored.is_none()
+    key.has_credentials && stored.is_none()
 }
 
 impl Fetch {

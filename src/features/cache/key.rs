@@ -45,7 +45,7 @@ pub(crate) enum Privacy {
 
 impl Privacy {
     /// By what the client sent, which middlewares may have removed or renamed since.
-    fn of(request: &Request, settings: &Settings, route: &Route) -> Self {
+    fn of(request: &Request, settings: &Settings, route: &Route, distrusts_unknown: bool) -> Self {
         let (original, exchange) = (request.original(), request.exchange());
         if exchange.is_identified() || exchange.connection.own.is_used() {
             return Self::Identified;
@@ -59,8 +59,7 @@ impl Privacy {
             has_credential |= if name == COOKIE {
                 settings.filter.has_relevant_cookie(original.headers, &route.sticky_cookies)
             } else {
-                // With `defaultTtl` the operator has asked for guesses; without it, they are made only beyond doubt.
-                credentials::is_header(name.as_str(), settings.default_ttl == 0)
+                credentials::is_header(name.as_str(), distrusts_unknown)
                     && !settings.listed_vary.contains(name)
             };
         }
@@ -73,6 +72,8 @@ pub(crate) struct Key {
     /// Host without its port, path and query, as the client sent them: what purges name.
     pub(crate) url: Arc<str>,
     pub(crate) privacy: Privacy,
+    /// Unlike for `privacy`, a header that is merely unknown does not count.
+    pub(crate) has_credentials: bool,
     pub(crate) servers: Arc<Servers>,
     context: Sha256,
     /// What `Vary` must cover although the upstream's request no longer shows it.
@@ -87,7 +88,11 @@ impl Key {
         route: &Route,
         upstream: &Upstream,
     ) -> Self {
-        let (original, privacy) = (request.original(), Privacy::of(request, settings, route));
+        // With `defaultTtl` the operator has asked for guesses; without it, they are made only beyond doubt.
+        let privacy = Privacy::of(request, settings, route, settings.default_ttl == 0);
+        let has_credentials = privacy != Privacy::Anonymous
+            && Privacy::of(request, settings, route, false) != Privacy::Anonymous;
+        let original = request.original();
         let (host, prefix) = (original.host(), original.prefix());
         let target = settings.filter.target(original.target());
         let rewritten = request.uri().path_and_query().map_or("/", |target| target.as_str());
@@ -113,6 +118,7 @@ impl Key {
         Self {
             url: url(host, &prefix, &target).into(),
             privacy,
+            has_credentials,
             servers: upstream.scope.servers.clone(),
             context,
             hidden,

@@ -52,25 +52,24 @@ impl Parent<'_, '_> {
         })
     }
 
-    /// A failing child is the last resort, unless it keeps the session of `bound`.
-    pub(super) fn any(&self, bound: Option<&Request>) -> Option<usize> {
-        self.pick(&|child| bound.map_or_else(|| !self.avoids(child), |it| self.keeps(child, it)))
-            .or_else(|| self.pick(&|_| true))
+    /// A failing child is the last resort.
+    pub(super) fn any(&self, request: &Request) -> Option<usize> {
+        self.pick(&|child| !self.avoids(child, request)).or_else(|| self.pick(&|_| true))
     }
 
     /// A session leaves a failing child only when it would leave each of its servers.
     pub(super) fn keeps(&self, child: &dyn Service, request: &Request) -> bool {
-        !self.avoids(child)
+        !self.avoids(child, request)
             || child.has_endpoint(&|it| {
                 it.accepts_new_sessions() && !it.health.has_only_failed(Sample::of(request).client)
             })
     }
 
-    fn avoids(&self, child: &dyn Service) -> bool {
-        self.is_watched && child.is_failing()
+    fn avoids(&self, child: &dyn Service, request: &Request) -> bool {
+        self.is_watched && child.is_failing(request)
     }
 
-    fn pick(&self, accepts: &dyn Fn(&dyn Service) -> bool) -> Option<usize> {
+    pub(super) fn pick(&self, accepts: &dyn Fn(&dyn Service) -> bool) -> Option<usize> {
         (self.strategy)(&|index| (self.children)(index).is_some_and(accepts))
     }
 }

@@ -64,14 +64,15 @@ impl Failover {
     }
 
     /// A first service that only fails its passive check still serves if the fallback cannot.
-    fn skips_main(&self) -> bool {
+    fn skips_main(&self, request: &Request) -> bool {
         let fallback = &self.fallback;
         let is_reachable = || {
             !fallback.has_endpoint(&|_| true)
                 || fallback.has_endpoint(&|it| !it.has_failed_to_connect())
         };
-        let is_failing = self.main_watched && self.main.is_failing();
-        !self.main_up() || (is_failing && fallback.up() && !fallback.is_failing() && is_reachable())
+        let is_failing = self.main_watched && self.main.is_failing(request);
+        !self.main_up()
+            || (is_failing && fallback.up() && !fallback.is_failing(request) && is_reachable())
     }
 
     fn fallback_up(&self) -> bool {
@@ -188,7 +189,7 @@ impl Handler for Failover {
     }
 
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
-        if self.skips_main() {
+        if self.skips_main(&request) {
             return self.without_main(request).await;
         }
         if self.failures.is_empty() {
@@ -206,13 +207,13 @@ impl Service for Failover {
         self.main_up() || self.fallback_up()
     }
 
-    fn is_failing(&self) -> bool {
-        (!self.main_up() || self.main.is_failing())
-            && (!self.fallback_up() || self.fallback.is_failing())
+    fn is_failing(&self, request: &Request) -> bool {
+        (!self.main_up() || self.main.is_failing(request))
+            && (!self.fallback_up() || self.fallback.is_failing(request))
     }
 
     fn has_endpoint(&self, matches: Matches<'_>) -> bool {
-        let uses_fallback = !self.main_up() || self.main.is_failing() || !self.failures.is_empty();
+        let uses_fallback = !self.main_up() || !self.failures.is_empty();
         (self.main_up() && self.main.has_endpoint(matches))
             || (uses_fallback && self.fallback_up() && self.fallback.has_endpoint(matches))
     }

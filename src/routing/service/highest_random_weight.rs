@@ -74,7 +74,10 @@ impl Handler for HighestRandomWeight {
                 is_watched: self.watched,
             };
             request.exchange().note_affinity();
-            parent.for_retry(&request).or_else(|| parent.any(Some(&request)))
+            parent
+                .for_retry(&request)
+                .or_else(|| parent.pick(&|it| parent.keeps(it, &request)))
+                .or_else(|| parent.any(&request))
         };
         if let Some((service, _)) = index.and_then(|index| self.children.get(index)) {
             return service.handle(request).await;
@@ -89,11 +92,11 @@ impl Service for HighestRandomWeight {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn is_failing(&self) -> bool {
+    fn is_failing(&self, request: &Request) -> bool {
         self.watched
             && (0..self.children.len())
                 .filter_map(|index| self.usable_child(index))
-                .all(Service::is_failing)
+                .all(|child| child.is_failing(request))
     }
 
     fn has_endpoint(&self, matches: Matches<'_>) -> bool {

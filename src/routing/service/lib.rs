@@ -32,8 +32,8 @@ use std::any::Any;
 use std::sync::Arc;
 
 use pontoon_config::reason::{About, Reason};
-use pontoon_http::Handler;
 use pontoon_http::edge::Scope;
+use pontoon_http::{Handler, Request};
 use pontoon_replica::sessions::Sessions;
 use pontoon_upstream as upstream;
 
@@ -61,8 +61,8 @@ pub trait Service: Handler {
     /// Fails unless [`Service::up`] is backed by a health check, which a parent service may require.
     fn reports_health(&self) -> Result<(), HealthCheckDisabled>;
 
-    /// Whether all its servers fail their passive check, without successes. A parent then uses it only as a last resort.
-    fn is_failing(&self) -> bool {
+    /// Whether all its servers have been failing such requests, without successes. A parent then uses it only as a last resort.
+    fn is_failing(&self, _request: &Request) -> bool {
         false
     }
 

@@ -204,7 +204,7 @@ impl Service for LoadBalancer {
         }
     }
 
-    fn is_failing(&self) -> bool {
+    fn is_failing(&self, _: &Request) -> bool {
         self.endpoints.is_failing()
     }
 

@@ -217,8 +217,8 @@ impl Service for Mirroring {
         !self.watched || self.main.up()
     }
 
-    fn is_failing(&self) -> bool {
-        self.watched && self.main.is_failing()
+    fn is_failing(&self, request: &Request) -> bool {
+        self.watched && self.main.is_failing(request)
     }
 
     fn has_endpoint(&self, matches: Matches<'_>) -> bool {

@@ -74,8 +74,8 @@ impl Weighted {
         let next = |among: &dyn Fn(usize) -> bool| self.turns.next(among);
         let parent = Parent { children, strategy: &next, is_watched: self.watched };
         let keeps = |index| {
-            let stays =
-                children(index).is_some_and(|it| parent.keeps(it, request) || self.is_failing());
+            let stays = children(index)
+                .is_some_and(|it| parent.keeps(it, request) || self.is_failing(request));
             if stays {
                 request.exchange().note_affinity();
             }
@@ -85,7 +85,7 @@ impl Weighted {
             parent
                 .for_retry(request)
                 .or_else(|| parent.for_pinned(request))
-                .or_else(|| parent.any(None))
+                .or_else(|| parent.any(request))
         };
         let (home, cookie) = Sticky::choose(self.sticky.as_ref(), request.headers(), &keeps, pick)?;
         // Another service stands in for one that accepts no connection, but the cookie stays.
@@ -138,11 +138,11 @@ impl Service for Weighted {
         (0..self.children.len()).any(|index| self.usable(index))
     }
 
-    fn is_failing(&self) -> bool {
+    fn is_failing(&self, request: &Request) -> bool {
         self.watched
             && (0..self.children.len())
                 .filter_map(|index| self.usable_child(index))
-                .all(Service::is_failing)
+                .all(|child| child.is_failing(request))
     }
 
     fn has_endpoint(&self, matches: Matches<'_>) -> bool {
@@ -212,14 +212,13 @@ mod tests {
                 "sticky": {"cookie": {"name": "release", "httpOnly": true, "secure": true, "sameSite": "lax",
                     "maxAge": 60, "path": "/shop", "domain": "shop.test"}}}),
         );
-        let (_, exchange) = request("/");
-        let (_, cookie) = weighted.pick(&HeaderMap::new(), &exchange).unwrap();
+        let (mut request, _) = request("/");
+        let (_, cookie) = weighted.pick(&request).unwrap();
         assert_eq!(
             cookie.unwrap(),
             "release=f379ccb92b911644; Path=/shop; Domain=shop.test; Max-Age=60; HttpOnly; Secure; SameSite=Lax"
         );
-        let mut headers = HeaderMap::new();
-        headers.insert(header::COOKIE, "release=e100fbce008c04ec".parse().unwrap());
-        assert!((0..4).all(|_| weighted.pick(&headers, &exchange).unwrap().1.is_none()));
+        request.headers_mut().insert(header::COOKIE, "release=e100fbce008c04ec".parse().unwrap());
+        assert!((0..4).all(|_| weighted.pick(&request).unwrap().1.is_none()));
     }
 }

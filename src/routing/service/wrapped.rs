@@ -87,8 +87,8 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.reports_health()
     }
 
-    fn is_failing(&self) -> bool {
-        self.service.is_failing()
+    fn is_failing(&self, request: &Request) -> bool {
+        self.service.is_failing(request)
     }
 
     fn has_endpoint(&self, matches: Matches<'_>) -> bool {

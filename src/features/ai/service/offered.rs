@@ -58,7 +58,7 @@ impl Target {
         match fetched.unwrap_or(Err(Error::Timeout)) {
             Ok(names) => listing.names = names,
             Err(error) => {
-                warn!(ai_target = %self.profile.id, %error, "cannot list the models of an AI target")
+                warn!(ai_target = %self.profile.id, %error, "cannot list the models of an AI target");
             }
         }
         listing.names.clone()

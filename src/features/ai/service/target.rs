@@ -227,7 +227,7 @@ impl Target {
                         );
                     }
                     (Ok(response), None) if turn.marks => {
-                        items::mark(response, &entry.model.account)
+                        items::mark(response, &entry.model.account);
                     }
                     (Err(setback), _) => setback.is_trial = is_trial,
                     _ => {}

@@ -71,11 +71,11 @@ impl<U> Ticket<'_, U> {
 }
 
 impl<U> Endpoint<U> {
-    /// For recording the outcome of a session that has outlived its [`Choice`].
+    /// For recording an outcome without a [`Choice`]: that of a test, or of a UDP session.
     pub fn ticket(&self) -> Ticket<'_, U> {
         Ticket {
             endpoint: self,
-            has_session: true,
+            has_session: false,
             began_in_outage: true,
             sample: Sample::default(),
             needs_cookie: false,

@@ -12,7 +12,7 @@ use tracing::{error, warn};
 
 use super::{Endpoint, Endpoints, Ticket, Upstream};
 use crate::cooldown::PATIENT_DELAY;
-use crate::health::Health;
+use crate::health::{Health, Sample};
 
 const CONNECT_FAILURES: [FailureKind; 5] = [
     FailureKind::Dns,
@@ -97,7 +97,11 @@ impl<U: Upstream> Endpoints<U> {
     #[inline]
     pub(crate) fn record_working_url(&self, ticket: Ticket<'_, U>) {
         if let Some(passive) = &self.policy().passive {
-            passive.record_working_url(ticket.sample.url, self.alternatives(ticket.endpoint));
+            passive.record_working_url(
+                &ticket.endpoint.health,
+                ticket.sample.url,
+                self.alternatives(ticket.endpoint),
+            );
         }
     }
 
@@ -119,7 +123,8 @@ impl<U: Upstream> Endpoints<U> {
         self.report(endpoint, failure);
         let Some(passive) = &self.policy().passive else { return };
         let others: Vec<_> = self.alternatives(endpoint).collect();
-        let sample = (!is_unreachable).then_some(ticket.sample);
+        let sample = (!is_unreachable)
+            .then_some(Sample { has_session: ticket.has_session, ..ticket.sample });
         if passive.record_failure(&endpoint.health, sample, &others, now) {
             let (service, address) = (&self.config.service, endpoint.address().map(display));
             warn!(%service, url = %endpoint.server, address, "server is skipped: requests fail");

@@ -23,11 +23,12 @@ const SUSPECTS_MAX: usize = 32;
 /// Further consecutive failures that it takes to eject more than half of the endpoints, or for one URL to fail a service.
 const FURTHER_FAILURES: u32 = 5;
 
-/// Hashes of a request's path and query, and of who has sent it.
+/// A request as evidence, with hashes of its path and query, and of who has sent it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sample {
     pub(crate) url: u32,
     pub(crate) client: u32,
+    pub(crate) has_session: bool,
 }
 
 impl Sample {
@@ -38,6 +39,7 @@ impl Sample {
         let client =
             [Some(address), headers.get(COOKIE), headers.get(AUTHORIZATION)].into_iter().flatten();
         Self {
+            has_session: false,
             url: short(fnv1a(FNV_OFFSET_BASIS, url.as_bytes())),
             client: short(client.fold(FNV_OFFSET_BASIS, |hash, part| fnv1a(hash, part.as_bytes()))),
         }
@@ -86,6 +88,17 @@ struct Run {
     only_client: Option<u32>,
     first: Instant,
     last: Instant,
+}
+
+impl Run {
+    /// Whether the endpoint is at fault, and not one page.
+    fn blames_endpoint(self) -> bool {
+        match self.evidence {
+            Evidence::OneUrl(_) => self.only_client.is_none() && self.count > FURTHER_FAILURES,
+            Evidence::Responses => true,
+            Evidence::Connections => false,
+        }
+    }
 }
 
 impl Failures {
@@ -140,7 +153,7 @@ impl Health {
     pub(crate) fn is_broken_for(&self, client: u32) -> bool {
         self.is_ejected()
             && self.has_only_failed(client)
-            && self.failures.run().is_some_and(|run| run.evidence == Evidence::Responses)
+            && self.failures.run().is_some_and(Run::blames_endpoint)
     }
 
     /// Whether it has failed for some time without a success. What fails for one client alone counts for nobody else.
@@ -185,6 +198,12 @@ enum Verdict {
     Works,
 }
 
+impl Verdict {
+    fn open(at: &Health) -> Self {
+        Self::Open(std::ptr::from_ref(at).addr())
+    }
+}
+
 impl Passive {
     pub(crate) fn new(options: &PassiveHealthCheck, is_probed: bool) -> Self {
         let default = PassiveHealthCheck::default().failure_window;
@@ -210,6 +229,7 @@ impl Passive {
 
     pub(crate) fn record_working_url<'a>(
         &self,
+        at: &Health,
         url: u32,
         others: impl Iterator<Item = &'a Health>,
     ) {
@@ -217,7 +237,8 @@ impl Passive {
             return;
         }
         let (mut suspects, now) = (self.suspects.lock(), Instant::now());
-        suspects.retain(|suspect| now < suspect.expires);
+        // A URL that works again where it has failed says nothing about other endpoints.
+        suspects.retain(|it| now < it.expires && (it.url, it.verdict) != (url, Verdict::open(at)));
         self.has_suspects.store(!suspects.is_empty(), Relaxed);
         let Some(suspect) = suspects.iter_mut().find(|suspect| suspect.url == url) else { return };
         if std::mem::replace(&mut suspect.verdict, Verdict::Works) == Verdict::Works {
@@ -270,6 +291,12 @@ impl Passive {
             health.progress.expedite();
             return false;
         }
+        // Sessions stay, so no other endpoint would show that their one URL is at fault.
+        if sample.is_some_and(|it| it.has_session)
+            && !health.failures.run().is_some_and(Run::blames_endpoint)
+        {
+            return false;
+        }
         let is_majority = 2 * remaining <= others.len();
         if is_majority && sample.is_some() && streak.count - self.failures_max < FURTHER_FAILURES {
             return false;
@@ -294,7 +321,7 @@ impl Passive {
 
     /// A URL is broken if it has failed at two endpoints and has not succeeded since the first failure.
     fn judge(&self, suspects: &mut Vec<Suspect>, url: u32, at: &Health, now: Instant) -> Verdict {
-        let open = Verdict::Open(std::ptr::from_ref(at).addr());
+        let open = Verdict::open(at);
         suspects.retain(|suspect| now < suspect.expires);
         if let Some(suspect) = suspects.iter_mut().find(|suspect| suspect.url == url) {
             if suspect.verdict != Verdict::Works && suspect.verdict != open {
@@ -344,7 +371,7 @@ mod tests {
         fn fail(&self, index: usize, url: Option<u32>) -> bool {
             self.passive.record_failure(
                 &self.all[index],
-                url.map(|url| Sample { url, client: self.client }),
+                url.map(|url| Sample { url, client: self.client, has_session: false }),
                 &self.others(index),
                 self.now,
             )
@@ -352,7 +379,7 @@ mod tests {
 
         fn succeed(&self, index: usize, url: u32) {
             self.all[index].record_response();
-            self.passive.record_working_url(url, self.others(index).into_iter());
+            self.passive.record_working_url(&self.all[index], url, self.others(index).into_iter());
         }
 
         fn ejected_after(&mut self, seconds: u64) -> usize {

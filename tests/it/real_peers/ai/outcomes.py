@@ -107,6 +107,15 @@ class Alone(Mocked):
         self.first.does(status=500)
         self.assertEqual(self.served([None] * 4), ["first"] * 3 + ["spare"])
 
+    def test_a_failover_leaves_a_service_only_for_the_key_that_it_fails(self):
+        for model, status in [("m", 500), ("*", 401)]:
+            document = self.document({"failover": {"service": "a", "fallback": "b"}}, KEYS)
+            first, spare = self.first.target(name="first", model=model), self.spare.target(name="spare")
+            document["services"].update(a=ai(first, retries=0, cooldown="10m"), b=ai(spare))
+            self.put(document)
+            self.first.does(status=status)
+            self.assertEqual(self.served("aaaab"), ["first"] * 3 + ["spare", "first"])
+
 
 class Cluster(Mocked):
     PEERS = 2

@@ -232,10 +232,10 @@ class Single(Case):
             def respond(call, headers=headers, arrived=arrived):
                 # All but the first must be here together.
                 time.sleep(0.5) if len(calls(call.path)) == 1 else arrived.wait()
-                return 200, call.headers["X-User"].encode(), headers
+                return 200, call.headers["X-Who"].encode(), headers
 
             users = [str(number) for number in range(10)]
-            responses = self.together(on(respond), [{"X-User": user} for user in users])
+            responses = self.together(on(respond), [{"X-Who": user} for user in users])
             self.assertEqual([one.body.decode() for one in responses], users)
 
     def test_a_field_that_is_for_one_user_reaches_neither_waiters_nor_hits(self):

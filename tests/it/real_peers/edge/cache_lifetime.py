@@ -45,14 +45,14 @@ class Servers(Cached):
         (peer,), old, new = self.peers, replica(b"old"), replica(b"new")
         self.serve(harness.plain(old))
         self.get("/disk")
-        eventually(lambda: self.api("GET", "cache").json["disk"]["urls"])
+        eventually(lambda: self.api("GET", "cache").json["peers"][0]["disk"]["urls"])
         old.status = 404
         for servers, body in [([old, new], b"old"), ([new], b"new")]:
             self.serve(harness.plain(*servers))
             peer.process.terminate()
             peer.process.wait()
             self.start(peer)
-            eventually(lambda: self.api("GET", "cache").json["disk"]["urls"])
+            eventually(lambda: self.api("GET", "cache").json["peers"][0]["disk"]["urls"])
             self.everywhere(200, "/disk")
             self.assertEqual(self.get("/disk").body, body)
 
