@@ -233,12 +233,14 @@ impl Health {
         let own = records.add_failure(key, &failed.reason, now);
         let is_moved = is_trial || own.moved_until.is_some() || own.window.streak() >= FAILURES_MIN;
         own.moved_until = until.filter(|_| is_moved);
+        // Several keys that each send one invalid request say nothing about the target.
+        let is_evidence = !failed.is_isolated && (is_moved || !own.is_doubtful());
         let common = records.add_failure(model.clone(), &failed.reason, now);
         if failed.is_pause {
             common.paused_until = until;
             return Moved::Everybody;
         }
-        if !failed.is_isolated {
+        if is_evidence {
             common.clients.insert(client.clone());
         }
         if records.have_several_failed(&model)

@@ -29,7 +29,18 @@ pub fn is_download(response: &Response) -> bool {
     let kind = disposition.and_then(|it| it.as_bytes().split(|byte| *byte == b';').next());
     response.extensions().get::<TunnelGuards>().is_none()
         && (response.body().size_hint().exact().is_some()
+            || response.extensions().get::<HadLength>().is_some()
             || kind.is_some_and(|it| it.trim_ascii().eq_ignore_ascii_case(b"attachment")))
+}
+
+#[derive(Clone)]
+struct HadLength;
+
+/// Call this before a body is encoded or rewritten, so that it stays a download without its length.
+pub fn remember_length(response: &mut Response) {
+    if response.body().size_hint().exact().is_some() {
+        response.extensions_mut().insert(HadLength);
+    }
 }
 
 /// `response`, whose tunnel or body ends when the future of `withdrawn` completes or panics. For a response that is complete,

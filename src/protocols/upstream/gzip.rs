@@ -33,6 +33,7 @@ pub(super) fn decompressed(mut response: Response) -> Response {
     if !is_packed || response.body().is_end_stream() {
         return response;
     }
+    pontoon_http::access::remember_length(&mut response);
     response.headers_mut().remove(CONTENT_ENCODING);
     response.headers_mut().remove(CONTENT_LENGTH);
     response.map(|body| Body::stream(GzipBody::new(body)))

@@ -5,7 +5,7 @@
 use crate::predicate::Predicate;
 
 pub const STREAMS: &str = "WebSockets and streams end when their credential is no longer valid: to keep them, set \
-                           `keepStreams: true` (from 0.2.0, only after the upgrade)";
+                           `keepStreams: true` (0.2.0 rejects it, so set it after the upgrade)";
 pub const REFRESH: &str = "without a refresh token, WebSockets and streams end with the access token: if the provider \
                            issues none, add the scope `offline_access`, or set `session.refresh: false`";
 
@@ -19,7 +19,7 @@ pub fn email<'a>(
         texts.flat_map(|text| text.split(|it: char| !it.is_alphanumeric() && it != '_'));
     words.any(|word| word == "email").then_some(
         "`email` is withheld for users with `email_verified: false`: verify their addresses at the provider, or set \
-         `allowUnverifiedEmail: true` (from 0.2.0, only after the upgrade)",
+         `allowUnverifiedEmail: true` (0.2.0 rejects it, so set it after the upgrade)",
     )
 }
 

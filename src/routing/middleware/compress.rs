@@ -154,7 +154,11 @@ impl Middleware for Compressor {
         if is_cached {
             tags.keep_weak(&mut response);
         }
-        match encoding.filter(|_| self.is_worth_it(&response, &exchange)) {
+        let encoding = encoding.filter(|_| self.is_worth_it(&response, &exchange));
+        if encoding.is_some() && exchange.is_identified() {
+            pontoon_http::access::remember_length(&mut response);
+        }
+        match encoding {
             Some(encoding) if is_cached => Box::pin(compressed_once(response, encoding))
                 .await
                 .map_err(|error| broken_off(&exchange, &error)),

@@ -144,6 +144,7 @@ impl Middleware for Rewriter {
         if !self.applies_to(&response) {
             return Ok(response);
         }
+        pontoon_http::access::remember_length(&mut response);
         self.edit(response.headers_mut());
         let stages = self.rules.iter().cloned().map(Stage::new).collect();
         Ok(response.map(|body| {

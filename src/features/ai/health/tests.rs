@@ -9,7 +9,7 @@ fn client(key: char) -> Client {
 }
 
 fn failed() -> Failed {
-    Failed { reason: Reason::Status(400), cooldown: COOLDOWN, is_pause: false, is_isolated: false }
+    Failed { reason: Reason::Status(500), cooldown: COOLDOWN, is_pause: false, is_isolated: false }
 }
 
 /// A capital letter is a failure of that key, and a small one a success. Returns the keys that are moved.

@@ -5,16 +5,16 @@
 //!
 //! Differs: Traefik judges each server alone, so one broken URL can eject them all.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, COOKIE};
+use http::header::{AUTHORIZATION, COOKIE, USER_AGENT};
 use parking_lot::Mutex;
 use pontoon_http::Request;
 use tokio::time::Instant;
 
 use super::{Health, Schedule};
-use crate::balancer::{FNV_OFFSET_BASIS, fnv1a};
 use crate::cooldown::BRIEF;
 use crate::options::PassiveHealthCheck;
 
@@ -22,26 +22,31 @@ use crate::options::PassiveHealthCheck;
 const SUSPECTS_MAX: usize = 32;
 /// Further consecutive failures that it takes to eject more than half of the endpoints, or for one URL to fail a service.
 const FURTHER_FAILURES: u32 = 5;
+/// How long one client may fail on one URL before the endpoint is blamed, if it serves nobody meanwhile.
+const LONE_FAILURE_TIME: Duration = Duration::from_secs(10);
 
 /// A request as evidence, with hashes of its path and query, and of who has sent it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sample {
     pub(crate) url: u32,
     pub(crate) client: u32,
+    /// Equal for all attempts of one request.
+    pub(crate) request: u32,
     pub(crate) has_session: bool,
 }
 
 impl Sample {
     pub(crate) fn of(request: &Request) -> Self {
-        let short = |hash: u64| (hash & 0xffff_ffff) as u32;
-        let url = request.uri().path_and_query().map_or("", http::uri::PathAndQuery::as_str);
-        let (headers, address) = (request.headers(), &request.exchange().connection.remote_ip);
-        let client =
-            [Some(address), headers.get(COOKIE), headers.get(AUTHORIZATION)].into_iter().flatten();
+        fn hash(value: impl Hash) -> u32 {
+            (BuildHasherDefault::<DefaultHasher>::new().hash_one(value) & 0xffff_ffff) as u32
+        }
+        let exchange = request.exchange();
+        let headers = [COOKIE, AUTHORIZATION, USER_AGENT].map(|name| request.headers().get(name));
         Self {
+            url: hash(request.uri().path_and_query().map(http::uri::PathAndQuery::as_str)),
+            client: hash((&exchange.connection.remote_ip, headers)),
+            request: hash(exchange.started),
             has_session: false,
-            url: short(fnv1a(FNV_OFFSET_BASIS, url.as_bytes())),
-            client: short(client.fold(FNV_OFFSET_BASIS, |hash, part| fnv1a(hash, part.as_bytes()))),
         }
     }
 }
@@ -79,13 +84,14 @@ struct Streak {
     expires: Option<Instant>,
 }
 
-/// All failures since the last success.
+/// All failed requests since the last success.
 #[derive(Clone, Copy)]
 struct Run {
     count: u32,
     evidence: Evidence,
     /// `None` once the requests of several clients have failed.
     only_client: Option<u32>,
+    last_request: Option<u32>,
     first: Instant,
     last: Instant,
 }
@@ -94,9 +100,11 @@ impl Run {
     /// Whether the endpoint is at fault, and not one page.
     fn blames_endpoint(self) -> bool {
         match self.evidence {
-            Evidence::OneUrl(_) => self.only_client.is_none() && self.count > FURTHER_FAILURES,
-            Evidence::Responses => true,
-            Evidence::Connections => false,
+            Evidence::OneUrl(_) => {
+                self.count > FURTHER_FAILURES
+                    && (self.only_client.is_none() || self.last - self.first >= LONE_FAILURE_TIME)
+            }
+            Evidence::Responses | Evidence::Connections => true,
         }
     }
 }
@@ -122,12 +130,23 @@ impl Failures {
         self.exist.load(Relaxed).then(|| self.known.lock().1)?
     }
 
-    fn extend_run(&self, evidence: Evidence, only_client: Option<u32>, now: Instant) {
+    fn extend_run(&self, evidence: Evidence, sample: Option<Sample>, now: Instant) {
+        let (only_client, request) = sample.map(|it| (it.client, it.request)).unzip();
         self.update(|_, run| {
-            let run =
-                run.get_or_insert(Run { count: 0, evidence, only_client, first: now, last: now });
+            if request.is_some() && run.is_some_and(|run| run.last_request == request) {
+                return;
+            }
+            let run = run.get_or_insert(Run {
+                count: 0,
+                evidence,
+                only_client,
+                last_request: None,
+                first: now,
+                last: now,
+            });
             (run.count, run.evidence, run.last) =
                 (run.count.saturating_add(1), run.evidence.and(evidence), now);
+            run.last_request = request;
             run.only_client.take_if(|only| Some(*only) != only_client);
         });
     }
@@ -149,17 +168,19 @@ impl Health {
         })
     }
 
-    /// Whether the session of `client` has to leave.
+    /// Whether the session of `client` has to leave. For failed connections, the cooldown decides that.
     pub(crate) fn is_broken_for(&self, client: u32) -> bool {
         self.is_ejected()
             && self.has_only_failed(client)
-            && self.failures.run().is_some_and(Run::blames_endpoint)
+            && self.failures.run().is_some_and(|run| run.evidence != Evidence::Connections)
     }
 
     /// Whether it has failed for some time without a success. What fails for one client alone counts for nobody else.
     pub(crate) fn has_only_failed(&self, client: u32) -> bool {
         self.failures.run().is_some_and(|run| {
-            run.last - run.first >= BRIEF && run.only_client.is_none_or(|only| only == client)
+            run.blames_endpoint()
+                && run.last - run.first >= BRIEF
+                && run.only_client.is_none_or(|only| only == client)
         })
     }
 
@@ -269,7 +290,7 @@ impl Passive {
             Some((_, Verdict::Works)) => Evidence::Responses,
             Some((url, Verdict::Open(_) | Verdict::Broken)) => Evidence::OneUrl(url),
         };
-        health.failures.extend_run(evidence, sample.map(|it| it.client), now);
+        health.failures.extend_run(evidence, sample, now);
         if matches!(judged, Some((_, Verdict::Broken))) {
             for other in others {
                 other.failures.clear_if(|streak| streak.evidence == evidence);
@@ -371,7 +392,12 @@ mod tests {
         fn fail(&self, index: usize, url: Option<u32>) -> bool {
             self.passive.record_failure(
                 &self.all[index],
-                url.map(|url| Sample { url, client: self.client, has_session: false }),
+                url.map(|url| Sample {
+                    url,
+                    client: self.client,
+                    request: rand::random(),
+                    has_session: false,
+                }),
                 &self.others(index),
                 self.now,
             )
@@ -412,6 +438,20 @@ mod tests {
         assert_eq!(leaving(&farm), [true; 3]);
         farm.succeed(0, 99);
         assert_eq!(leaving(&farm), [false; 3]);
+    }
+
+    #[test]
+    fn one_url_of_one_client_needs_many_requests_and_not_just_retries() {
+        for (requests, leaves) in [([1; 6], false), ([1, 2, 3, 4, 5, 6], true)] {
+            let mut farm = Farm::new(1, false);
+            for request in requests {
+                assert!(!farm.all[0].is_ejected() && !farm.all[0].has_only_failed(1));
+                farm.now += LONE_FAILURE_TIME / 5;
+                let sample = Sample { url: 1, client: 1, request, has_session: true };
+                farm.passive.record_failure(&farm.all[0], Some(sample), &farm.others(0), farm.now);
+            }
+            assert_eq!([1, 2].map(|client| farm.all[0].is_broken_for(client)), [leaves, false]);
+        }
     }
 
     #[test]

@@ -66,6 +66,11 @@ class Alone(Mocked):
                 self.assertIn(f"first ({self.first.url}) fails with the model `m` for the key `a`", detail)
                 self.assertNotIn("hush", detail)
 
+    def test_single_invalid_requests_of_several_keys_move_nobody(self):
+        self.both(KEYS)
+        self.first.does(status=400)
+        self.assertEqual(self.served("abcd"), ["first"] * 4)
+
     def test_clients_that_give_up_move_a_silent_target(self):
         for plan in [{"delay": 60}, {"fault": "silence", "after": 1}, {"fault": "silence", "after": 3}]:
             self.both(KEYS)

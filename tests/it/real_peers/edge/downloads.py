@@ -13,14 +13,14 @@ from support import Case, Server, eventually
 
 LIFETIME = 6
 HEADERS = {
-    "/file": b"Content-Length: 1000",
+    "/file": b"Content-Type: text/plain\r\nContent-Length: 100000",
     "/archive": b'Content-Disposition: Attachment; filename="a.zip"',
     "/events": b"Content-Type: text/event-stream",
 }
 
 
 def hold(call):
-    call.handler.wfile.write(b"HTTP/1.1 200 OK\r\n%s\r\n\r\nstart" % HEADERS[call.path])
+    call.handler.wfile.write(b"HTTP/1.1 200 OK\r\n%s\r\n\r\n%s" % (HEADERS[call.path], b"x" * 2000))
     call.handler.rfile.read(1)
 
 
@@ -31,8 +31,8 @@ class WithoutRefresh(Provider):
 
 
 class Downloads(Case):
-    def guard(self, middleware):
-        self.route(middleware, service=harness.plain(Server(hold)))
+    def guard(self, *middlewares):
+        self.route(*middlewares, service=harness.plain(Server(hold)))
 
     def open_all(self, header):
         """Returns a function that tells which responses are still open."""
@@ -61,12 +61,18 @@ class Downloads(Case):
         claims = {"sub": "ann", "exp": int(time.time()) + LIFETIME}
         token = provider.token(**claims)
         provider.introspected[token] = {"active": True, **claims}
-        self.assert_only_downloads_outlast(self.open_all(f"Authorization: Bearer {token}"))
+        self.assert_only_downloads_outlast(self.open_all(f"Accept-Encoding: gzip\r\nAuthorization: Bearer {token}"))
 
     def test_jwt(self):
         provider = Provider()
         self.guard({"plugin": {"jwt": {"jwksUrl": f"{provider.url}/keys"}}})
         self.check_token(provider)
+
+    def test_a_download_that_loses_its_length_behind_the_guard(self):
+        provider = Provider()
+        for editor in [{"compress": {}}, {"rewriteBody": {"rewrites": [{"regex": "y", "replacement": "z"}]}}]:
+            self.guard({"plugin": {"jwt": {"jwksUrl": f"{provider.url}/keys"}}}, editor)
+            self.check_token(provider)
 
     def test_introspection(self):
         provider = Provider()
