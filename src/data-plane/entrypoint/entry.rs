@@ -139,7 +139,9 @@ impl Entry {
             read_timeout: options
                 .transport
                 .responding_timeouts
-                .read()
+                .read_timeout
+                .unwrap_or(options::RespondingTimeouts::READ_DEFAULT)
+                .positive()
                 .unwrap_or(FIRST_BYTES_TIMEOUT_MAX),
             extends_read_timeout: options.transport.responding_timeouts.read_timeout.is_none(),
             h1: Arc::new(h1_settings(options)),

@@ -125,10 +125,12 @@ impl RequestHandler {
     #[inline]
     fn request_body(&self, body: Body, parts: &Parts, exchange: &Arc<Exchange>) -> Body {
         let body = self.entry.pipeline.guard(body);
-        if !self.entry.extends_read_timeout || matches!(body, Body::Empty | Body::Full(_)) {
-            return body;
+        let extends =
+            self.entry.extends_read_timeout && !matches!(body, Body::Empty | Body::Full(_));
+        match self.connection.read_timeout.filter(|_| extends) {
+            Some(timeout) => upload_progress::extend_timeout(body, parts, exchange, timeout),
+            None => body,
         }
-        upload_progress::extend_timeout(body, parts, exchange, self.entry.read_timeout)
     }
 
     /// Answers a request. Errors become responses here, and nowhere else.

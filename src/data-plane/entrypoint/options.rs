@@ -112,14 +112,14 @@ pub struct RespondingTimeouts {
 }
 
 impl RespondingTimeouts {
-    const READ_DEFAULT: Duration = Duration::from_secs(60);
+    pub(crate) const READ_DEFAULT: Duration = Duration::from_secs(60);
 
     /// For showing and comparing options. A configuration that runs must keep an unset timeout apart from a set one.
     pub fn fill_in_default(&mut self) {
         self.read_timeout.get_or_insert(Self::READ_DEFAULT);
     }
 
-    /// `None` for no limit.
+    /// The timeout for a request, as opposed to a handshake. `None` for no limit.
     pub(crate) fn read(&self) -> Option<std::time::Duration> {
         self.read_timeout.map_or_else(
             || Some(pontoon_base::waits::capped(Self::READ_DEFAULT.into())),
