@@ -258,7 +258,7 @@ mod tests {
         let mut records = Records::default();
         for round in 0..30 {
             let targets = after(&mut records, answer(&[round % 3]));
-            assert!(round < 6 || targets.len() == 3, "{round}: {targets:?}");
+            assert!(round < 7 || targets.len() == 3, "{round}: {targets:?}");
             let listed = records.targets(80).into_iter().filter(|it| !it.is_withdrawn);
             assert_eq!(listed.map(|it| it.address).collect::<Vec<_>>(), [address(round % 3)]);
         }

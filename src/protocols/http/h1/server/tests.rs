@@ -506,7 +506,7 @@ async fn slow_requests_and_idle_connections_are_cut() {
 
     let (mut far, _serving) = open(short, &Drain::default());
     far.write_all(b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nab").await.unwrap();
-    let text = read_until(&mut far, "timed out").await;
+    let text = read_until(&mut far, "readTimeout` to allow more time").await;
     assert!(text.starts_with("HTTP/1.1 400 "), "{text}");
 
     let mut idle = settings();
