@@ -229,6 +229,10 @@ impl Options {
             lockouts::email(self.claims.as_ref(), used).filter(|_| !self.allow_unverified_email),
         );
         context.hint(lockouts::membership(self.claims.as_ref()));
+        context.hint(self.redirect_url.starts_with('/').then_some(
+            "behind a trusted proxy, the redirect URI has the host of `X-Forwarded-Host`: register that URI at the \
+             provider, or name the host in `redirectUrl`",
+        ));
         context.hint(
             (self.session.refresh && !self.requests_offline_access()).then_some(lockouts::REFRESH),
         );

@@ -44,6 +44,7 @@ class Notes(unittest.TestCase):
         for option, affected, unaffected in [
             ("keepStreams", [guard("jwt")], [guard("jwt", keepStreams=True)]),
             ("offline_access", [guard("oidc")], [guard("oidc", scopes=["offline_access"])]),
+            ("redirectUrl", [guard("oidc")], [guard("oidc", redirectUrl="https://a.test/callback")]),
             ("SplitContains", [guard("jwt", claims="Contains(`roles`, `a`)")], [guard("jwt")]),
             ("`average`", [cache, limit], [limit, cache]),
             ("`attempts`", [retry, retry], [retry]),
