@@ -237,21 +237,3 @@ metadata:
     ingressclass.kubernetes.io/is-default-class: "false"
 spec:
   controller: traefik.io/ingress-controller
----
-apiVersion: traefik.io/v1alpha1
-kind: IngressRoute
-metadata:
-  name: "pontoon-dashboard"
-  namespace: "pontoon"
-  labels:
-    app: pontoon
-    app.kubernetes.io/instance: pontoon-pontoon
-    app.kubernetes.io/name: pontoon
-spec:
-  entryPoints: ["traefik"]
-  routes:
-    - match: "PathPrefix(`/dashboard`) || PathPrefix(`/api`)"
-      kind: Rule
-      services:
-        - kind: TraefikService
-          name: api@internal

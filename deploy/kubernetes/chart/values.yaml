@@ -1,4 +1,4 @@
-# The values of Traefik's chart, with the same names and meanings. README.md lists the defaults that differ, and Pontoon's extensions.
+# The values of Traefik's chart 41, with the same names and meanings. README.md lists older spellings, the defaults that differ, and Pontoon's extensions.
 
 image:
   # Prepended to the repository, with a slash.
@@ -46,6 +46,8 @@ deployment:
   additionalVolumes: []
   initContainers: []
   shareProcessNamespace: false
+  hostUsers: null
+  tmpVolume: {emptyDir: {}}
   dnsPolicy: ""
   dnsConfig: {}
   hostAliases: []
@@ -69,6 +71,7 @@ ingressClass:
 
 core:
   defaultRuleSyntax: ""
+  strictTLSOptions: null
 
 experimental:
   otlpLogs: false
@@ -101,15 +104,18 @@ gatewayClass:
 api:
   dashboard: true
   basePath: ""
+  dashboardName: ""
+  # Serves the API and the dashboard on the entry point `traefik`, without a login.
+  insecure: null
 
 ingressRoute:
   dashboard:
-    enabled: true
+    enabled: false
     annotations: {}
     labels: {}
     matchRule: PathPrefix(`/dashboard`) || PathPrefix(`/api`)
     services: [{name: api@internal, kind: TraefikService}]
-    # No service exposes this entry point.
+    # No service exposes this entry point, but `hostNetwork` does.
     entryPoints: [traefik]
     middlewares: []
     tls: {}
@@ -146,6 +152,7 @@ startupProbe: {}
 
 # Each provider accepts all of its options, not only those listed here.
 providers:
+  precedence: []
   kubernetesCRD:
     enabled: true
     allowEmptyServices: true
@@ -169,6 +176,8 @@ providers:
         enabled: true
         name: ""
         namespace: ""
+  kubernetesIngressNGINX: {}
+  # The older spelling, with the defaults of both.
   kubernetesIngressNginx:
     enabled: false
     namespaces: []
@@ -187,6 +196,9 @@ providers:
 volumes: []
 additionalVolumeMounts: []
 
+log: {}
+accessLog: {}
+# The older spelling of these two, with their defaults.
 logs:
   general:
     format: null
@@ -297,6 +309,8 @@ ports:
     exposedPort: 443
     protocol: TCP
     http3: {enabled: false}
+    http: {}
+    # The older spellings of `http.tls` and `http.middlewares`, with their defaults.
     tls:
       enabled: true
       options: ""
@@ -316,6 +330,8 @@ service:
   enabled: true
   # If false, TCP and UDP ports get separate services.
   single: true
+  nameOverride: ""
+  # The older spelling of `spec.type`, with its default.
   type: LoadBalancer
   annotations: {}
   annotationsTCP: {}
@@ -337,7 +353,8 @@ autoscaling:
 
 # The volume for each peer's Raft log and state.
 persistence:
-  enabled: true
+  # `auto` is true, except for a new DaemonSet with the default `accessMode`, `storageClass` and `volumeName`.
+  enabled: auto
   name: data
   existingClaim: ""
   accessMode: ReadWriteOnce
@@ -347,6 +364,8 @@ persistence:
   path: /data
   annotations: {}
   subPath: ""
+  # Options of the volume that is used without a claim.
+  emptyDir: {}
 
 # Certificates are stored in the cluster; `storage` applies only to standalone pods.
 certificatesResolvers: {}

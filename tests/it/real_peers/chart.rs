@@ -229,6 +229,18 @@ spec:
         cluster.helm(&[&["upgrade"][..], &release].concat()).await;
         cluster.helm(&["uninstall", "edge", "--namespace", "web"]).await;
     }
+    a_daemon_set_keeps_a_claim_but_gets_none_by_default(&cluster).await;
+}
+
+async fn a_daemon_set_keeps_a_claim_but_gets_none_by_default(cluster: &Kubernetes) {
+    let default = "--set=deployment.kind=DaemonSet";
+    let persistent = "--set=deployment.kind=DaemonSet,persistence.enabled=true";
+    for (values, has_claim) in [(default, false), (persistent, true), (default, true)] {
+        cluster.helm(&["upgrade", "--install", "nodes", CHART, "--namespace=web", values]).await;
+        let path = "/apis/apps/v1/namespaces/web/daemonsets/nodes-pontoon";
+        let object = cluster.ask("GET", path, "").await.unwrap();
+        assert_eq!(object.contains("\"claimName\""), has_claim, "{values}: {object}");
+    }
 }
 
 #[tokio::test]

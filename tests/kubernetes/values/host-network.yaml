@@ -27,4 +27,5 @@ deployment:
 #= StatefulSet/edge-pontoon /spec/template/spec/hostAliases/0/ip "192.0.2.1"
 #= Service/edge-pontoon /spec/type "ClusterIP"
 #= --entryPoints.web.address=:80
+#! IngressRoute/edge-pontoon-dashboard
 #! --cluster.initialPeers.edge-pontoon-2

@@ -14,6 +14,8 @@ providers:
     ingressClass: internal
     namespaces: [shop]
     labelSelector: environment=production,method=proxy
+ingressRoute:
+  dashboard: {enabled: true}
 commonLabels: {team: platform}
 serviceAccount: {name: ""}
 updateStrategy: {type: OnDelete}

@@ -59,24 +59,26 @@
 {{- $path := printf "entryPoints.%s" .name -}}
 {{- $root := .root -}}
 {{- with .port -}}
-{{- $host := and $root.Values.hostNetwork .hostIP | default "" }}
+{{- $host := and $root.Values.hostNetwork .hostIP | default "" -}}
+{{- if contains ":" $host }}{{ $host = printf "[%s]" $host }}{{ end }}
 - {{ printf "--%s.address=%s:%d%s" $path $host (int .port) (eq (upper (default "TCP" .protocol)) "UDP" | ternary "/udp" "") | toJson }}
-{{- $ours := list "port" "containerPort" "hostPort" "hostIP" "expose" "exposedPort" "targetPort" "nodePort" "protocol" "appProtocol" -}}
+{{- $ours := list "port" "containerPort" "hostPort" "hostIP" "expose" "exposedPort" "targetPort" "nodePort" "protocol" "appProtocol" "uplink" -}}
 {{- $rest := omit (deepCopy .) "redirectTo" "redirections" "tls" "middlewares" "http3" "http" -}}
 {{- range $ours }}{{ $_ := unset $rest . }}{{ end -}}
 {{- include "pontoon.flags" (dict "path" $path "value" $rest) -}}
 {{- $http := deepCopy (default dict .http) -}}
-{{- with .redirections }}{{ $_ := set $http "redirections" (deepCopy .) }}{{ end -}}
+{{- with (.redirections).entryPoint }}{{ $_ := set $http "redirections" (dict "entryPoint" (deepCopy .)) }}{{ end -}}
 {{- with .redirectTo -}}
-{{- $to := kindIs "string" . | ternary (dict "to" .) (kindIs "map" . | ternary (omit (merge (dict "to" .port) .) "port") dict) -}}
-{{- $_ := set $http "redirections" (dict "entryPoint" (merge $to (dict "scheme" "https" "permanent" true))) -}}
+{{- $to := dict "to" . -}}
+{{- if kindIs "map" . }}{{ $to = omit (mergeOverwrite (dict "to" .port) .) "port" }}{{ end -}}
+{{- $_ := set $http "redirections" (dict "entryPoint" (mergeOverwrite (dict "scheme" "https" "permanent" true) $to)) -}}
 {{- end -}}
 {{- with (default dict $http.redirections).entryPoint -}}
 {{- /* Clients know the port of the service. */ -}}
 {{- with index $root.Values.ports (default "" .to) }}{{ $_ := set $http.redirections.entryPoint "to" (printf ":%d" (int (default .port .exposedPort))) }}{{ end -}}
 {{- end -}}
 {{- with .middlewares }}{{ $_ := set $http "middlewares" . }}{{ end -}}
-{{- $tls := default dict (default $http.tls .tls) -}}
+{{- $tls := include "pontoon.tls" . | fromJson -}}
 {{- include "pontoon.flags" (dict "path" (printf "%s.http" $path) "value" (omit $http "tls")) -}}
 {{- include "pontoon.part" (dict "path" (printf "%s.http.tls" $path) "value" $tls) -}}
 {{- with .http3 -}}
@@ -89,8 +91,9 @@
 {{- define "pontoon.providers" -}}
 {{- $root := . -}}
 {{- $own := include "pontoon.namespace" . -}}
-{{- $service := printf "%s/%s" $own (include "pontoon.fullname" .) -}}
-{{- range $name, $provider := omit .Values.providers "file" -}}
+{{- $service := printf "%s/%s" $own (include "pontoon.serviceName" .) -}}
+{{- include "pontoon.flags" (dict "path" "providers.precedence" "value" .Values.providers.precedence) -}}
+{{- range $name, $provider := include "pontoon.kubernetesProviders" . | fromJson -}}
 {{- if $provider.enabled -}}
 {{- $options := omit (deepCopy $provider) "publishedService" "publishService" "statusAddress" -}}
 {{- if $root.Values.rbac.namespaced -}}
@@ -106,14 +109,13 @@
 {{- with $provider.statusAddress -}}
 {{- $address := omit . "service" -}}
 {{- if and .service.enabled (not .ip) (not .hostname) (or .service.name $root.Values.service.enabled) -}}
-{{- $_ := set $address "service" (dict "name" (default (include "pontoon.fullname" $root) .service.name) "namespace" (default $own .service.namespace)) -}}
+{{- $_ := set $address "service" (dict "name" (default (include "pontoon.serviceName" $root) .service.name) "namespace" (default $own .service.namespace)) -}}
 {{- end -}}
 {{- $_ := set $options "statusAddress" $address -}}
 {{- end -}}
 {{- if eq $name "kubernetesIngressNginx" -}}
-{{- $_ := set $options "watchNamespace" (join "," (default list $options.namespaces)) -}}
-{{- $_ := set $options "watchNamespaceSelector" $options.namespaceSelector -}}
-{{- $options = omit $options "namespaces" "namespaceSelector" -}}
+{{- $_ := set $options "watchNamespace" (default $options.namespaces $provider.namespaces) -}}
+{{- $options = omit $options "namespaces" "modsec" -}}
 {{- end -}}
 {{- include "pontoon.part" (dict "path" (printf "providers.%s" $name) "value" $options) -}}
 {{- end -}}
@@ -127,19 +129,15 @@
 {{- end -}}
 
 {{- define "pontoon.observability" -}}
-{{- with .Values.logs.general -}}
+{{- with include "pontoon.log" . | fromJson -}}
 {{- include "pontoon.flags" (dict "path" "log" "value" (omit . "otlp" "noColor")) -}}
 {{- if .noColor }}{{ include "pontoon.flags" (dict "path" "log.noColor" "value" true) }}{{ end -}}
 {{- include "pontoon.otlp" (dict "path" "log.otlp" "value" .otlp) -}}
 {{- end -}}
-{{- with .Values.logs.access -}}
+{{- with include "pontoon.accessLog" . | fromJson -}}
 {{- if .enabled }}
 - --accessLog=true
-{{- include "pontoon.flags" (dict "path" "accessLog" "value" (omit . "enabled" "otlp" "fields" "timezone")) -}}
-{{- with .fields -}}
-{{- include "pontoon.flags" (dict "path" "accessLog.fields" "value" .general) -}}
-{{- include "pontoon.flags" (dict "path" "accessLog.fields.headers" "value" .headers) -}}
-{{- end -}}
+{{- include "pontoon.flags" (dict "path" "accessLog" "value" (omit . "enabled" "otlp" "timezone")) -}}
 {{- include "pontoon.otlp" (dict "path" "accessLog.otlp" "value" .otlp) -}}
 {{- end -}}
 {{- end -}}

@@ -51,9 +51,18 @@ annotations:
 {{- default (include "pontoon.fullname" .) .Values.serviceAccount.name -}}
 {{- end -}}
 
+{{- define "pontoon.serviceName" -}}
+{{- default (include "pontoon.fullname" .) (.Values.service).nameOverride -}}
+{{- end -}}
+
+{{/* Kubernetes restricts the name of a port more than Pontoon does that of an entry point. */}}
+{{- define "pontoon.portName" -}}
+{{- lower . | trunc 15 | trimAll "-" -}}
+{{- end -}}
+
 {{- define "pontoon.image" -}}
 {{- with .Values.image -}}
-{{- $name := empty .registry | ternary .repository (printf "%s/%s" .registry .repository) -}}
+{{- $name := list .registry (default "pontoon" .repository) | compact | join "/" -}}
 {{- if .digest -}}{{ $name }}@{{ .digest }}{{- else -}}{{ $name }}:{{ default $.Chart.AppVersion .tag }}{{- end -}}
 {{- end -}}
 {{- end -}}

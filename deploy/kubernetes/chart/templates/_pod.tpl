@@ -4,7 +4,7 @@
 {{- $deployment := .root.Values.deployment -}}
 httpGet:
   path: {{ .path }}
-  port: {{ default .root.Values.ports.traefik.port $deployment.healthchecksPort }}
+  port: {{ default (.root.Values.ports.traefik).port $deployment.healthchecksPort | required "deployment.healthchecksPort: set it, or keep `ports.traefik`" }}
   {{- with $deployment.healthchecksHost }}
   host: {{ . | quote }}
   {{- end }}
@@ -19,7 +19,7 @@ httpGet:
 {{- define "pontoon.containerPorts" -}}
 {{- range $name, $port := .Values.ports }}
 {{- if $port }}
-- name: {{ $name | quote }}
+- name: {{ include "pontoon.portName" $name | quote }}
   containerPort: {{ default $port.port $port.containerPort }}
   protocol: {{ default "TCP" $port.protocol }}
   {{- with $port.hostPort }}
@@ -29,7 +29,7 @@ httpGet:
   hostIP: {{ . | quote }}
   {{- end }}
 {{- if (default dict $port.http3).enabled }}
-- name: {{ printf "%s-http3" $name | quote }}
+- name: {{ printf "%s-http3" $name | include "pontoon.portName" | quote }}
   containerPort: {{ default $port.port $port.containerPort }}
   protocol: UDP
   {{- with $port.hostPort }}
@@ -47,7 +47,7 @@ httpGet:
 
 {{- define "pontoon.volumes" -}}
 - name: tmp
-  emptyDir: {}
+  emptyDir: {{ default dict (.Values.deployment.tmpVolume).emptyDir | toJson }}
 {{- if include "pontoon.isCluster" . }}
 - name: secret
   secret:
@@ -55,13 +55,13 @@ httpGet:
     defaultMode: 0440
 {{- end }}
 {{- with .Values.persistence }}
-{{- if or .existingClaim (and .enabled (not (include "pontoon.isCluster" $))) }}
+{{- if or .existingClaim (include "pontoon.hasSharedClaim" $) }}
 - name: {{ .name }}
   persistentVolumeClaim:
     claimName: {{ default (include "pontoon.fullname" $) (tpl .existingClaim $) }}
-{{- else if not .enabled }}
+{{- else if not (and .enabled (include "pontoon.isCluster" $)) }}
 - name: {{ .name }}
-  emptyDir: {}
+  emptyDir: {{ default dict .emptyDir | toJson }}
 {{- end }}
 {{- end }}
 {{- if .Values.providers.file.enabled }}
@@ -111,7 +111,7 @@ httpGet:
   readOnly: true
 {{- end }}
 {{- with .Values.additionalVolumeMounts }}
-{{ toYaml . }}
+{{ tpl (toYaml .) $ }}
 {{- end }}
 {{- end -}}
 
@@ -177,9 +177,12 @@ spec:
     {{- toYaml $values.podSecurityContext | nindent 4 }}
   affinity:
     {{- include "pontoon.affinity" . | trim | nindent 4 }}
-  {{- if include "pontoon.isCluster" . }}
+  {{- if or (include "pontoon.isCluster" .) $values.topologySpreadConstraints }}
   topologySpreadConstraints:
     {{- include "pontoon.spread" . | nindent 4 }}
+  {{- end }}
+  {{- if kindIs "bool" $values.deployment.hostUsers }}
+  hostUsers: {{ $values.deployment.hostUsers }}
   {{- end }}
   {{- if $values.hostNetwork }}
   hostNetwork: true
@@ -210,7 +213,7 @@ spec:
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - name: POD_NAMESPACE
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-        {{- with $values.logs.access.timezone }}
+        {{- with (include "pontoon.accessLog" . | fromJson).timezone }}
         - name: TZ
           value: {{ . | quote }}
         {{- end }}

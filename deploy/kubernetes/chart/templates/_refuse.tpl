@@ -2,7 +2,7 @@
 {{- define "pontoon.refuse" -}}
 {{- $wrong := list -}}
 {{- with .Values -}}
-{{- if regexMatch "(^|/)traefik(-hub)?$" .image.repository -}}
+{{- if regexMatch "(^|/)traefik(-hub)?$" (toString .image.repository) -}}
 {{- $wrong = append $wrong "image.repository: this chart runs Pontoon: set the Pontoon image in your registry (docs/INSTALL.md)" -}}
 {{- else if regexMatch "^v?[23]\\." (toString .image.tag) -}}
 {{- $wrong = append $wrong (printf "image.tag: `%s` is a release of Traefik: remove it" (toString .image.tag)) -}}
@@ -17,7 +17,13 @@
 {{- if .experimental.localPlugins -}}
 {{- $wrong = append $wrong "experimental.localPlugins: mount the .wasm file with `volumes`, and set it as the `source` of an entry of experimental.plugins; a built-in plugin needs only its `moduleName` there" -}}
 {{- end -}}
-{{- if .hub.token }}{{ $wrong = append $wrong "hub.token: Traefik Hub is not supported" }}{{ end -}}
+{{- $hub := dict "hub.token" (.hub).token "hub.enabled" (.hub).enabled -}}
+{{- range $name, $provider := omit .providers "precedence" }}{{ $_ := set $hub (printf "providers.%s.modsec.enabled" $name) (($provider).modsec).enabled }}{{ end -}}
+{{- range $name, $port := .ports }}{{ $_ := set $hub (printf "ports.%s.uplink" $name) ($port).uplink }}{{ end -}}
+{{- range $name, $isSet := $hub }}{{ if $isSet }}{{ $wrong = append $wrong (printf "%s: Traefik Hub is not supported" $name) }}{{ end }}{{ end -}}
+{{- if eq (toString (.gateway).defaultScope) "All" -}}
+{{- $wrong = append $wrong "gateway.defaultScope: default gateways are not supported: name the gateway in the `parentRefs` of each route" -}}
+{{- end -}}
 {{- if .rbac.secretResourceNames -}}
 {{- $wrong = append $wrong "rbac.secretResourceNames: Pontoon lists secrets, which a permission for individual names does not allow: use `rbac.namespaced`" -}}
 {{- end -}}

@@ -14,12 +14,14 @@
 {{- with $port.nodePort }}{{ $_ := set $common "nodePort" . }}{{ end -}}
 {{- $protocol := default "TCP" $port.protocol | upper -}}
 {{- if has $protocol $all.protocols -}}
-{{- $own := merge (dict "name" $name "protocol" $protocol "targetPort" (default $name $port.targetPort)) $common -}}
+{{- $target := default $name $port.targetPort -}}
+{{- if kindIs "string" $target }}{{ $target = include "pontoon.portName" $target }}{{ end -}}
+{{- $own := merge (dict "name" (include "pontoon.portName" $name) "protocol" $protocol "targetPort" $target) $common -}}
 {{- with $port.appProtocol }}{{ $_ := set $own "appProtocol" . }}{{ end }}
 - {{ toJson $own }}
 {{- end -}}
 {{- if and (default dict $port.http3).enabled (has "UDP" $all.protocols) -}}
-{{- $http3 := printf "%s-http3" $name }}
+{{- $http3 := printf "%s-http3" $name | include "pontoon.portName" }}
 - {{ merge (dict "name" $http3 "protocol" "UDP" "targetPort" $http3 "port" (default $common.port $port.http3.advertisedPort)) $common | toJson }}
 {{- end -}}
 {{- end -}}
@@ -27,24 +29,20 @@
 {{- end -}}
 {{- end -}}
 
-{{/* A service: `root`, `service` (its name among the values), `suffix`, `values`, `protocols`, `annotations`. */}}
+{{/* A service: `root`, `service` (its name among the values), `name`, `values`, `protocols`, `annotations`. */}}
 {{- define "pontoon.service" -}}
 {{- $ports := include "pontoon.servicePorts" . -}}
 {{- $root := .root -}}
-{{- $type := default "ClusterIP" .values.type -}}
+{{- $spec := include "pontoon.serviceSpec" .values | fromJson -}}
 {{- if $ports }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "pontoon.metadata" (dict "root" .root "suffix" .suffix "labels" .values.labels "annotations" (merge (deepCopy (default dict .annotations)) (default dict .values.annotations))) | nindent 2 }}
+  {{- include "pontoon.metadata" (dict "root" .root "name" .name "labels" .values.labels "annotations" (merge (deepCopy (default dict .annotations)) (default dict .values.annotations))) | nindent 2 }}
 spec:
-  type: {{ $type }}
-  {{- $spec := deepCopy (default dict .values.spec) }}
-  {{- if eq $type "LoadBalancer" }}{{ $spec = merge $spec (dict "externalTrafficPolicy" "Local") }}{{ end }}
-  {{- range $name := list "loadBalancerSourceRanges" "externalIPs" "ipFamilies" "ipFamilyPolicy" "loadBalancerClass" "externalTrafficPolicy" }}
-  {{- with get $.values $name }}{{ $_ := set $spec $name . }}{{ end }}
-  {{- end }}
+  type: {{ $spec.type }}
+  {{- if eq $spec.type "LoadBalancer" }}{{ $spec = merge $spec (dict "externalTrafficPolicy" "Local") }}{{ end }}
   {{- with omit $spec "type" }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -29,3 +29,20 @@
 {{- $size := toString .Values.persistence.size -}}
 {{- if and (regexMatch "^[0-9]+(Mi|M)$" $size) (lt (regexFind "^[0-9]+" $size | int) 1000) -}}1Gi{{- else -}}{{ $size }}{{- end -}}
 {{- end -}}
+
+{{/*
+Whether the chart makes one claim for all pods of a DaemonSet. Only one node can attach the default volume,
+so `auto` makes one only if the values choose a volume, or the release has the claim already.
+*/}}
+{{- define "pontoon.hasSharedClaim" -}}
+{{- with .Values.persistence -}}
+{{- if and .enabled (not .existingClaim) (not (include "pontoon.isCluster" $)) -}}
+{{- if or (ne (toString .enabled) "auto") .storageClass .volumeName (ne .accessMode "ReadWriteOnce") -}}
+yes
+{{- else -}}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" (include "pontoon.namespace" $) (include "pontoon.fullname" $) -}}
+{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $claim) $.Release.Name }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

@@ -18,7 +18,7 @@ kind: IngressRoute
 metadata:
   {{- $annotations := deepCopy (default dict $route.annotations) }}
   {{- if $class }}{{ $annotations = merge $annotations (dict "kubernetes.io/ingress.class" $class) }}{{ end }}
-  {{- include "pontoon.metadata" (dict "root" $ "suffix" (printf "-%s" $name) "labels" $route.labels "annotations" $annotations) | nindent 2 }}
+  {{- include "pontoon.metadata" (dict "root" $ "suffix" (printf "-%s" $name) "labels" (tpl (toYaml $route.labels) $ | fromYaml) "annotations" $annotations) | nindent 2 }}
 spec:
   entryPoints: {{ toJson $route.entryPoints }}
   routes:

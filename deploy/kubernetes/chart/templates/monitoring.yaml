@@ -13,7 +13,7 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "pontoon.selector" $ | nindent 4 }}
   ports:
-    - {name: metrics, port: {{ (index $.Values.ports .entryPoint).port }}, protocol: TCP, targetPort: {{ .entryPoint }}}
+    - {name: metrics, port: {{ (index $.Values.ports .entryPoint).port }}, protocol: TCP, targetPort: {{ include "pontoon.portName" .entryPoint }}}
 {{- end }}
 {{- range $name, $part := dict "ServiceMonitor" $monitor "PrometheusRule" .prometheusRule }}
 {{- if $part.enabled }}

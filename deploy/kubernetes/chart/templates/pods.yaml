@@ -56,9 +56,8 @@ spec:
     {{- include "pontoon.pod" $ | nindent 4 }}
 {{- end }}
 {{- end }}
-{{- if not (include "pontoon.isCluster" .) }}
+{{- if include "pontoon.hasSharedClaim" . }}
 {{- with .Values.persistence }}
-{{- if and .enabled (not .existingClaim) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -75,6 +74,5 @@ spec:
   resources:
     requests:
       storage: {{ .size }}
-{{- end }}
 {{- end }}
 {{- end }}

@@ -4,7 +4,7 @@
 {{- $own := include "pontoon.namespace" . }}
 {{- $subject := dict "kind" "ServiceAccount" "name" $account "namespace" $own }}
 {{- $namespaces := list $own }}
-{{- range .Values.providers }}{{ if .enabled }}{{ $namespaces = concat $namespaces (default list .namespaces) | uniq }}{{ end }}{{ end }}
+{{- range include "pontoon.kubernetesProviders" . | fromJson }}{{ if .enabled }}{{ $namespaces = concat $namespaces (default list .namespaces) | uniq }}{{ end }}{{ end }}
 {{- range $text := splitList "\n---\n" (.Files.Get "files/rbac.yaml") }}
 {{- $object := fromYaml $text }}
 {{- $suffix := trimPrefix "pontoon" $object.metadata.name }}
