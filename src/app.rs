@@ -1,6 +1,7 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
 pub(crate) mod allocator;
+mod causes;
 mod components;
 mod control_plane;
 mod crowdsec;
@@ -19,7 +20,7 @@ mod settings;
 mod shutdown;
 pub(crate) mod socket;
 mod sources;
-mod startup_file;
+pub(crate) mod startup_file;
 pub(crate) mod systemd;
 
 use std::collections::BTreeSet;
@@ -59,6 +60,7 @@ use running::Running;
 use shutdown::{ShutdownTriggers, leave, serve_until, watch_signals};
 use startup_file::Source;
 
+pub(crate) use causes::with_causes;
 pub(crate) use services::names_of_internal_services;
 
 pub(crate) use settings::{settings, unread_authorities};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Method;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pontoon_async_methods::async_methods;
@@ -36,11 +36,14 @@ const DIGEST_INTERVAL: Duration = Duration::from_secs(2);
 /// Watches at once.
 const WATCHES_MAX: usize = 64;
 
+/// Tells a local command that its change is lost when the process exits.
+pub const VOLATILE: &str = "pontoon-volatile";
+
 /// Answers the calls. Clones share everything.
 #[derive(Clone)]
 pub struct NativeApi(Arc<ApiState>);
 
-/// Marks a request of the user that this process runs as, or of root: it may read without a token.
+/// Marks a request of the user that this process runs as, or of root: it has the role `admin` without a token.
 #[derive(Clone, Copy)]
 pub struct Owner;
 
@@ -62,7 +65,7 @@ impl NativeApi {
     pub fn new(parts: Parts) -> Result<Self, Error> {
         let tokens = parts.token_file.as_deref().map(Tokens::open);
         let tokens = tokens.transpose().map_err(Error::Tokens)?;
-        if parts.writable
+        if parts.writable == Some(true)
             && tokens.is_none()
             && parts.login_roles.is_none()
             && parts.store.cluster().is_none()
@@ -88,10 +91,10 @@ impl NativeApi {
         Ok(Self(inner))
     }
 
-    /// The masker for a caller. The owner can create an `admin` token, so it sees what that role sees. Blocks.
+    /// The masker for a caller. Blocks.
     pub(super) fn masker(
         &self,
-        headers: &http::HeaderMap,
+        headers: &HeaderMap,
         login: Option<&Identity>,
         is_owner: bool,
     ) -> Masker {
@@ -124,10 +127,12 @@ impl NativeApi {
         }
         let (inner, headers) = (self.0.clone(), parts.headers.clone());
         let control = &self.0.parts.control;
-        let only_reads = !call.callers.write() && call.callers.role() == Some(tokens::Role::Read);
-        let needs_no_role = !call.callers.write() && call.callers.role().is_none();
-        let is_free = (only_reads || needs_no_role || call.is_for_owner)
-            && parts.extensions.get::<Owner>().is_some();
+        let is_owner =
+            parts.extensions.get::<Owner>().is_some() && self.acts_as_owner(&call, &headers)?;
+        let is_volatile = is_owner
+            && call.needs_data_dir()
+            && self.0.parts.store.cluster().is_none()
+            && query.get("dryRun") != Some("true");
         let login = self.login(&exchange);
         let own_login = login.clone();
         let requirement = call.requirement(&values, &query);
@@ -135,8 +140,9 @@ impl NativeApi {
             reject_limited_token(&exchange)?;
         }
         let identified = control.spawn_blocking(move || {
-            if is_free {
-                return Ok((String::new(), Caller::Owner, Some(tokens::Role::Admin), None));
+            if is_owner {
+                let author = format!("local user on {}", inner.parts.name);
+                return Ok((author, Caller::Owner, Some(tokens::Role::Admin), None));
             }
             if let Some(token) = inner.authorize_limited(call.callers, &requirement, &headers)? {
                 return Ok((token.name.to_string(), Caller::Token, None, token.limits));
@@ -159,6 +165,9 @@ impl NativeApi {
             }
             _ => (gather(body, call.body_bytes_max).await?, None),
         };
+        if call.callers.write() {
+            self.0.parts.store.await_first_level(self.0.parts.timeout).await;
+        }
         let (headers, client) = (parts.headers, exchange.client());
         let head = RequestHead { headers, query, author, caller, client, role, login, limits };
         let asked = ApiRequest { head, body, spooled, values, permit };
@@ -166,7 +175,24 @@ impl NativeApi {
             Target::Core(work) => work(self.0.clone(), asked),
             Target::Feature(handler) => Box::pin(self.0.clone().call_feature(handler, asked)),
         };
-        control.spawn(work).await.map_err(|_error| interrupted())?
+        let mut response = control.spawn(work).await.map_err(|_error| interrupted())??;
+        if is_volatile {
+            response.headers_mut().insert(VOLATILE, HeaderValue::from_static("true"));
+        }
+        Ok(response)
+    }
+
+    /// False if the owner's token decides instead, so that its name, role and limits apply as on a port.
+    fn acts_as_owner(&self, call: &Row, headers: &HeaderMap) -> Result<bool, Problem> {
+        let only_reads = !call.callers.write() && call.callers.role() <= Some(tokens::Role::Read);
+        if only_reads || call.is_for_owner {
+            return Ok(true);
+        }
+        if call.callers.write() && self.0.parts.writable == Some(false) {
+            let detail = "this peer does not accept writes: `api.writable` is false; remove that option, and run `pontoon reload`";
+            return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+        }
+        Ok(!tokens::is_offered(headers))
     }
 }
 
@@ -203,7 +229,7 @@ impl Authenticator for NativeApi {
     async fn authenticate(
         &self,
         middleware: &Arc<str>,
-        headers: &http::HeaderMap,
+        headers: &HeaderMap,
     ) -> Option<Arc<Identity>> {
         self.0.parts.login_roles.as_ref().filter(|roles| roles.is_for(middleware))?;
         let (inner, headers) = (self.0.clone(), headers.clone());

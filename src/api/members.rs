@@ -1,14 +1,18 @@
 //! `POST /cluster/{join,leave,remove,promote,demote,transfer,publish-files}`: who is in the cluster, and whose files apply.
 
+use bytes::Bytes;
 use http::StatusCode;
-use pontoon_cluster::MemberChange;
+use pontoon_cluster::{MemberChange, is_internal};
 use pontoon_control::documents::PublishError;
 use pontoon_control::providers::files;
 use pontoon_feature::api::problem::Problem;
+use pontoon_feature::api::{Written, blocking};
 use pontoon_http::Response;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::changes::{self, ObjectChange};
+use super::document::Difference;
 use super::json_response;
 use super::parts::{ApiState, RequestHead};
 
@@ -27,6 +31,8 @@ pub(crate) enum MemberAction {
 pub(super) struct PublishedFiles {
     /// Whose files are now active.
     peer: String,
+    /// The objects that differ from the files that were active before.
+    changes: Vec<ObjectChange>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -59,20 +65,24 @@ impl ApiState {
             .files
             .as_ref()
             .ok_or_else(|| conflict("this peer has no `providers.file`"))?;
+        // A peer that lags would compare with older files, and list too few deletions.
+        self.newest().await?;
+        let active = || self.parts.store.document(files::PROVIDER).unwrap_or_default();
+        let before = active();
         let revision = files.publish().await.map_err(|error| match error {
             files::Error::Publish(PublishError::Propose(error)) => error.into(),
             error => conflict(&error.to_string()),
         })?;
-        Ok(json_response(
-            StatusCode::OK,
-            &self
-                .with_progress(
-                    &head.query,
-                    revision,
-                    PublishedFiles { peer: self.parts.name.clone() },
-                )
-                .await,
-        ))
+        let progress = self.write_progress(&head.query, revision).await;
+        let (after, peer) = (active(), self.parts.name.clone());
+        blocking(move || {
+            let after = after.entries.iter().filter(|(key, _)| !is_internal(key));
+            let after = after.map(|(key, it)| (key.to_string(), Bytes::copy_from_slice(&it.bytes)));
+            let difference = Difference::new(&before.entries, &after.collect());
+            let body = PublishedFiles { peer, changes: changes::of_difference(&difference, &[]) };
+            Ok(json_response(StatusCode::OK, &Written { body, progress }))
+        })
+        .await
     }
 
     /// Any peer takes these calls. `join` and `leave` are about the peer that is asked; the others name one.

@@ -93,7 +93,7 @@ pub struct Parts {
     /// The control plane's threads.
     pub control: runtime::Handle,
     /// `api.writable`
-    pub writable: bool,
+    pub writable: Option<bool>,
     /// `api.login`
     pub login_roles: Option<LoginRoles>,
     /// `api.tokenFile`
@@ -173,7 +173,7 @@ impl Callers {
 pub(super) struct RequestHead {
     pub(super) headers: HeaderMap,
     pub(super) query: Query,
-    /// The name of the token; empty without one.
+    /// Who calls, for the history; empty if anonymous.
     pub(super) author: String,
     pub(super) caller: Caller,
     pub(super) client: IpAddr,
@@ -271,12 +271,16 @@ impl ApiState {
 
     fn check_writable(&self, callers: Callers) -> Result<(), Problem> {
         if let Callers::Writers(role) = callers
-            && !self.parts.writable
+            && self.parts.writable != Some(true)
         {
             let role = role.as_str();
+            let alternative = match self.parts.writable {
+                Some(_) => "",
+                None => ", or run the command as root on this peer, without --api and a token",
+            };
             let detail = format!(
                 "this peer does not accept writes: `api.writable` is false; set it, and use a token with the role `{role}` \
-                 (see `pontoon token --help`)"
+                 (see `pontoon token --help`){alternative}"
             );
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
         }

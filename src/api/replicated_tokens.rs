@@ -171,7 +171,7 @@ impl ApiState {
             let login = OwnLogin { user: login.name.clone(), logout_url };
             (rights, role, Some(login))
         };
-        let writable = self.parts.writable && role >= Role::Write;
+        let writable = self.parts.writable == Some(true) && role >= Role::Write;
         Ok(json_response(StatusCode::OK, &OwnToken { rights, writable, login }))
     }
 
@@ -211,7 +211,7 @@ impl ApiState {
         let validity = limits.iter().try_for_each(|it| it.validate(parsed));
         validity.map_err(|error| Problem::bad_request(error.to_string()))?;
         if expires.is_some() || limits.is_some() {
-            self.require_upgraded_peers("a token can expire or be limited").await?;
+            self.require_upgraded_peers("a token can expire or be limited")?;
             role.insert_str(0, RESTRICTED);
         }
         if self.parts.store.document(DOCUMENT).is_some_and(|it| it.entries.len() >= TOKENS_MAX) {
@@ -221,7 +221,7 @@ impl ApiState {
             ));
         }
         let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
-        let (created, by) = (timestamp(clock::now()), self.token_author(head));
+        let (created, by) = (timestamp(clock::now()), head.author.clone());
         let entry = Stored { role, sha256, created, by, expires, limits };
         let rights = TokenRights::from(&entry.token(&name).ok_or_else(interrupted)?);
         let bytes = serde_json::to_vec(&entry).unwrap_or_default();
@@ -265,29 +265,19 @@ impl ApiState {
         let Some(token) = all.iter().find(|token| *token.name == *name) else { return Ok(None) };
         self.require_upgraded_peers(
             "delete the token's line on every peer: a command can revoke it",
-        )
-        .await?;
+        )?;
         let key = format!("{name} {}", token.sha256());
         let set = vec![(key, b"{}".to_vec().into(), Expected::Absent)];
         let patch = PatchDocument { set, ..PatchDocument::default() };
         self.change_tokens(head, REVOKED_TOKENS, patch).await
     }
 
-    async fn require_upgraded_peers(&self, action: &str) -> Result<(), Problem> {
-        self.await_records().await;
+    fn require_upgraded_peers(&self, action: &str) -> Result<(), Problem> {
         if self.cluster()?.level() >= level::TOKEN_LIMITS {
             return Ok(());
         }
         let detail = format!("{action} only when all peers have been upgraded");
         Err(Problem::new(StatusCode::CONFLICT, detail))
-    }
-
-    fn token_author(&self, head: &RequestHead) -> String {
-        if head.caller == Caller::Owner {
-            format!("local user on {}", self.parts.name)
-        } else {
-            head.author.clone()
-        }
     }
 
     /// Waits for all peers. `None`: the entry is not as the patch expects it.
@@ -298,8 +288,7 @@ impl ApiState {
         patch: PatchDocument,
     ) -> Result<Option<Vec<TokenPeer>>, Problem> {
         let patch = PatchDocument { provider: document.to_owned(), ..patch };
-        let author = self.token_author(head);
-        let revision = match self.parts.store.patch(patch, &author).await? {
+        let revision = match self.parts.store.patch(patch, &head.author).await? {
             Reply::Stored { revision, .. } => revision,
             Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),
             Reply::Refused { reason, .. } => {

@@ -62,7 +62,7 @@ pub(super) struct Row {
     pub(super) is_watch: bool,
     /// Balancers ask it all the time: it is answered at once, whatever other calls there are.
     pub(super) is_probe: bool,
-    /// The owner of the process needs no token for it: the first token has to come from somewhere.
+    /// The owner of the process may call it even while writes are turned off: a reload has to turn them on.
     pub(super) is_for_owner: bool,
     is_purge: bool,
     responses: Describe,
@@ -269,6 +269,8 @@ static ROWS: &[Row] = &[
         Box::pin(async move { inner.problems(&request.head).await })
     })
     .returns::<Vec<ReportedProblem>>(),
+    row("GET", "/api/sites", ANY, |inner, request| Box::pin(inner.sites(request.head)))
+        .returns::<Vec<crate::health::Site>>(),
     row("GET", "/api/response-schemas", ANY, |inner, _| {
         Box::pin(blocking(move || Ok(inner.response_schemas())))
     })
@@ -433,7 +435,7 @@ const fn action(
     Row { knows_dry_run: false, ..row(method, path, callers, work) }
 }
 
-/// A call about tokens.
+/// See [`Row::is_for_owner`].
 const fn for_owner(
     method: &'static str,
     path: &'static str,
@@ -467,6 +469,13 @@ fn unknown() -> Problem {
 }
 
 impl Row {
+    /// Whether only `cluster.dataDir` keeps its effect across a restart. Certificates have the storage of their resolver.
+    pub(super) fn needs_data_dir(&self) -> bool {
+        let is_acme =
+            self.path.starts_with("/api/certificates/") || self.path.ends_with("/rollover");
+        self.callers.write() && !self.is_for_owner && !self.is_purge && !is_acme
+    }
+
     pub(super) fn requirement(
         &self,
         values: &PathValues,

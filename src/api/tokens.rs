@@ -97,13 +97,12 @@ pub struct InvalidExpiry(String);
 /// The end of a new token's validity, in seconds since 1970.
 pub fn expiry(text: &str) -> Result<i64, InvalidExpiry> {
     let now = clock::now().as_secs().cast_signed();
-    let days = || Some(i64::from(text.strip_suffix('d')?.parse::<u16>().ok()?) * 86_400);
     let seconds = || {
         let duration = text.parse::<pontoon_config::value::Duration>().ok()?.positive()?;
         // A bare number would mean seconds, where people think of days.
         text.ends_with(char::is_alphabetic).then(|| duration.as_secs().cast_signed())
     };
-    let time = parse_time(text).or_else(|| Some(now + days().or_else(seconds)?));
+    let time = parse_time(text).or_else(|| Some(now + seconds()?));
     time.filter(|time| *time > now).ok_or_else(|| InvalidExpiry(text.to_owned()))
 }
 
@@ -266,6 +265,11 @@ fn unauthorized(detail: &str) -> Problem {
 
 /// Where `Authorization` is for somebody before the API, such as `basicAuth`.
 const TOKEN_HEADER: &str = "pontoon-token";
+
+/// Whether the request has credentials, valid or not.
+pub(super) fn is_offered(headers: &HeaderMap) -> bool {
+    headers.contains_key(TOKEN_HEADER) || headers.contains_key(header::AUTHORIZATION)
+}
 
 /// The token of `Pontoon-Token: TOKEN` or `Authorization: Bearer TOKEN`.
 fn bearer(headers: &HeaderMap) -> Option<&str> {

@@ -124,8 +124,13 @@ impl Components {
         let base = &self.base;
         let mut reusable = self.next_reusable(&startup)?;
         let services = self.internal_services(&startup, reusable.api_access.clone())?;
-        let api =
-            services::api_of_commands(&startup, &base.plane, &services, self.api_settings.clone());
+        let api = services::api_of_commands(
+            &startup,
+            &base.plane,
+            &services,
+            self.api_settings.clone(),
+            self.leaving.clone(),
+        );
         let commands = Commands { api: LazyLock::new(api), base_path: api_base_path(&startup) };
         let active = self.settings.borrow().clone();
         let settings = Settings {
@@ -138,7 +143,8 @@ impl Components {
         };
         let resolvers = self.resolvers.prepare(&startup.certificates_resolvers, &base.tasks)?;
         let work = self.work.prepare(&self.startup(), &startup);
-        reusable.errors.extend_from_slice(&work.errors);
+        let unused = work.errors.iter().map(|(_, it)| format!("{it}: this provider is not used"));
+        reusable.errors.extend(unused);
         let log = base.log.prepare(&startup.log.clone().unwrap_or_default())?;
         let observers = base.observers.prepare(&observe::Sections {
             access_log: startup.access_log.clone(),

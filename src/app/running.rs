@@ -18,7 +18,7 @@ use super::components::{Components, Prepared};
 use super::ports::Ports;
 use super::services::own_name;
 use super::startup_file::Source;
-use crate::cli::with_causes;
+use crate::app::with_causes;
 
 /// How long new entry points wait for their routes.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -62,22 +62,22 @@ pub(super) fn internal_services(
         add("ping", Arc::new(Ping { draining: readiness.draining.clone(), terminating }));
     }
     if let Some(api) = &startup.api {
+        let effective = startup.with_defaults();
         let facts = StartupInfo {
             base_path: base_path(&api.base_path),
-            entry_points: startup
+            entry_points: effective
                 .entry_points
                 .iter()
                 .map(|(name, options)| {
                     let mut options = options.clone();
                     // Shown also where it is not set, as what is in force.
-                    options.transport.responding_timeouts.fill_in_default();
                     let http = &mut options.http;
                     http.underscore_headers_strategy
                         .get_or_insert(http.alias_headers_strategy.unwrap_or_default());
                     (name.clone(), serde_json::to_value(options).unwrap_or_default())
                 })
                 .collect(),
-            startup: support::StartupOptions::new(&startup.with_default_timeouts()),
+            startup: support::StartupOptions::new(&effective),
             features: pontoon_api::EnabledFeatures {
                 tracing: if startup.tracing.is_some() { "OTLP" } else { "" },
                 metrics: startup
@@ -108,13 +108,14 @@ pub(super) fn internal_services(
     services
 }
 
-/// What answers commands on this machine: `api@internal`. Without `api` it is one that takes no writes and that no router
+/// What answers commands on this machine: `api@internal`. Without `api` it is one that no router
 /// can name, and it costs nothing until a command asks.
 pub(super) fn api_of_commands(
     startup: &Startup,
     plane: &ControlPlane,
     services: &HashMap<String, SharedHandler>,
     settings: DeferredSettings,
+    leave: CancellationToken,
 ) -> MakeApi {
     if let Some(api) = services.get("api@internal").cloned() {
         return Box::new(|| Some(api));
@@ -122,9 +123,7 @@ pub(super) fn api_of_commands(
     let startup = Startup { api: Some(Default::default()), ..startup.clone() };
     let plane = plane.clone();
     Box::new(move || {
-        let more =
-            calls(&startup, &plane, settings, CancellationToken::new(), CancellationToken::new())
-                .ok()?;
+        let more = calls(&startup, &plane, settings, leave, CancellationToken::new()).ok()?;
         internal_services(&startup, &plane, more).remove("api@internal")
     })
 }
@@ -159,7 +158,7 @@ pub(super) fn calls(
     superseded: CancellationToken,
 ) -> Result<Option<NativeApi>> {
     let Some(api) = &startup.api else { return Ok(None) };
-    if api.writable && startup.cluster.is_none() {
+    if api.writable == Some(true) && startup.cluster.is_none() {
         warn!(
             "changes made through the API are lost when this process exits: set `cluster.dataDir` to persist them"
         );
@@ -214,8 +213,8 @@ pub(super) fn login_roles(startup: &Startup) -> Result<Option<LoginRoles>, login
 
 /// The peer's name in its cluster; alone, that of the machine.
 pub(super) fn own_name(store: &Store) -> String {
-    let machine = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = store.cluster().map_or_else(machine, |cluster| cluster.status().name);
+    let name =
+        store.cluster().map_or_else(pontoon_base::host::name, |cluster| cluster.status().name);
     Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("pontoon").to_owned()
 }
 

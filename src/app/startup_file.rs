@@ -1,4 +1,4 @@
-//! Reads the startup configuration again, and reports a file that differs from what runs.
+//! Reads the startup configuration, and reports a file that differs from what runs.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,16 @@ use anyhow::{Result, anyhow, ensure};
 use parking_lot::Mutex;
 use pontoon_api::ControlPlane;
 use pontoon_base::task::Group;
+use pontoon_config::value::read_text;
 use pontoon_feature::{Diagnostic, Severity, Subject};
-use pontoon_startup::{Current, Loaded, Origin, Startup};
+use pontoon_startup::{Current, Inputs, LoadError, Loaded, Origin, Startup};
 use tokio::task::spawn_blocking;
 use tracing::error;
 
 use super::services::own_name;
-use crate::cli;
 
+/// Largest configuration file that is read.
+pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Where the start has found its configuration.
@@ -29,7 +31,7 @@ pub(super) struct Source {
 impl Source {
     /// Loads what a restart would load. Blocks.
     pub(super) fn load(&self) -> Result<Loaded> {
-        let loaded = cli::load(&self.arguments).map_err(|error| anyhow!(error.summary()))?;
+        let loaded = load(&self.arguments).map_err(|error| anyhow!(error.summary()))?;
         // A file that has vanished must not turn into the defaults.
         ensure!(
             loaded.origin == self.origin,
@@ -53,6 +55,27 @@ impl Source {
         tasks.spawn_until_stopped(plane.store.replica().until_released(watcher.clone().log()));
         plane.diagnosis.add_source(move || watcher.problems());
     }
+}
+
+/// Variables that are text.
+pub(crate) fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+/// The startup configuration of `arguments`, files and environment.
+pub(crate) fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
+    pontoon_startup::load(&Inputs { arguments, environment: &environment(), read: &read_bounded })
+}
+
+/// The text of a configuration file.
+pub(crate) fn read_bounded(path: &Path) -> std::io::Result<String> {
+    let size = std::fs::metadata(pontoon_config::machine::path(path))?.len();
+    if size > FILE_BYTES_MAX {
+        return Err(std::io::Error::other(format!("{size} bytes, {FILE_BYTES_MAX} at most")));
+    }
+    read_text(path)
 }
 
 /// Changes with a file's identity, content and permissions.

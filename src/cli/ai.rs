@@ -126,13 +126,13 @@ fn cost(row: &Value) -> String {
 
 #[derive(Subcommand)]
 enum KeyCommand {
-    /// Create a key and print it once; requires a token with the role write
+    /// Create a key and print it once; requires the role write
     Create(Box<Create>),
-    /// Change a key, keeping its secret; requires a token with the role write
+    /// Change a key, keeping its secret; requires the role write
     Update(Box<Update>),
     /// List key names and limits
     List(Read),
-    /// Revoke a key on all peers; requires a token with the role write
+    /// Revoke a key on all peers; requires the role write
     Revoke {
         /// Key name, as shown by `pontoon ai key list`
         name: String,

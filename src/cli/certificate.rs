@@ -31,6 +31,7 @@ const EXAMPLES: &str = "Examples:
   pontoon certificate allow le shop.example --order
   pontoon certificate status le shop.example
 
+Root on a peer needs no token. For others, \
 `export`, `revoke` and `rollover` require a token with the role admin, other changes one with the role write. Pass it with --token, \
 --token-file or PONTOON_TOKEN; `pontoon token create NAME --role write` creates one. Changes also require `api.writable`.";
 

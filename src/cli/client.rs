@@ -1,12 +1,15 @@
 //! How commands ask a running peer: which one, as whom, and what its errors say.
 
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::io::{ErrorKind, Read as _};
+use std::path::PathBuf;
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
 use parking_lot::Mutex;
+use pontoon_api::calls::VOLATILE;
+use pontoon_base::waits;
 use pontoon_config::value::read_text;
 use pontoon_feature::api::MISSING_PEERS;
 use pontoon_http::url::without_secrets;
@@ -14,11 +17,15 @@ use pontoon_upstream::outbound::Route;
 use serde_json::Value;
 
 use super::call::{Answer, Call, Client};
+use super::local::{self, Proxies};
 use super::output;
 use crate::app::socket::Socket;
 
 /// Where `api.insecure` opens the API.
 const USUAL_ADDRESS: &str = "http://127.0.0.1:8080";
+/// For the question whether that address is Pontoon.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_BYTES_MAX: u64 = 4096;
 /// Longest wait for the next byte; a watch sends a comment more often than this.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
 /// A call with this header is repeated while the cluster elects a leader.
@@ -34,7 +41,8 @@ elsewhere.
   For another address, use --api URL. On the peer's own machine, root and the peer's user need no port.";
 /// What a call needs that may be made by some only.
 const TOKEN_WANTED: &str = "  Pass a token with --token, --token-file or the variable PONTOON_TOKEN.
-  In a cluster, `pontoon token create NAME` on a peer prints one; `pontoon token NAME` generates one for `api.tokenFile`.";
+  In a cluster, `pontoon token create NAME` on a peer prints one; `pontoon token NAME` generates one for `api.tokenFile`.
+  On the peer's own machine, root needs none: leave out --api and the token.";
 
 /// Which peer is asked, and as whom.
 #[derive(Args, Clone)]
@@ -55,8 +63,6 @@ pub(super) struct Api {
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
     #[arg(skip)]
-    ignores_variable: bool,
-    #[arg(skip)]
     read_timeout: Option<Duration>,
 }
 
@@ -71,23 +77,14 @@ impl std::fmt::Display for Unauthorized {
 }
 
 impl Api {
-    /// Calls the only local peer as its owner, without `PONTOON_TOKEN`, unless a flag names a peer or a token.
-    pub(super) fn as_owner(&self) -> Self {
-        let is_default =
-            self.address.is_none() && self.token.is_none() && self.token_file.is_none();
-        let ignores_variable = is_default && Socket::all().len() == 1;
-        Self { ignores_variable, ..self.clone() }
-    }
-
     /// For calls that take longer than usual.
     pub(super) fn with_read_timeout(&self, timeout: Duration) -> Self {
         Self { read_timeout: Some(timeout), ..self.clone() }
     }
 
     /// Returns the response, whatever its status.
-    fn send(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
-        let client = self.client()?;
-        send_with_retries(&client, call).map_err(|error| match &client.socket {
+    fn send(&self, client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
+        send_with_retries(client, call).map_err(|error| match &client.socket {
             Some(socket) => error.context(format!("querying process {}", socket.pid)),
             None => self.unreached(&error),
         })
@@ -95,13 +92,21 @@ impl Api {
 
     /// False only for a peer whose release lacks `GET path`. The next call reports any other trouble.
     pub(super) fn has_endpoint(&self, path: &str) -> anyhow::Result<bool> {
-        let is_missing = |path: &str| self.send(&Call::new("GET", path)).map(|it| it.status == 404);
+        let client = self.client()?;
+        let is_missing =
+            |path: &str| self.send(&client, &Call::new("GET", path)).map(|it| it.status == 404);
         Ok(!is_missing(path)? || is_missing("/api/version")?)
     }
 
     /// Makes the call; an answer that is an error becomes one.
     pub(super) fn call(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
-        let answer = self.send(call)?;
+        static WARNED: Once = Once::new();
+        let client = self.client()?;
+        let answer = self.send(&client, call)?;
+        if answer.headers.contains_key(VOLATILE) {
+            let text = "warning: this change is lost when the proxy restarts: set `cluster.dataDir` to keep changes";
+            WARNED.call_once(|| output::note(text));
+        }
         if let Some(names) = answer.headers.get(MISSING_PEERS) {
             warn_of_missing_peers(
                 &percent_encoding::percent_decode(names.as_bytes()).decode_utf8_lossy(),
@@ -112,13 +117,17 @@ impl Api {
         }
         let status = answer.status;
         let body = answer.bytes()?;
-        let told = match serde_json::from_slice::<Value>(&body) {
+        let target = self.target(client.socket.as_ref());
+        let mut told = match serde_json::from_slice::<Value>(&body) {
             Ok(problem) => described(status, &problem),
             Err(_) if status == 404 => {
-                bail!("{} responds, but serves no API\n{API_WANTED}", self.address())
+                bail!("{target} responds, but serves no API\n{API_WANTED}")
             }
             Err(_) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         };
+        if self.address.is_none() && self.pid.is_none() {
+            told = format!("{told}\n  This is the response of {target}.");
+        }
         match status {
             401 => bail!(Unauthorized(told)),
             _ => bail!("{told}"),
@@ -150,6 +159,10 @@ impl Api {
         without_secrets(self.address.as_deref().unwrap_or(USUAL_ADDRESS))
     }
 
+    fn target(&self, socket: Option<&Socket>) -> String {
+        socket.map_or_else(|| self.address(), |socket| format!("process {}", socket.pid))
+    }
+
     fn client(&self) -> anyhow::Result<Client> {
         let client = Client {
             base: self
@@ -169,28 +182,47 @@ impl Api {
 
     /// The socket that is asked in the place of the port of `client`.
     fn socket(&self, client: &Client) -> anyhow::Result<Option<Socket>> {
-        if self.address.is_some() {
-            return Ok(None);
+        static ANNOUNCED: Once = Once::new();
+        if self.address.is_some() || self.pid.is_some() {
+            return self.pid.map(local::of_process).transpose();
         }
-        let sockets = Socket::all();
-        if let Some(pid) = self.pid {
-            check_process(pid)?;
-            return sockets.into_iter().find(|socket| socket.pid == pid).map(Some).with_context(|| {
-                format!("process {pid} is not a peer that you can access: run this as root, or use --api URL")
-            });
-        }
-        match sockets.as_slice() {
-            [] => Ok(None),
-            [one] if client.token.is_none() => Ok(Some(one.clone())),
-            // Any user can start a proxy: that must not draw tokens and changes away from the one that has the port.
-            _ if has_api(client) => Ok(None),
-            [one] => Ok(Some(one.clone())),
+        let proxies = Proxies::find()?;
+        let socket = match proxies.trusted.as_slice() {
+            [one] => Some(one.clone()),
+            [] => match (self.probe(client), proxies.passed_over()) {
+                (Ok(()), _) => None,
+                (Err(error), None) => return Err(error),
+                (Err(_), Some(others)) => {
+                    bail!("found no proxy of yours or of the service; {others}")
+                }
+            },
+            _ if self.probe(client).is_ok() => None,
             several => {
-                let flags: Vec<String> =
-                    several.iter().map(|it| format!("--pid {}", it.pid)).collect();
-                bail!("several peers run here: choose one with {}, or --api URL", flags.join(", "))
+                bail!(
+                    "several peers run here: choose one with {}, or --api URL",
+                    local::flags(several)
+                )
             }
-        }
+        };
+        let target = self.target(socket.as_ref());
+        ANNOUNCED.call_once(|| match proxies.passed_over().filter(|_| socket.is_some()) {
+            Some(others) => output::note(&format!("using {target}; {others}")),
+            None => output::hint(&format!("using {target}")),
+        });
+        Ok(socket)
+    }
+
+    /// Many applications use port 8080, so it gets no token and no change before it has responded as Pontoon.
+    fn probe(&self, client: &Client) -> anyhow::Result<()> {
+        let anonymous =
+            Client { token: None, read_timeout: waits::capped(PROBE_TIMEOUT), ..client.clone() };
+        let answer = self.send(&anonymous, &Call::new("GET", "/api/version"))?;
+        let version = serde_json::from_reader::<_, Value>(answer.reader().take(PROBE_BYTES_MAX));
+        anyhow::ensure!(
+            version.is_ok_and(|it| it.get("Codename").is_some_and(|name| name == "pontoon")),
+            "found no proxy that you can access, and {USUAL_ADDRESS} does not respond as Pontoon: run this as root, or use --api URL"
+        );
+        Ok(())
     }
 
     fn token(&self) -> anyhow::Result<Option<String>> {
@@ -201,18 +233,9 @@ impl Api {
             let text = read_text(path).with_context(|| format!("reading {}", path.display()))?;
             return Ok(text.lines().next().map(|line| line.trim().to_owned()));
         }
-        let variable = std::env::var("PONTOON_TOKEN").ok().filter(|_| !self.ignores_variable);
+        let variable = std::env::var("PONTOON_TOKEN").ok();
         Ok(variable.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty()))
     }
-}
-
-/// Fails if `--pid` names no process, so that a lack of privileges is not blamed.
-pub(super) fn check_process(pid: u32) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        Path::new("/proc").join(pid.to_string()).exists(),
-        "found no process {pid}: check that the proxy is running, and correct or omit --pid"
-    );
-    Ok(())
 }
 
 fn send_with_retries(client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
@@ -239,19 +262,14 @@ pub(super) fn warn_of_missing_peers(names: &str) {
     }
 }
 
-/// True if something knows the API's paths at the address of `client`. It is not sent the token.
-fn has_api(client: &Client) -> bool {
-    let anonymous = Client { token: None, ..client.clone() };
-    anonymous.send(&Call::new("GET", "/api/version")).is_ok_and(|answer| answer.status != 404)
-}
-
 /// The body of an answer in JSON.
 pub(super) fn parsed(answer: Answer) -> anyhow::Result<Value> {
     let body = answer.bytes()?;
     if body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(&body).context("the response is not JSON")
+    serde_json::from_slice(&body)
+        .context("the response is not JSON: check that --api names the API of a peer")
 }
 
 /// A problem (RFC 9457) in words: what, then each mistake on a line.

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, escape, print};
+use super::config::diff;
 use super::recover::Recover;
 use super::{backup, members, output, recover, secret, setup};
 
@@ -17,8 +18,8 @@ const EXAMPLES: &str = "Examples:
   pontoon cluster secret > cluster.secret    to set peers up by hand
   pontoon cluster status                     queries the peer on this machine
   pontoon cluster status --api http://10.0.0.2:8080
-  pontoon cluster backup edge.backup --token-file admin.token
-  pontoon cluster restore edge.backup --token-file admin.token
+  pontoon cluster backup edge.backup
+  pontoon cluster restore edge.backup
   pontoon cluster drain edge-2               send its clients to the other peers
   pontoon cluster remove edge-3              a peer that is permanently lost
   pontoon cluster leave --api http://10.0.0.2:8080";
@@ -34,7 +35,7 @@ pub(super) struct Arguments {
 enum Command {
     /// Write the files of a new cluster's first peer, and print the command that each further machine runs
     Init(setup::init::Arguments),
-    /// Print the command with which a further machine joins
+    /// Print the command with which a further machine joins; for API tokens, see `pontoon token`
     Token {
         /// How long the join token is valid
         #[arg(long, value_name = "DURATION", default_value = "1h")]
@@ -66,12 +67,12 @@ enum Command {
         #[arg(long = "configFile", value_name = "FILE")]
         config_file: Option<PathBuf>,
     },
-    /// Make the files of the called peer the active configuration of `providers.file`
+    /// Make the files of the called peer the active configuration of `providers.file`, and list what changes
     PublishFiles {
         #[command(flatten)]
         api: Api,
     },
-    /// Make the called peer join the cluster at ADDRESS, or the one in its configuration
+    /// Make a running peer join the cluster at ADDRESS, or the one in its configuration; a new machine uses `pontoon join`
     Join {
         /// `host:port` of the peer port of any member
         #[arg(value_name = "ADDRESS")]
@@ -158,6 +159,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Found { config_file } => setup::init::found(config_file.as_deref()),
         Command::PublishFiles { api } => {
             let response = &api.json(&Call::new("POST", "/api/cluster/publish-files?wait=all"))?;
+            diff::print(response);
             output::line(&output::one_line(&format!(
                 "the files of {} are active at revision {}",
                 text(response, "peer"),
@@ -300,6 +302,12 @@ fn row(status: &Value, peer: &Value) -> [String; COLUMNS.len()] {
     };
     let committed = status["committed"].as_u64().unwrap_or(0);
     let revision = peer["revision"].as_u64().unwrap_or(0);
+    // The last report of a lost peer is old, and revisions can jump, so the difference counts nothing.
+    let lag = if own || peer["reachable"] == true {
+        committed.saturating_sub(revision).to_string()
+    } else {
+        "-".to_owned()
+    };
     let digest = text(peer, "planDigest");
     // Equal documents give equal plans; a peer at the same revision with another one has a problem.
     let status_revision = status["revision"].as_u64().unwrap_or(0);
@@ -314,7 +322,7 @@ fn row(status: &Value, peer: &Value) -> [String; COLUMNS.len()] {
         text(peer, "address"),
         contact,
         revision.to_string(),
-        committed.saturating_sub(revision).to_string(),
+        lag,
         plan,
         text(peer, "release"),
         ready.to_owned(),
@@ -348,7 +356,7 @@ mod tests {
             ["a", "voter", "10.0.0.1:7300", "here", "7", "2", "1", "0.1.0", "yes"]
         );
         assert!(lines[2].contains("leader") && lines[2].contains("2 differs"), "{}", lines[2]);
-        assert!(lines[3].contains("lost 2 s ago"), "{}", lines[3]);
+        assert_eq!(words(&lines[3])[3..9], ["lost", "2", "s", "ago", "7", "-"]);
         assert_eq!(lines[4..], ["leader b, term 3, seen by a"]);
 
         let mut status = status;

@@ -28,7 +28,7 @@ const EXAMPLES: &str = "Examples:
   pontoon config rollback 42                      go back to revision 42
 
 To add a site, or to use templates and several files, see `pontoon apply`.
-Pass a token with --token, --token-file or PONTOON_TOKEN; `pontoon token NAME` generates one.";
+Root on a peer needs no token. Others pass one with --token, --token-file or PONTOON_TOKEN.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -138,6 +138,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Get { path, local, api } => {
             let query = if *local { "?consistency=local" } else { "" };
             print(&api.json(&Call::new("GET", format!("{}{query}", place(path.as_deref()))))?);
+            if path.is_none() {
+                output::hint(
+                    "routes from files and other providers are not included: `pontoon status` lists all sites",
+                );
+            }
             Ok(ExitCode::SUCCESS)
         }
         Command::Put { file, path, write } => {

@@ -16,7 +16,7 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Install a database of countries, autonomous systems or both on all peers; requires a token with the role admin
+    /// Install a database of countries, autonomous systems or both on all peers; requires the role admin
     Install {
         /// URL or file of a `.mmdb` or `.mmdb.gz`, or of a `.tar.gz` or `.zip` with one; up to 64 MiB
         database: String,

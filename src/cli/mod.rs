@@ -17,7 +17,9 @@ mod demo;
 mod explain;
 mod geoip;
 mod healthcheck;
+mod help;
 mod list_file;
+mod local;
 mod logins;
 mod maintenance;
 mod man;
@@ -34,6 +36,7 @@ mod secret;
 mod server;
 mod sets;
 mod setup;
+mod status;
 mod tail;
 mod token;
 mod upgrade;
@@ -44,15 +47,13 @@ mod webhook;
 use std::io::Read;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
-use pontoon_config::value::{read_text, text_of};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use pontoon_config::value::text_of;
 use pontoon_presence::helper;
-use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
+use pontoon_startup::{Inputs, LoadError, Loaded, Selected};
 
-pub(crate) use output::with_causes;
-
-/// Largest configuration file that is read.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+use crate::app::startup_file::{FILE_BYTES_MAX, environment, read_bounded};
+use output::with_causes;
 
 const WITHOUT_COMMAND: &str = "\
 Without a command, Pontoon runs the proxy. It reads Traefik's files, flags or environment variables \
@@ -66,6 +67,13 @@ Common flags (`man pontoon` or `pontoon man | man -l -` lists all):
   --api.insecure                     API and dashboard on port 8080
   --accessLog                        enable the access log
   --log.level=INFO                   log verbosity";
+
+/// A command that has one flag of a row also accepts the others.
+const SPELLINGS: [&[&str]; 3] = [
+    &["configFile", "config-file", "config"],
+    &["dataDir", "data-dir"],
+    &["secretFile", "secret-file"],
+];
 
 #[derive(Parser)]
 #[command(
@@ -101,7 +109,7 @@ enum Command {
     Apply(apply::Arguments),
     /// List, show and delete the sets that `pontoon apply` has written
     Sets(sets::Arguments),
-    /// Read and change the configuration stored in the cluster
+    /// Read and change the routes that were written through the API
     Config(config::Arguments),
     /// Show which router matches a request, and why the others do not
     Explain(explain::Arguments),
@@ -126,6 +134,8 @@ enum Command {
     Server(server::Arguments),
     /// Show the live requests of all peers, with the reason of each failure
     Tail(tail::Arguments),
+    /// Show the cluster and each site: its router, certificate and servers
+    Status(status::Arguments),
     /// List the problems of all peers with their remedies; exit 0 if there are none
     Problems(problems::Arguments),
     /// Test the webhooks that announce problems
@@ -177,7 +187,8 @@ pub(crate) fn main() -> ExitCode {
     };
     let result = if is_command {
         let all = std::iter::once("pontoon").chain(arguments.iter().map(String::as_str));
-        match Arguments::try_parse_from(all) {
+        let matches = with_spellings(help::grouped(Arguments::command())).try_get_matches_from(all);
+        match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
             Ok(parsed) => command(parsed.command),
             Err(error) => {
                 let code = if error.use_stderr() { 2 } else { 0 };
@@ -190,6 +201,14 @@ pub(crate) fn main() -> ExitCode {
         run::run(&arguments)
     };
     result.unwrap_or_else(|error| fail(&error))
+}
+
+fn with_spellings(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(with_spellings).mut_args(|flag| {
+        let long = flag.get_long().unwrap_or_default().to_owned();
+        let row = SPELLINGS.into_iter().filter(|row| row.contains(&long.as_str()));
+        flag.aliases(row.flatten().copied().filter(|it| *it != long))
+    })
 }
 
 fn fail(error: &anyhow::Error) -> ExitCode {
@@ -221,6 +240,7 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Geoip(arguments) => geoip::run(&arguments),
         Command::Maintenance(arguments) => maintenance::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
+        Command::Status(arguments) => Ok(status::run(&arguments)),
         Command::Problems(arguments) => Ok(problems::run(&arguments)),
         Command::Webhook(arguments) => webhook::run(&arguments),
         Command::Tail(arguments) => tail::run(&arguments),
@@ -251,25 +271,14 @@ fn version() -> String {
     )
 }
 
-/// Variables that are text.
-fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
-}
-
-/// The startup configuration of `arguments`, files and environment.
-pub(crate) fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
-    startup::load(&Inputs { arguments, environment: &environment(), read: &read_bounded })
-}
-
-/// The text of a configuration file.
-fn read_bounded(path: &std::path::Path) -> std::io::Result<String> {
-    let size = std::fs::metadata(pontoon_config::machine::path(path))?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(std::io::Error::other(format!("{size} bytes, {FILE_BYTES_MAX} at most")));
+/// The startup configuration of `arguments`, files and environment. Notes what the search has passed over.
+fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
+    let inputs = Inputs { arguments, environment: &environment(), read: &read_bounded };
+    let selected = Selected::find(&inputs)?;
+    if let Some(text) = selected.passed_over() {
+        output::note(&format!("note: {}", output::one_line(&text)));
     }
-    read_text(path)
+    selected.load(&inputs)
 }
 
 /// The text of a configuration whose size is not known in advance.
@@ -294,7 +303,7 @@ mod tests {
     /// Otherwise clap finds a name that is used twice only when its command is run.
     #[test]
     fn all_commands_are_well_formed() {
-        Arguments::command().debug_assert();
+        with_spellings(Arguments::command()).debug_assert();
     }
 
     /// Prose is wrapped; an example that is wrapped goes on in the first column, and cannot be copied.

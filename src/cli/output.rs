@@ -2,6 +2,8 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
+pub(crate) use crate::app::with_causes;
+
 /// True at a terminal that shows colours, unless `NO_COLOR` says that none are wanted.
 pub(super) fn has_colours() -> bool {
     std::io::stdout().is_terminal()
@@ -115,38 +117,26 @@ pub(super) fn note(text: &str) {
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
+/// A note for a person. Scripts that merge both outputs do not get it.
+pub(super) fn hint(text: &str) {
+    if std::io::stderr().is_terminal() {
+        note(text);
+    }
+}
+
 /// A line about what went wrong.
 pub(crate) fn error(text: &str) {
     drop(writeln!(std::io::stderr(), "pontoon: {text}"));
 }
 
-/// An error and its causes, without those that it tells itself.
-pub(crate) fn with_causes(error: &anyhow::Error) -> String {
-    let mut told = error.to_string();
-    for cause in error.chain().skip(1) {
-        let cause = cause.to_string();
-        if !told.contains(&cause) {
-            told = format!("{told}: {cause}");
-        }
-    }
-    told
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{quoted, with_causes};
+    use super::quoted;
 
     #[test]
     fn words_are_quoted_where_a_shell_would_part_them() {
         assert_eq!(quoted("/tmp/a-1.yml"), "/tmp/a-1.yml");
         assert_eq!(quoted("/tmp/a b"), "'/tmp/a b'");
         assert_eq!(quoted("it's"), r"'it'\''s'");
-    }
-
-    #[test]
-    fn no_cause_is_told_twice() {
-        let error = |context: &'static str| anyhow::anyhow!("in use").context(context);
-        assert_eq!(with_causes(&error("cannot listen: in use")), "cannot listen: in use");
-        assert_eq!(with_causes(&error("cannot listen")), "cannot listen: in use");
     }
 }

@@ -25,10 +25,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let response = arguments
-        .api
-        .as_owner()
-        .json(&Call::new("POST", format!("/api/reload?cluster={}", arguments.all)))?;
+    let response =
+        arguments.api.json(&Call::new("POST", format!("/api/reload?cluster={}", arguments.all)))?;
     let peers: Vec<ReloadedPeer> =
         serde_json::from_value(response).context("reading the response")?;
     for ReloadedPeer { peer, source, applied, need_restart, warnings, .. } in peers {

@@ -92,7 +92,7 @@ fn told(started: &Started<'_>, origin: &Origin) -> Vec<String> {
     }
     let providers = started.startup.providers.names().join(", ").to_lowercase();
     let none = "none: no provider is configured; `providers.file` reads routers from a file";
-    let has_api = started.startup.api.as_ref().is_some_and(|api| api.writable);
+    let has_api = started.startup.api.as_ref().is_some_and(|api| api.writable == Some(true));
     match (providers.is_empty(), has_api) {
         (false, _) => lines.push(row("routes from", &providers)),
         (true, true) => lines.push(row("routes from", "the API")),

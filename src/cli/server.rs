@@ -19,7 +19,7 @@ To take a server out of rotation gracefully:
   pontoon server down shop@file http://10.0.0.5:8080
   pontoon server ready shop@file http://10.0.0.5:8080
 
-Changes require `api.writable` and a token with the role write.";
+Except for root on a peer, changes require `api.writable` and a token with the role write.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -32,7 +32,7 @@ pub(super) struct Arguments {
 enum Command {
     /// List servers with their state, and their health as seen by one peer
     List {
-        /// Only servers of this service, `NAME@PROVIDER`
+        /// Only servers of this service; `@provider` can be left out if it is unique
         service: Option<String>,
         #[arg(long)]
         json: bool,
@@ -49,7 +49,7 @@ enum Command {
 
 #[derive(Args)]
 struct Change {
-    /// Service, as `NAME@PROVIDER`
+    /// Name of the service; `@provider` can be left out if it is unique
     service: String,
     /// URL or address as configured; `http://` can be omitted
     server: String,
@@ -63,6 +63,7 @@ struct Change {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::List { service, json, api } => {
+            let service = service.as_deref().map(|name| qualified(api, name)).transpose()?;
             let servers = all(api, service.as_deref())?;
             if *json {
                 print(&Value::Array(servers));
@@ -101,9 +102,24 @@ pub(super) fn all(api: &Api, service: Option<&str>) -> anyhow::Result<Vec<Value>
     Ok(servers)
 }
 
+/// Adds the provider. An unknown name stays as it is, for the peer to report.
+fn qualified(api: &Api, name: &str) -> anyhow::Result<String> {
+    let all = if name.contains('@') { Vec::new() } else { all(api, None)? };
+    let mut services: Vec<_> = all.iter().filter_map(|it| it["service"].as_str()).collect();
+    services.retain(|it| it.rsplit_once('@').is_some_and(|(short, _)| short == name));
+    services.dedup();
+    anyhow::ensure!(
+        services.len() < 2,
+        "`{name}` is ambiguous: write `{}`",
+        services.join("` or `")
+    );
+    Ok(services.pop().unwrap_or(name).to_owned())
+}
+
 fn set(change: &Change, state: &str) -> anyhow::Result<ExitCode> {
     let wait = if change.wait_all { "?wait=all" } else { "" };
-    let (service, name) = (escape(&change.service), escape(&change.server));
+    let (service, name) =
+        (escape(&qualified(&change.api, &change.service)?), escape(&change.server));
     let mut call = Call::new("PUT", format!("/api/servers/{service}/{name}/state{wait}"));
     call.body = state.as_bytes().to_vec();
     call.headers.push(("Content-Type", "text/plain".to_owned()));

@@ -155,6 +155,10 @@ fn for_file(name: &str, role: Role, restrictions: &Restrictions) -> anyhow::Resu
     words.extend(restrictions.limits(role)?.map(|limits| limits.to_string()));
     output::line(&format!("token: {token}"));
     output::line(&format!("line for api.tokenFile: {}", words.join(" ")));
+    output::hint(&format!(
+        "this new token, named `{}`, is valid only once its line is in that file; the commands are `pontoon token create`, `list` and `revoke`",
+        output::one_line(name)
+    ));
     Ok(())
 }
 

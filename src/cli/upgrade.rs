@@ -7,10 +7,9 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 
 use super::call::{Call, Client};
-use super::client::check_process;
+use super::local::{self, Proxies};
 use super::output;
 use crate::app::handover::PATH;
-use crate::app::socket::Socket;
 
 /// The Debian package restarts the service after this status.
 const NEEDS_RESTART: u8 = 3;
@@ -38,19 +37,20 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    if let Some(Err(error)) = arguments.pid.map(check_process) {
-        return Ok(needs_restart(&error.to_string()));
-    }
-    let mut sockets = Socket::all();
-    sockets.retain(|socket| arguments.pid.is_none_or(|pid| pid == socket.pid));
-    if sockets.len() > 1 {
-        let flags: Vec<_> = sockets.iter().map(|it| format!("--pid {}", it.pid)).collect();
-        bail!("several proxies run here: choose one with {}", flags.join(", "));
-    }
-    let Some(socket) = sockets.pop() else {
-        return Ok(needs_restart(
-            "found no running proxy that you can access: run this as root, or restart the proxy",
-        ));
+    let socket = if let Some(pid) = arguments.pid {
+        local::of_process(pid)
+    } else {
+        let mut proxies = Proxies::find()?;
+        if proxies.trusted.len() > 1 {
+            bail!("several proxies run here: choose one with {}", local::flags(&proxies.trusted));
+        }
+        let none =
+            "found no running proxy that you can access: run this as root, or restart the proxy";
+        proxies.trusted.pop().context(proxies.passed_over().unwrap_or_else(|| none.to_owned()))
+    };
+    let socket = match socket {
+        Ok(socket) => socket,
+        Err(error) => return Ok(needs_restart(&error.to_string())),
     };
     let client = Client { socket: Some(socket), ..Client::plain("localhost", READ_TIMEOUT)? };
     let response =

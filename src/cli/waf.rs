@@ -27,7 +27,7 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Install a Core Rule Set release on all peers; requires a token with the role admin
+    /// Install a Core Rule Set release on all peers; requires the role admin
     Install {
         /// URL or file of a `.tar.gz` or `.zip`
         archive: String,

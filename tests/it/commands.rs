@@ -167,7 +167,7 @@ async fn ask(running: &Running, line: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_peer_without_api_answers_commands_on_its_machine_and_takes_no_change() {
+async fn a_peer_without_api_answers_commands_on_its_machine() {
     let startup = format!("{STARTUP}cluster: {{name: edge-7, dataDir: data}}");
     let routes = everything_to("http://127.0.0.1:9");
     let running = Running::start_in(Running::prepare(&startup, &[("app.yml", &routes)])).await;
@@ -177,8 +177,12 @@ async fn a_peer_without_api_answers_commands_on_its_machine_and_takes_no_change(
         ("config get", "{}"),
         ("server list", "http://127.0.0.1:9"),
         ("explain http://a.test/", "plain@file"),
-        ("config delete http/routers/a", "`api.writable` is false; set it, and use a token"),
-        ("cluster backup edge.backup", "403"),
+        ("maintenance on plain", "plain@file is in maintenance"),
+        (
+            "config delete http/routers/a --token any",
+            "`api.writable` is false; set it, and use a token",
+        ),
+        ("cluster backup edge.backup --token any", "403"),
     ] {
         let said = ask(&running, line).await;
         assert!(said.contains(part), "{line}: {said}");
@@ -191,7 +195,7 @@ async fn a_peer_without_api_answers_commands_on_its_machine_and_takes_no_change(
 }
 
 #[tokio::test]
-async fn changes_through_the_socket_need_a_token_and_say_what_they_did() {
+async fn changes_through_the_socket_check_their_token_and_say_what_they_did() {
     let startup = format!("{STARTUP}api: {{basePath: /edge, writable: true, tokenFile: tokens}}");
     let folder = Running::prepare(&startup, &[]);
     let made = text(&run(folder.path(), &["token", "me", "--role", "write"], &[]).await);
@@ -202,7 +206,7 @@ async fn changes_through_the_socket_need_a_token_and_say_what_they_did() {
         .unwrap();
     let running = Running::start_in(folder).await;
     for (line, part) in [
-        ("config put a.yml http/routers/a", "401"),
+        ("config put a.yml http/routers/a --token unknown", "401"),
         ("config put a.yml http/router/a", "did you mean `http/routers`?"),
         ("config diff a.yml http/routers/a --token-file token", "+ http.routers.a"),
         ("config get http/routers/a", "404"),

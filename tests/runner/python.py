@@ -42,6 +42,10 @@ WITH_PROGRAMS = {
     "ai::telemetry::": Requirements(),  # promtool
     "ai::charges::Sdks::": Requirements(libraries=("frameworks",), stage="release"),
     "ai::translation::Sdks::": Requirements(),  # loads all types of two SDKs
+    "deploy::chart::Flags::": Requirements(),  # helm
+    "deploy::chart::Schema::": Requirements(stage="release"),
+    "deploy::chart::Upgrade::": Requirements("PONTOON_TEST_PREVIOUS", stage="release"),
+    "deploy::package::": Requirements("PONTOON_TEST_PREVIOUS", stage="release"),
     "edge::adapter_options::Behavior::appsec_before": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_passes_grpc_and_rejects": Requirements(),  # nghttp
     "edge::adapters::Adapters::appsec_rejects_grpc": Requirements(),  # nghttp
@@ -51,9 +55,15 @@ WITH_PROGRAMS = {
     "edge::content::Small::a_revoked_certificate": Requirements(),  # openssl
     "edge::crowdsec::": Requirements("root", "--net"),
     "edge::customers::": Requirements(),  # pebble
+    "edge::first_site::Compose::": Requirements("root", "--net", stage="release"),
+    "edge::first_site::": Requirements("root", "--net"),
     "edge::full_disk::": Requirements("root", "--mount"),
+    "edge::site_health::Certificates::": Requirements(),  # pebble, openssl, faketime
+    "edge::site_health::Dashboard::": Requirements(),  # chromium, pebble
+    "edge::site_health::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::ldap::": Requirements(),
     "edge::lemonldap::": Requirements(stage="release"),
+    "edge::local_commands::Machine::": Requirements("root", "-nm"),
     "edge::login_sessions::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
     "edge::logins::Logins::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::notifications::Alone::prometheus_": Requirements(),
@@ -61,6 +71,8 @@ WITH_PROGRAMS = {
     "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::real_logins::": Requirements(stage="release"),
     "edge::sets::Dashboard::": Requirements(),  # chromium
+    "edge::validation::Certificates::": Requirements(),  # openssl
+    "edge::validation::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "providers::authority::": Requirements(),  # pebble
     "providers::ingress_order::": Requirements(),  # nginx
     "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
@@ -86,6 +98,8 @@ def black_box_test(binary: Path, path: Path, method: str, name: str) -> Test:
         "PYTHONPATH": os.pathsep.join(map(str, libraries)),
         "no_proxy": "*",
         "CROWDSEC": str(INSTALLED / "crowdsec"),
+        "DEBIAN": str(INSTALLED / "debian"),
+        "HELM": shutil.which("helm") or str(INSTALLED / "kubernetes-helm/bin/helm"),
         "LLAMA_SERVER": shutil.which("llama-server") or str(INSTALLED / "llama.cpp/bin/llama-server"),
         "MODEL": os.environ.get("PONTOON_TEST_MODEL", ""),
         "NODE_FRAMEWORKS": str(INSTALLED / "node-frameworks"),

@@ -31,7 +31,7 @@ use self::outgoing::{Attempt, Successor, Unsupported};
 use super::running::Running;
 use super::services::own_name;
 use super::systemd::Manager;
-use crate::cli::with_causes;
+use crate::app::with_causes;
 
 /// Of `pontoon upgrade` on the local socket. It is outside the API, so no token can start a program.
 pub(crate) const PATH: &str = "/upgrade";

@@ -81,8 +81,11 @@ impl Installation {
 
     fn read_arguments(&mut self, arguments: &Arguments) -> anyhow::Result<()> {
         let Arguments { files, flags, .. } = arguments;
-        let files =
-            if files.is_empty() && flags.is_empty() { default_project() } else { files.clone() };
+        let files = if files.is_empty() && flags.is_empty() {
+            default_project(&arguments.env_file)
+        } else {
+            files.clone()
+        };
         let (projects, inputs): (Vec<Input>, Vec<Input>) = self
             .inputs(&files)
             .into_iter()
@@ -172,9 +175,14 @@ impl Installation {
             Ok(selected) => selected,
             Err(error) => return self.refuse(error, None),
         };
+        let mut source = selected.passed_over();
         if let Origin::File(path) = &selected.origin {
             self.paths.insert(identity(&machine::path(path)));
+            if source.is_none() && inputs.arguments.is_empty() && self.compose.is_none() {
+                source = Some(format!("the startup configuration comes from {}", path.display()));
+            }
         }
+        self.findings.notes.extend(source.map(Error::unplaced));
         if matches!(selected.origin, Origin::File(_) | Origin::Flags)
             && has_startup_variables(inputs.environment)
         {
@@ -308,7 +316,10 @@ impl Installation {
             LoadError::Refused(all) => {
                 add(errors, all.into_iter().map(|it| at_option(document, it)));
             }
-            LoadError::Read { .. } | LoadError::Format(_) | LoadError::Nothing(_) => {
+            LoadError::Read { .. }
+            | LoadError::Inaccessible(_)
+            | LoadError::Format(_)
+            | LoadError::Nothing(_) => {
                 errors.push(Error::unplaced(error.to_string()));
             }
         }
@@ -333,12 +344,11 @@ fn has_startup_variables(environment: &[(String, String)]) -> bool {
 }
 
 /// The Compose file of the working directory, if a start would find no configuration.
-fn default_project() -> Vec<PathBuf> {
-    let is_unconfigured = cli::load(&[]).is_ok_and(|it| it.origin == Origin::Defaults);
-    FILE_NAMES
-        .iter()
-        .map(PathBuf::from)
-        .find(|path| is_unconfigured && path.is_file())
-        .into_iter()
-        .collect()
+fn default_project(env_files: &[PathBuf]) -> Vec<PathBuf> {
+    let is_unconfigured = matches!(
+        app::startup_file::load(&[]),
+        Ok(Loaded { origin: Origin::Defaults, .. }) | Err(LoadError::Inaccessible(_))
+    );
+    let file = compose::Reader::default_file(env_files, &cli::environment());
+    file.filter(|_| is_unconfigured).into_iter().collect()
 }

@@ -419,7 +419,10 @@ fn api(startup: &Startup, problems: &mut Vec<String>) {
         ));
     }
     // A cluster can keep tokens itself.
-    if api.writable && api.token_file.is_empty() && api.login.is_none() && startup.cluster.is_none()
+    if api.writable == Some(true)
+        && api.token_file.is_empty()
+        && api.login.is_none()
+        && startup.cluster.is_none()
     {
         problems.push("api.writable: needs `api.tokenFile`".to_owned());
     }

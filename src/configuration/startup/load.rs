@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use pontoon_config::decode::{self, Error, Root};
+use pontoon_config::machine;
 use pontoon_config::node::{Document, Format, Value, environment, flags};
 
 use super::arguments::{Joined, join};
@@ -74,6 +75,8 @@ pub enum LoadError {
         #[source]
         source: io::Error,
     },
+    #[error("found no configuration, and may not read {}: run this as root, or use --configFile=FILE", .0.display())]
+    Inaccessible(PathBuf),
     #[error("{}: the name of a configuration file must end in .toml, .yaml, .yml or .json", .0.display())]
     Format(PathBuf),
     #[error("{}: no startup configuration in it: `entryPoints`, for one, is missing", .0.display())]
@@ -90,7 +93,9 @@ impl LoadError {
         match self {
             Self::Decode(errors) => errors.iter().map(Error::line).collect::<Vec<_>>().join("; "),
             Self::Refused(problems) => problems.join("; "),
-            Self::Read { .. } | Self::Format(_) | Self::Nothing(_) => self.to_string(),
+            Self::Read { .. } | Self::Inaccessible(_) | Self::Format(_) | Self::Nothing(_) => {
+                self.to_string()
+            }
         }
     }
 }
@@ -111,6 +116,7 @@ pub struct Selected {
     pub origin: Origin,
     /// About the arguments that have no effect.
     ignored: Vec<String>,
+    search: Search,
 }
 
 impl Selected {
@@ -119,7 +125,15 @@ impl Selected {
         let mut ignored: Vec<String> = ignored.into_iter().collect();
         let mut flags = flags(&arguments)?.handmade();
         let named = take_config_file(&mut flags);
-        let (document, origin) = if let Some((path, text)) = find_file(inputs, named)? {
+        let mut search = Search::default();
+        let file = match named.filter(|path| !path.as_os_str().is_empty()) {
+            Some(path) => match (inputs.read)(&path) {
+                Ok(text) => Some((path, text)),
+                Err(source) => return Err(LoadError::Read { path, source }),
+            },
+            None => search.run(inputs)?,
+        };
+        let (document, origin) = if let Some((path, text)) = file {
             let format = Format::of(&path).ok_or_else(|| LoadError::Format(path.clone()))?;
             let name = path.display().to_string();
             if has_keys(&flags) {
@@ -135,7 +149,25 @@ impl Selected {
                 if has_keys(&environment) { Origin::Environment } else { Origin::Defaults };
             (environment, origin)
         };
-        Ok(Self { document, origin, ignored })
+        // A service that is locked out of its own directory must not start with the defaults.
+        if let Some(folder) = search.inaccessible.first()
+            && matches!(origin, Origin::Environment | Origin::Defaults)
+            && !check::is_startup(&document)
+        {
+            return Err(LoadError::Inaccessible(folder.clone()));
+        }
+        Ok(Self { document, origin, ignored, search })
+    }
+
+    /// Names the source, and what the search has passed over. `None` if that is nothing.
+    pub fn passed_over(&self) -> Option<String> {
+        let folders = self.search.inaccessible.iter();
+        let folders = folders.map(|folder| format!("{} (permission denied)", folder.display()));
+        let files = self.search.shadowed.iter().map(|file| file.display().to_string());
+        let (origin, all) = (&self.origin, folders.chain(files).collect::<Vec<_>>().join(", "));
+        (!all.is_empty()).then(|| {
+            format!("the startup configuration comes from {origin}; passed over {all}: choose with --configFile=FILE")
+        })
     }
 
     pub fn load(&self, inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
@@ -228,29 +260,40 @@ fn take_config_file(flags: &mut Document) -> Option<PathBuf> {
     }
 }
 
-/// The file that was named, else the first that is there.
-fn find_file(
-    inputs: &Inputs<'_>,
-    named: Option<PathBuf>,
-) -> Result<Option<(PathBuf, String)>, LoadError> {
-    if let Some(path) = named.filter(|path| !path.as_os_str().is_empty()) {
-        return match (inputs.read)(&path) {
-            Ok(text) => Ok(Some((path, text))),
-            Err(source) => Err(LoadError::Read { path, source }),
-        };
-    }
-    for path in candidates(inputs.environment) {
-        match (inputs.read)(&path) {
-            Ok(text) => return Ok(Some((path, text))),
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) => {}
-            Err(source) => return Err(LoadError::Read { path, source }),
+/// What the search for a file has passed over.
+#[derive(Default)]
+struct Search {
+    /// Directories before the file that this user may not enter.
+    inaccessible: Vec<PathBuf>,
+    /// Later files with other content.
+    shadowed: Vec<PathBuf>,
+}
+
+impl Search {
+    /// The first file that is there. One that exists but cannot be read is an error.
+    fn run(&mut self, inputs: &Inputs<'_>) -> Result<Option<(PathBuf, String)>, LoadError> {
+        let mut candidates = candidates(inputs.environment).into_iter();
+        while let Some(path) = candidates.next() {
+            match (inputs.read)(&path) {
+                Ok(text) => {
+                    let differs = |later: &PathBuf| (inputs.read)(later).is_ok_and(|it| it != text);
+                    self.shadowed = candidates.filter(differs).collect();
+                    return Ok(Some((path, text)));
+                }
+                Err(source) => match source.kind() {
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {}
+                    io::ErrorKind::PermissionDenied
+                        if machine::path(&path).symlink_metadata().is_err() =>
+                    {
+                        self.inaccessible.extend(path.parent().map(Path::to_owned));
+                        self.inaccessible.dedup();
+                    }
+                    _ => return Err(LoadError::Read { path, source }),
+                },
+            }
         }
+        Ok(None)
     }
-    Ok(None)
 }
 
 /// Where a file is looked for, in this order.

@@ -189,8 +189,9 @@ pub struct Api {
     /// Name shown in the dashboard. Default: none.
     #[schemars(extend("x-machine-specific" = true))]
     pub dashboard_name: String,
-    /// Enables endpoints that change the configuration; requires `tokenFile`, `login` or a cluster. Default: false. Pontoon extension.
-    pub writable: bool,
+    /// `true` accepts changes on ports, and requires `tokenFile`, `login` or a cluster. `false` also rejects those of local commands.
+    /// Default: only root and the peer's user can make changes, on its machine. Pontoon extension.
+    pub writable: Option<bool>,
     /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
     #[schemars(transform = Mark::Public)]
     #[schemars(extend("x-machine-specific" = "value"))]

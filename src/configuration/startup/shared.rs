@@ -34,10 +34,14 @@ pub struct SharedOptions {
 impl Startup {
     /// A copy for showing and comparing.
     #[must_use]
-    pub fn with_default_timeouts(&self) -> Self {
+    pub fn with_defaults(&self) -> Self {
         let mut copy = self.clone();
         for entry_point in copy.entry_points.values_mut() {
             entry_point.transport.responding_timeouts.fill_in_default();
+        }
+        if let Some(api) = &mut copy.api {
+            // What ports do, and what peers of earlier releases report.
+            api.writable.get_or_insert(false);
         }
         copy
     }
@@ -47,7 +51,7 @@ impl SharedOptions {
     pub fn of(startup: &Startup) -> Self {
         let (root, mut shared) = (schemars::schema_for!(Startup).to_value(), Self::default());
         // These sections enable nothing, so that leaving one out equals its defaults.
-        let mut startup = startup.with_default_timeouts();
+        let mut startup = startup.with_defaults();
         startup.log.get_or_insert_default();
         startup.plan.get_or_insert_default();
         startup.upgrade.get_or_insert_default();

@@ -1,0 +1,59 @@
+//! Groups the commands of `pontoon --help` by task.
+
+use clap::Command;
+
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Get started", &["proxy", "check", "demo"]),
+    ("Diagnose", &["status", "problems", "explain", "tail", "healthcheck", "webhook"]),
+    ("Change sites", &["apply", "sets", "config", "certificate", "maintenance", "server"]),
+    ("Control access", &["ban", "waf", "geoip", "logins", "token"]),
+    ("Run the service", &["reload", "upgrade", "cluster", "join"]),
+    ("Manage features", &["cache", "ai", "plugin"]),
+    ("Get help", &["version", "man", "completion"]),
+];
+
+/// clap has no groups of commands, so this puts headings into its list.
+pub(super) fn grouped(root: Command) -> Command {
+    let root = root.mut_subcommands(|command| {
+        let order = names().take_while(|name| *name != command.get_name()).count();
+        command.display_order(order)
+    });
+    let style = *root.get_styles().get_header();
+    let list = root.clone().help_template("Commands:\n{subcommands}").render_help().to_string();
+    let mut lines = vec![format!("{style}Commands:{style:#}")];
+    for line in list.lines().skip(1) {
+        let name = line.strip_prefix("  ").and_then(|rest| rest.split(' ').next());
+        let group = GROUPS.iter().find(|(_, names)| names.first().copied() == name);
+        // Scripts take the lines that are indented by two, up to the first empty one.
+        lines.extend(group.map(|(title, _)| format!(" {style}{title}:{style:#}")));
+        lines.push(line.to_owned());
+    }
+    root.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n\n{style}Options:{style:#}\n{{options}}{{after-help}}",
+        lines.join("\n")
+    ))
+}
+
+fn names() -> impl Iterator<Item = &'static str> {
+    GROUPS.into_iter().flat_map(|(_, names)| names).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_exactly_one_group() {
+        let root = crate::cli::Arguments::command();
+        let mut commands: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+        let mut listed: Vec<_> = names().collect();
+        if !cfg!(feature = "wasm") {
+            commands.push("plugin");
+        }
+        commands.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(commands, listed);
+    }
+}
