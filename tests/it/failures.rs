@@ -131,6 +131,10 @@ async fn each_failure_has_its_reason_everywhere() {
         let label = format!("reason=\"{reason}\"");
         let mut series = metrics.lines().filter(|it| it.starts_with("pontoon_request_failures"));
         assert!(series.any(|series| series.contains(&label)), "{label} in {metrics}");
+        // `edge::logs` tests the lines about client errors, which need the level DEBUG.
+        if status < 500 {
+            continue;
+        }
         eventually(format!("{reason} in the log"), || async {
             running.output().contains(&label).then_some(())
         })

@@ -29,6 +29,22 @@ pub(crate) enum StepError {
 }
 
 impl Step {
+    /// For the log, with the names of `members` instead of their IDs.
+    pub(crate) fn describe<'a>(
+        &self,
+        members: impl Iterator<Item = (&'a u64, &'a Peer)>,
+    ) -> String {
+        let (action, ids) = match self {
+            Self::Set(_, peer) => return format!("add or update {}", peer.name),
+            Self::Voters { ids, .. } => ("set the voters to", ids),
+            Self::Forget(ids) => ("remove", ids),
+        };
+        let mut names: Vec<&str> =
+            members.filter(|(id, _)| ids.contains(id)).map(|(_, peer)| &*peer.name).collect();
+        names.sort_unstable();
+        format!("{action} {}", names.join(", "))
+    }
+
     /// Makes the change. A change of voters takes two entries of the log: who stops between them leaves both sets in
     /// force, until [`finish`] is called.
     pub(crate) async fn make(self, raft: &Raft) -> Result<(), StepError> {

@@ -471,7 +471,8 @@ impl Changes {
             Decision::Yield => return self.hand_over(None, ChangeOutcome::NotLeader).await,
             Decision::Make(step) => step,
         };
-        tracing::info!(?step, "changing the membership");
+        let description = step.describe(before.iter().map(|(id, (peer, _))| (id, peer)));
+        tracing::info!(step = description, "changing the membership");
         match timeout_at(deadline, step.make(&self.raft)).await {
             Ok(Ok(())) => {
                 self.notify_removed(before).await;

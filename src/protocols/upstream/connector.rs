@@ -12,11 +12,8 @@ use futures_util::FutureExt as _;
 use pontoon_http::batch;
 use pontoon_http::socket::Socket;
 use pontoon_http::{ConnectReason, ConnectStage, ProxyError};
-use rustls::CertificateError;
 use rustls_pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -25,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::descriptors::{self, Account, Permit};
 use super::dial::Dialer;
+use super::handshake_error::HandshakeError;
 use super::io_timeout::TimeoutStream;
 use super::outbound::Proxy;
 use super::peer::sockets::Watched;
@@ -299,18 +297,11 @@ pub async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(Target::new(Scheme::Http, host, port, None).open(&Permit::default()).await?.0)
 }
 
-/// rustls gives the times in seconds since 1970.
-fn expiry(error: &CertificateError) -> Option<String> {
-    let CertificateError::ExpiredContext { not_after, .. } = error else { return None };
-    let end = OffsetDateTime::from_unix_timestamp(not_after.as_secs().try_into().ok()?).ok()?;
-    Some(format!("invalid peer certificate: certificate expired at {}", end.format(&Rfc3339).ok()?))
-}
-
 /// The step of making a connection that `error` comes from.
 pub fn stage_of(error: &io::Error) -> ConnectStage {
     match error.get_ref() {
         Some(source) if source.is::<resolver::Error>() => ConnectStage::Lookup,
-        Some(source) if source.is::<rustls::Error>() => ConnectStage::Handshake,
+        Some(source) if source.is::<HandshakeError>() => ConnectStage::Handshake,
         _ => ConnectStage::Dial,
     }
 }
@@ -331,12 +322,13 @@ async fn handshake(
         .await
         .map_err(|_elapsed| ConnectError::Timeout)?
         .map_err(|error| {
-            let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-            if let Some(rustls::Error::InvalidCertificate(cause)) = inner {
-                return ConnectError::Certificate(
-                    expiry(cause).unwrap_or_else(|| error.to_string()),
-                );
-            }
+            let error = match HandshakeError::of(&error) {
+                Some(error @ HandshakeError::Certificate(_)) => {
+                    return ConnectError::Certificate(error.to_string());
+                }
+                Some(error) => error.to_string(),
+                None => error.to_string(),
+            };
             let reason = ConnectReason::from(format!("TLS handshake: {error}"));
             ConnectError::Refused(reason.at(ConnectStage::Handshake))
         })?;
@@ -384,7 +376,7 @@ unsafe impl Socket for Stream {
                 let (records, tls) = stream.get_mut();
                 records.stream.plain_tcp().is_some() && batch::encrypt(tls, parts, out)
             }
-            Self::Relayed(stream, _) => batch::encrypt(stream.get_mut().1, parts, out),
+            Self::Relayed(stream, _) => batch::encrypt(stream.tls_mut(), parts, out),
             Self::Unix(..) | Self::Limited(_) => false,
         }
     }
@@ -397,7 +389,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_read(cx, buffer),
+            Self::Plain(stream, _) => Pin::new(stream).poll_read(cx, buffer),
             Self::Tls(stream) => match Pin::new(stream.as_mut()).poll_read(cx, buffer) {
                 Poll::Ready(Err(error))
                     if error.kind() == io::ErrorKind::UnexpectedEof
@@ -410,7 +402,7 @@ impl AsyncRead for Stream {
             Self::Unix(stream, _) => Pin::new(stream).poll_read(cx, buffer),
             // The peer passes on the server's end as `close_notify`, so any other end is its own.
             Self::Relayed(stream, _) => {
-                Pin::new(&mut ***stream).poll_read(cx, buffer).map_err(|error| {
+                Pin::new(stream.as_mut()).poll_read(cx, buffer).map_err(|error| {
                     if error.kind() == io::ErrorKind::UnexpectedEof {
                         io::ErrorKind::ConnectionReset.into()
                     } else {
@@ -430,10 +422,10 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_write(cx, bytes),
+            Self::Plain(stream, _) => Pin::new(stream).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Unix(stream, _) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_write(cx, bytes),
+            Self::Relayed(stream, _) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
         }
     }
@@ -444,10 +436,10 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_write_vectored(cx, slices),
+            Self::Plain(stream, _) => Pin::new(stream).poll_write_vectored(cx, slices),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
             Self::Unix(stream, _) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_write_vectored(cx, slices),
+            Self::Relayed(stream, _) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
         }
     }
@@ -464,20 +456,20 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_flush(cx),
+            Self::Plain(stream, _) => Pin::new(stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
             Self::Unix(stream, _) => Pin::new(stream).poll_flush(cx),
-            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_flush(cx),
+            Self::Relayed(stream, _) => Pin::new(stream.as_mut()).poll_flush(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(stream, _) => Pin::new(&mut **stream).poll_shutdown(cx),
+            Self::Plain(stream, _) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Unix(stream, _) => Pin::new(stream).poll_shutdown(cx),
-            Self::Relayed(stream, _) => Pin::new(&mut ***stream).poll_shutdown(cx),
+            Self::Relayed(stream, _) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
         }
     }

@@ -10,6 +10,7 @@ pub mod fuzzing;
 mod gzip;
 mod h1;
 mod h2;
+mod handshake_error;
 mod headers;
 pub mod hedged_connect;
 mod io_timeout;

@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::Options;
 use super::connector::{Scheme, Stream, Target};
 use super::descriptors::{Account, Wait};
+use super::handshake_error::HandshakeError;
 use super::peer::{Path, Placement};
 use super::resolver::{Name, server_address, srv_domain};
 use super::spiffe::Identity;
@@ -173,7 +174,11 @@ impl StreamServer {
         let shaking = connector.connect(name.clone(), Records::new(stream));
         let stream = timeout(TLS_HANDSHAKE_TIMEOUT, shaking)
             .await
-            .map_err(|_elapsed| timed_out("TLS handshake"))??;
+            .map_err(|_elapsed| timed_out("TLS handshake"))?
+            .map_err(|error| {
+                let kind = error.kind();
+                HandshakeError::of(&error).map_or(error, |cause| io::Error::new(kind, cause))
+            })?;
         Ok(Stream::Tls(Box::new(stream)))
     }
 }

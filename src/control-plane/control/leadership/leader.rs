@@ -190,14 +190,16 @@ impl Supervisor {
                 this.spawn(run, publish(this.store.clone(), publisher, intake, run.stop.clone()));
             });
         }
+        let running = self.runs.len();
         for duty in &work.duties {
             self.ensure(run_id(duty, Some(term)), |this, run| {
-                if this.store.cluster().is_some() {
-                    info!(duty = duty.name(), term, "starting the leader's work");
-                }
+                debug!(duty = duty.name(), term, "starting a duty");
                 let (duty, stop) = (duty.clone(), run.stop.clone());
                 this.spawn(run, async move { duty.run(term, stop).await });
             });
+        }
+        if self.runs.len() > running && self.store.cluster().is_some() {
+            info!(term, "starting the leader's work");
         }
     }
 

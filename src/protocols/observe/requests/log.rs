@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use pontoon_base::cores::PerCore;
 use pontoon_http::FailureKind;
 use tokio::time::{Duration, Instant};
-use tracing::{error, warn};
+use tracing::{Level, debug, enabled, error, warn};
 
 use super::{Entry, WORK};
 
@@ -36,6 +36,9 @@ pub(super) fn note(kind: FailureKind, entry: &Arc<Entry>) {
     if kind == FailureKind::UpstreamRejected {
         return;
     }
+    if is_routine(kind, entry) && !enabled!(Level::DEBUG) {
+        return;
+    }
     let service = entry.service.as_ref().filter(|_| kind >= FailureKind::UpstreamError);
     let source = entry
         .middleware
@@ -47,6 +50,12 @@ pub(super) fn note(kind: FailureKind, entry: &Arc<Entry>) {
         WORK.notify_one();
     }
     add(&mut counted, (kind, source.cloned()), Repeated { last: entry.clone(), count: 1 });
+}
+
+/// Any client can cause it on a healthy peer. Before routing, that includes 501 and 505.
+fn is_routine(kind: FailureKind, entry: &Entry) -> bool {
+    kind < FailureKind::Rejected
+        || kind == FailureKind::Rejected && (entry.status < 500 || entry.router.is_none())
 }
 
 /// Errors and warnings are limited apart, so that rejected requests cannot crowd out an error.
@@ -99,13 +108,15 @@ impl Throttle {
 }
 
 fn write(kind: FailureKind, Repeated { last, count }: &Repeated) {
-    let (reason, status, left_out) = (kind.as_str(), last.status, count - 1);
+    let (reason, status, host) = (kind.as_str(), last.status, last.host.as_str());
+    let left_out = (*count > 1).then(|| count - 1);
     let (router, service) = (last.router.as_deref(), last.service.as_deref());
     let (middleware, error) = (last.middleware.as_deref(), last.message.as_deref());
     if kind.needs_operator() {
         error!(reason, status, router, service, middleware, error, left_out, "request failed");
+    } else if is_routine(kind, last) {
+        debug!(reason, status, host, router, middleware, error, left_out, "request not served");
     } else {
-        let host = last.host.as_str();
         warn!(reason, status, host, router, middleware, error, left_out, "request not served");
     }
 }

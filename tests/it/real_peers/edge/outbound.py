@@ -281,7 +281,7 @@ class Outbound(unittest.TestCase):
 
     def test_a_private_ca_is_trusted_only_where_it_is_named(self):
         ca = str(self.root / "cas/ca.pem")
-        self.assertIn("UnknownIssuer", self.command(url("api"), SSL_CERT_DIR="").stderr)
+        self.assertIn("its issuer is unknown", self.command(url("api"), SSL_CERT_DIR="").stderr)
         self.assertEqual(self.command(url("api"), SSL_CERT_DIR="", SSL_CERT_FILE=ca).returncode, 0)
         self.assertEqual(self.command(url("api"), "--cacert", ca, SSL_CERT_DIR="").returncode, 0)
         self.assertIn("not valid for name", self.command("https://other.test", "--cacert", ca).stderr)
