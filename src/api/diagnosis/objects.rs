@@ -50,6 +50,9 @@ pub(super) fn inspect(compiled: &Compiled, sources: &Sources) -> Findings {
         findings.add(Severity::Bad, "tls_error", || {
             let title = match problem.name.as_str() {
                 "" => "The TLS configuration has an error".to_owned(),
+                name if kind == "certificates" => {
+                    format!("A certificate of the provider {} cannot be used", split(name).1)
+                }
                 name => format!("{name} cannot be used for TLS"),
             };
             let hint = advice(split(&problem.name).1);
@@ -156,7 +159,7 @@ fn entry(provider: &str, key: &str, error: &str, what: &'static str, verdict: &s
 }
 
 /// Where to mend what a provider said.
-pub(super) fn advice(provider: &str) -> String {
+pub(crate) fn advice(provider: &str) -> String {
     match provider {
         "file" => "Change it in its file; all peers pick up the change.".to_owned(),
         "cluster" => "Change it through the API, or roll back to an earlier revision.".to_owned(),

@@ -48,7 +48,9 @@ impl Files {
             let name = parts.next().unwrap_or_default();
             let first = self.entry(&kind, name).map(|(document, _)| &*document.source.name);
             let other = first.unwrap_or("another file");
-            let text = format!("{key} is already defined in {other}, which takes precedence");
+            let text = format!(
+                "{key} is already defined in {other}, which takes precedence; this one is ignored: rename or remove it"
+            );
             let here = objects(&document, &kind).iter().find(|entry| entry.key == name);
             findings.warnings.push(at(
                 &document,
@@ -108,6 +110,25 @@ impl Files {
         })
     }
 
+    /// Certificates are numbered from 0 through all files.
+    fn locate_certificate(&self, number: usize) -> Option<Location> {
+        let lists = self.documents.iter().filter_map(|document| {
+            let Value::List(items) = &document.root.get("tls")?.get("certificates")?.value else {
+                return None;
+            };
+            Some(
+                items
+                    .iter()
+                    .map(move |item| (document, item.get("certFile").unwrap_or(item).position)),
+            )
+        });
+        let all: Vec<_> = lists.flatten().collect();
+        // One that could not be decoded has no number, which shifts the others.
+        let is_complete = all.len() == self.configuration.tls.as_ref()?.certificates.len();
+        let (document, position) = *all.get(number).filter(|_| is_complete)?;
+        Some(Location { source: document.source.clone(), position })
+    }
+
     /// Where an object with a qualified name is written: the value or option in it that `reason` is about, if there is one.
     pub(super) fn locate(
         &self,
@@ -121,6 +142,9 @@ impl Files {
             reason.and_then(Reason::word).map(|word| word.strip_suffix(&suffix).unwrap_or(word));
         if let Some(discovered) = self.discovered.get(provider) {
             return find_label(discovered.labels.get(&entry_key(kind, name))?, word, reason);
+        }
+        if (kind, provider) == ("tls/certificates", "file") {
+            return self.locate_certificate(name.parse().ok()?);
         }
         let (document, entry) =
             self.entry(kind, name).filter(|_| matches!(provider, "" | "file"))?;

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{bail, ensure};
 use http::Uri;
+use pontoon_config::name::{HOST_SYNTAX, is_host};
 
 /// Where clients come in.
 #[derive(Debug, PartialEq, Eq, Clone)]
@@ -49,10 +50,9 @@ impl Site {
             return Ok(Self { host: None, address: Some(address), port, secure });
         }
         let host = host.to_lowercase();
-        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
         ensure!(
-            host.chars().all(is_name) && !host.starts_with('.'),
-            "`{text}`: a host is written as `shop.localhost` or `shop.localhost:8000`, without a path"
+            is_host(host.strip_suffix('.').unwrap_or(&host)),
+            "`{text}`: a host is written as `shop.localhost` or `shop.localhost:8000`, without a path; its name has {HOST_SYNTAX}"
         );
         if host == "localhost" {
             return Ok(Self { port, secure, ..Self::here() });

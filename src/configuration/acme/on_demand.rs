@@ -98,14 +98,10 @@ pub fn check(options: &OnDemand) -> Result<(), OptionsError> {
 
 /// Whether a CA could issue a certificate for this name in lower case: it is neither an address, a wildcard nor one label.
 pub fn is_host_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
+    let is_label = |label: &str| !label.starts_with('-') && !label.ends_with('-');
     let top = name.rsplit_once('.').map(|(_, top)| top);
-    name.len() <= 253
+    pontoon_config::name::is_dns_name(name)
+        && !name.contains(|c: char| c == '_' || c.is_ascii_uppercase())
         && name.split('.').all(is_label)
         && top.is_some_and(|top| !top.bytes().all(|it| it.is_ascii_digit()))
 }

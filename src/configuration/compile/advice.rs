@@ -1,23 +1,19 @@
 //! What is odd, or cannot work, although each object compiles. `pontoon check`, writes through the API, the log and the list of
 //! problems all report these findings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pontoon_config::name::{HOST_SYNTAX, is_host_pattern, is_rule_host};
 use pontoon_config::reason::{About, Reason};
-use pontoon_config::text::Text;
 use pontoon_http::url::replace_login;
+use pontoon_router::{Syntax, tcp};
 use pontoon_service::SAME_SITES;
 
 use super::compilation::Compiled;
 use super::routers::compiled::Kept;
 use super::settings::Settings;
 use super::source::{INTERNAL, Source, split};
-use super::validation::PROBE;
-
-/// Rules that take every request.
-const CATCH_ALLS: [&str; 5] =
-    ["PathPrefix(`/`)", "Host(`*`)", "HostRegexp(`.*`)", "HostRegexp(`.+`)", "HostRegexp(`^.+$`)"];
 
 /// Up to this many routers, a write is compared with all of them. Beyond, that is left to the running peer.
 const RIVALS_MAX: usize = 2000;
@@ -48,7 +44,7 @@ impl Compiled {
     pub fn advice(&self, settings: Option<&Settings>) -> BTreeSet<Advice> {
         let mut found = self.weak_tls_options();
         found.extend(settings.into_iter().flat_map(|settings| self.weak_middlewares(settings)));
-        self.rivals(&mut found);
+        found.extend(self.rivals(&|_| true));
         found.extend(self.conflicting_middlewares().into_iter().map(|conflict| conflict.advice));
         for router in self.memory.routers.iter().filter(|one| one.provider() != INTERNAL) {
             of_router(router, settings, &mut found);
@@ -84,15 +80,15 @@ impl Compiled {
         if has("http/middlewares") || has("tcp/middlewares") || has("tcp/routers") {
             found.extend(self.weak_middlewares(settings));
         }
-        if has("http/routers") && self.report.routers.len() <= RIVALS_MAX {
-            self.rivals(&mut found);
-        }
         let is_written = |kind: &'static str, name: &str| {
             let (short, of) = split(name);
             of == provider && objects.contains(&(kind, short.to_owned()))
         };
         found.retain(|advice| is_written(advice.kind, &advice.name));
         if self.report.routers.len() <= RIVALS_MAX {
+            if has("http/routers") {
+                found.extend(self.rivals(&|router| is_written("http/routers", router.origin())));
+            }
             let mut conflicts = self.conflicting_middlewares();
             conflicts.retain(|it| it.objects.iter().any(|(kind, name)| is_written(kind, name)));
             found.extend(conflicts.into_iter().map(|conflict| conflict.advice));
@@ -111,57 +107,6 @@ impl Compiled {
     /// The qualified name that a router was written under: an entry point may have made another one of it.
     pub fn written_as<'a>(&'a self, router: &'a str) -> &'a str {
         self.memory.routers.get(router).map_or(router, |router| router.origin())
-    }
-
-    /// Routers that never get a request, because another one takes it first.
-    fn rivals(&self, found: &mut Vec<Advice>) {
-        let mut places: BTreeMap<(&Text, bool), Vec<&Arc<Kept>>> = BTreeMap::new();
-        for router in self.memory.routers.iter() {
-            if router.entry.is_some() && !matches!(router.provider(), INTERNAL | PROBE) {
-                for entry_point in &router.report.using {
-                    let place = (entry_point, router.tls().is_some());
-                    places.entry(place).or_default().push(router);
-                }
-            }
-        }
-        let mut add = |router: &Kept, message: String| {
-            let (kind, name) = ("http/routers", router.origin().clone());
-            found.push(Advice { severity: Severity::Warning, kind, name, reason: message.into() });
-        };
-        for ((entry_point, _), mut routers) in places {
-            routers.sort_by(|a, b| match (&a.entry, &b.entry) {
-                (Some(a), Some(b)) => a.order(b),
-                _ => a.name.cmp(&b.name),
-            });
-            let mut rules: BTreeMap<(&str, i64), &Kept> = BTreeMap::new();
-            for router in &routers {
-                let rule = (&*router.report.options.rule, router.report.priority);
-                if let Some(first) = rules.get(&rule) {
-                    let first = first.origin();
-                    let message = format!(
-                        "has the same rule and priority as {first}, which receives its requests"
-                    );
-                    add(router, message);
-                } else {
-                    rules.insert(rule, router);
-                }
-            }
-            let is_catch_all =
-                |router: &&&Arc<Kept>| CATCH_ALLS.contains(&&*router.report.options.rule);
-            if let Some(all) = routers.iter().find(is_catch_all) {
-                let mut behind =
-                    routers.iter().filter(|one| one.report.priority < all.report.priority);
-                if let Some(first) = behind.next() {
-                    let (first, more) = (first.origin(), behind.count());
-                    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                    let message = format!(
-                        "receives all requests on {entry_point}, and {first}{more} none: its \
-                         priority is higher"
-                    );
-                    add(all, message);
-                }
-            }
-        }
     }
 
     /// A service, a middleware or a TCP router.
@@ -200,12 +145,19 @@ impl Compiled {
                 ("tcp/services", addresses.map(servers).unwrap_or_default())
             }
             "tcp/routers" => {
-                let tls = source.tcp_routers.get(short).and_then(|router| router.tls.as_ref());
-                let reason = tls.and_then(|tls| resolver(&tls.cert_resolver, settings));
-                (
-                    "tcp/routers",
-                    reason.map(|reason| (Severity::Error, reason)).into_iter().collect(),
-                )
+                let Some(router) = source.tcp_routers.get(short) else { return };
+                let default = settings.map(|it| it.default_syntax).unwrap_or_default();
+                // Widened, so that no pattern is compiled.
+                let rule = tcp::Rule::parse_widened(
+                    &router.rule,
+                    Syntax::of(&router.rule_syntax, default),
+                );
+                let hosts = rule.map(|rule| rule.server_names()).unwrap_or_default();
+                let warnings = invalid_hosts("HostSNI", &hosts, &router.rule)
+                    .map(|it| (Severity::Warning, it));
+                let error =
+                    router.tls.as_ref().and_then(|tls| resolver(&tls.cert_resolver, settings));
+                ("tcp/routers", warnings.chain(error.map(|it| (Severity::Error, it))).collect())
             }
             _ => return,
         };
@@ -268,31 +220,40 @@ pub(super) fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reaso
 /// Names in a rule that no request can have.
 fn hosts(router: &Kept, found: &mut Vec<Advice>) {
     let hosts = router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
-    let never = |host: &&String| {
-        let is_address = host.parse::<std::net::Ipv6Addr>().is_ok();
-        !is_address && host.bytes().any(|byte| b"/:? ".contains(&byte))
-    };
-    let wrong: Vec<&String> = hosts.iter().filter(never).collect();
-    for host in &wrong {
-        let name = host.rsplit("://").next().unwrap_or_default();
-        let name = name.split([':', '/', '?', ' ']).next().unwrap_or_default();
-        let more = if host.contains('/') && !host.ends_with(name) && !host.contains("://") {
-            ", and the path in `PathPrefix`"
-        } else {
-            ""
-        };
-        found.push(Advice {
-            severity: if wrong.len() == hosts.len() { Severity::Error } else { Severity::Warning },
-            kind: "http/routers",
-            name: router.origin().clone(),
-            reason: Reason::new(
-                format!(
-                    "its rule never matches: `{host}` is not a host name; write the name alone, `Host(`{name}`)`{more}"
-                ),
-                About::Value((*router.report.options.rule).into()),
-            ),
-        });
+    // Other characters are legal in a `Host` header, although no browser sends them.
+    let is_impossible = |host: &String| !is_rule_host(host) && host.contains(['/', ':', '?', ' ']);
+    let severity =
+        if hosts.iter().all(is_impossible) { Severity::Error } else { Severity::Warning };
+    found.extend(invalid_hosts("Host", &hosts, &router.report.options.rule).map(|reason| Advice {
+        severity,
+        kind: "http/routers",
+        name: router.origin().clone(),
+        reason,
+    }));
+}
+
+fn invalid_hosts(matcher: &str, hosts: &[String], rule: &str) -> impl Iterator<Item = Reason> {
+    hosts.iter().filter(|host| !is_rule_host(host)).map(move |host| {
+        let remedy = host_remedy(matcher, host);
+        let text = format!("its rule never matches: `{host}` is not a host name; {remedy}");
+        Reason::new(text, About::Value(rule.into()))
+    })
+}
+
+fn host_remedy(matcher: &str, host: &str) -> String {
+    let list: Vec<&str> = host.split([',', ';', '|', ' ']).filter(|it| !it.is_empty()).collect();
+    if !list.is_empty() && list.iter().copied().all(is_host_pattern) {
+        let terms: Vec<String> = list.iter().map(|name| format!("{matcher}(`{name}`)")).collect();
+        return format!("write {}", terms.join(" || "));
     }
+    let address = host.rsplit("://").next().unwrap_or_default();
+    let name = address.split([':', '/', '?']).next().unwrap_or_default();
+    if !is_host_pattern(name) {
+        return format!("a name has {HOST_SYNTAX}, and may begin with `*.` or `**.`");
+    }
+    let has_path = address.trim_end_matches('/').contains('/');
+    let more = if has_path { ", and the path in `PathPrefix`" } else { "" };
+    format!("write the name alone, `{matcher}(`{name}`)`{more}")
 }
 
 /// The port of a URL or an address, if it is a number that no port has.

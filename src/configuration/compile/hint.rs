@@ -53,6 +53,18 @@ impl Compiled {
     }
 }
 
+/// The startup option without which an internal service does not exist.
+pub(super) fn enabling_option(service: &str) -> Option<&'static str> {
+    match service {
+        "api@internal" => Some("api"),
+        "dashboard@internal" => Some("api.dashboard"),
+        "ping@internal" => Some("ping"),
+        "prometheus@internal" => Some("metrics.prometheus"),
+        "rest@internal" => Some("providers.rest"),
+        _ => None,
+    }
+}
+
 /// The names of a kind that a provider has.
 fn names(source: &Source, kind: Kind) -> Vec<Arc<str>> {
     fn some<'a>(names: impl Iterator<Item = &'a Arc<str>>) -> Vec<Arc<str>> {

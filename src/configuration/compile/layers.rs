@@ -18,6 +18,8 @@ use super::routers::draft::Draft;
 /// How deep routers may be nested. Differs: Traefik has no limit, and a deep one ends in its stack.
 pub(crate) const LAYERS_MAX: usize = 32;
 
+pub(crate) const NO_SERVICE: &str = "router must have either a service or child routers; if it only redirects, set `service: noop@internal`";
+
 /// What came of looking at all routers that stand in layers.
 pub(crate) struct Layers {
     /// Places of drafts, those below before those above.
@@ -55,7 +57,7 @@ pub(crate) fn arrange(drafts: &mut [Draft]) -> Layers {
         } else if draft.options.service.is_empty() && !has_children {
             findings.disable(place, "router has no service and no child routers");
             if !draft.is_layered() && !draft.using.is_empty() {
-                findings.disable(place, "router must have either a service or child routers");
+                findings.disable(place, NO_SERVICE);
             }
         } else if !draft.options.service.is_empty() && has_children {
             findings.disable(

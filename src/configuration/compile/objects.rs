@@ -15,6 +15,7 @@ use pontoon_service::{self as service, Lookup as ServiceLookup, Service};
 use pontoon_upstream::Transport;
 
 use super::change::{Key, Kind};
+use super::hint::enabling_option;
 use super::settings::Settings;
 use super::source::{Source, Sources, abridged, is_rejected, over_budget, qualify, split};
 
@@ -97,7 +98,13 @@ impl<'a> Objects<'a> {
             _ if is_rejected(self.sources, kind.place(), name) => over_budget(&object),
             _ if is_written => format!("{object} has an error").into(),
             Kind::Service | Kind::Middleware => {
-                Reason::missing(absent, name, format!("{object} does not exist"))
+                let remedy = enabling_option(name)
+                    .map(|option| format!(": enable `{option}` in the startup configuration"));
+                Reason::missing(
+                    absent,
+                    name,
+                    format!("{object} does not exist{}", remedy.unwrap_or_default()),
+                )
             }
             Kind::Transport => {
                 Reason::missing(absent, name, format!("servers transport not found {name}"))

@@ -12,6 +12,7 @@ use pontoon_tls::options::{CertificateOptions, Options, StoreOptions};
 use pontoon_tls::{Acceptance, Certificates, Demand, Pair, Resumption, build};
 
 use super::certificate_names::ascii;
+use super::hosts::Handshake;
 use super::settings::Settings;
 use super::source::{Source, Sources, split};
 
@@ -111,6 +112,18 @@ impl Tls {
         next
     }
 
+    /// What a client gets for `host` under the options with this qualified name.
+    pub(crate) fn handshake(&self, options: &str, host: &str) -> Handshake {
+        let made = self.built.get(options).filter(|made| made.acceptance.config.is_some());
+        match made.zip(self.certificates.as_ref()) {
+            Some((made, all)) if made.options.sni_strict => {
+                all.find(host).map_or(Handshake::UnknownName, Handshake::Serves)
+            }
+            Some((_, all)) => Handshake::Serves(all.shown(host)),
+            None => Handshake::Closed,
+        }
+    }
+
     /// True if routers get the same from both.
     pub(crate) fn accepts_as(&self, other: &Self) -> bool {
         self.acceptances.len() == other.acceptances.len()
@@ -155,7 +168,8 @@ impl Tls {
                         {
                             Ok(pair) => (options.clone(), Some(Arc::new(pair)), None),
                             Err(error) => {
-                                let label = file_name(options.cert_file.as_str()).unwrap_or(&key);
+                                let label = file_name(options.cert_file.as_str())
+                                    .map_or_else(|| position(name, provider), str::to_owned);
                                 let problem = format!("certificate {label}: {error}");
                                 (options.clone(), None, Some(problem))
                             }
@@ -339,4 +353,16 @@ impl Tls {
 fn file_name(text: &str) -> Option<&str> {
     let is_name = (1..256).contains(&text.len()) && text.contains('.') && !text.contains('\n');
     is_name.then_some(text)
+}
+
+/// Providers publish the contents of a certificate's files, numbered from 0, but not their names.
+fn position(name: &str, provider: &str) -> String {
+    match name.parse::<u32>().map(|index| u64::from(index) + 1) {
+        Ok(number) if provider == "file" => {
+            format!("{number} of the route files (`pontoon check` shows where)")
+        }
+        Ok(number) if provider != "cluster" => format!("{number} of the provider {provider}"),
+        // The API addresses its certificates by these names.
+        Ok(_) | Err(_) => format!("{name}@{provider}"),
+    }
 }

@@ -15,7 +15,7 @@ use super::compilation::{Compiled, compile};
 use super::hint::HINTS_MAX;
 use super::object_report::{RouterReport, Status};
 use super::settings::Settings;
-use super::source::{Source, Sources, split};
+use super::source::{INTERNAL, Source, Sources, split};
 use super::tls::Problem;
 
 /// Provider of routers that exist only to have an object built that no router uses yet.
@@ -279,6 +279,7 @@ fn hint(reason: &Reason, after: &Compiled) -> Option<String> {
     match after.hint(reason) {
         Some(known) => Some(format!("did you mean `{known}`?")),
         None if matches!(kind, Kind::EntryPoint | Kind::Matcher | Kind::TcpMatcher) => None,
+        None if split(name).1 == INTERNAL => None,
         None => Some(format!("write `{name}` first, or in the same request")),
     }
 }

@@ -155,8 +155,8 @@ fn canonical(name: &str) -> String {
 }
 
 /// Unlike a host name, it may have underscores.
-fn is_name(name: &str) -> bool {
-    name.len() <= 253 && name.split('.').all(|it| super::presence::is_label(&it.replace('_', "a")))
+pub(super) fn is_name(name: &str) -> bool {
+    pontoon_config::name::is_dns_name(name) && !name.split('.').any(|label| label.starts_with('-'))
 }
 
 fn owner(written: &str, zone: &str) -> Option<String> {

@@ -8,6 +8,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::dns_records::is_name;
 use super::{Cluster, DnsRecord};
 
 /// Limit for the public addresses, floating addresses and name servers of one peer.
@@ -126,15 +127,9 @@ fn listen_address(text: &str) -> Option<SocketAddr> {
     forms.iter().find_map(|form| form.parse().ok())
 }
 
-pub(super) fn is_label(label: &str) -> bool {
-    (1..=63).contains(&label.len())
-        && !label.starts_with('-')
-        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-}
-
 /// Leaves room for the labels `ns` and `hostmaster` within the 253 characters of a name.
 fn is_domain_name(name: &str) -> bool {
-    name.len() <= 240 && name.strip_suffix('.').unwrap_or(name).split('.').all(is_label)
+    name.len() <= 240 && !name.contains('_') && is_name(name.strip_suffix('.').unwrap_or(name))
 }
 
 pub(super) fn check(cluster: &Cluster, problems: &mut Vec<String>) {

@@ -30,9 +30,7 @@ pub struct LastWrite {
 }
 
 pub fn check_name(name: &str) -> Result<(), InvalidName> {
-    let is_valid = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    let is_valid = pontoon_config::name::is_identifier(name, NAME_BYTES_MAX);
     if is_valid { Ok(()) } else { Err(InvalidName) }
 }
 

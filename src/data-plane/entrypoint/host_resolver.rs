@@ -210,12 +210,7 @@ type Cache = Recent<Arc<str>, (Arc<str>, Instant)>;
 
 /// True for what may have an alias: no address, no nonsense.
 fn is_name(host: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    !host.is_empty()
-        && host.len() <= 253
-        && host.bytes().all(allowed)
-        && host.split('.').all(|label| (1..=63).contains(&label.len()))
-        && host.parse::<IpAddr>().is_err()
+    pontoon_config::name::is_dns_name(host) && host.parse::<IpAddr>().is_err()
 }
 
 fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, Error> {

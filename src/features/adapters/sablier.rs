@@ -77,9 +77,14 @@ enum Strategy {
 /// Durations stay text, since the server gets them as they are written.
 fn duration(option: &'static str, text: &str) -> Result<Option<Duration>, BuildError> {
     let parsed = (!text.is_empty()).then(|| text.parse::<value::Duration>()).transpose();
-    Ok(parsed
-        .map_err(|error| BuildError::option(option, error.to_string()))?
-        .and_then(value::Duration::positive))
+    let parsed = parsed.map_err(|error| BuildError::option(option, error.to_string()))?;
+    if text.contains('d') {
+        return Err(BuildError::option(
+            option,
+            "Sablier does not accept days: write hours, such as `48h`",
+        ));
+    }
+    Ok(parsed.and_then(value::Duration::positive))
 }
 
 const SPECIAL: &[Special] = &[Cosmetic(&["dynamic.*"])];

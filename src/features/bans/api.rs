@@ -77,18 +77,13 @@ impl From<Entry<'_>> for ActiveBan {
     }
 }
 
-/// As in Go, or a number of days such as `7d`.
 fn duration(text: &str) -> Result<Duration, Problem> {
-    let days = text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok());
-    let parsed = days
-        .map(|days| value::Duration::from_secs(i64::from(days) * 86_400))
-        .or_else(|| text.parse().ok());
     let invalid = || {
         Problem::bad_request(format!(
             "`{text}` is not a duration such as 30m, 12h or 7d; nothing was changed"
         ))
     };
-    parsed.and_then(value::Duration::positive).ok_or_else(invalid)
+    text.parse().ok().and_then(value::Duration::positive).ok_or_else(invalid)
 }
 
 pub(crate) fn routes(bans: &Arc<Bans>) -> Vec<Route> {
@@ -159,7 +154,6 @@ async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
     if is_dry_run(&call) {
         return Ok(dry_run_response(&call, body));
     }
-    call.progress.records_available().await;
     let revision = bans.commit(call.replica(), &writes).await?;
     audit::Entry::added(&networks, "", &reason).record(&call).await;
     Ok(json_response(StatusCode::OK, &call.applied(revision, body).await))

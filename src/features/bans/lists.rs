@@ -18,9 +18,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 32;
 pub(crate) const TABLE_BYTES_MAX: usize = 60 << 20;
 
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
-    let is_valid = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let is_valid = pontoon_config::name::is_identifier(name, NAME_BYTES_MAX);
     if is_valid { Ok(()) } else { Err(Error::Name(name.to_owned())) }
 }
 

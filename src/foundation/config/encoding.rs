@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
-/// The lines of a list file, without blank ones and comments after `#`.
+/// The lines of a list file, without blank ones, a spreadsheet's empty rows, and comments after `#`.
 pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.split(['\r', '\n']).filter_map(|line| line.split('#').next()).map(str::trim);
-    lines.filter(|line| !line.is_empty())
+    lines.filter(|line| !line.chars().all(|c| c.is_whitespace() || matches!(c, ',' | ';' | '"')))
 }
 
 /// The text of a file: see [`text_of`].
@@ -31,17 +31,24 @@ pub fn text_of(bytes: &[u8]) -> io::Result<String> {
 }
 
 /// The text of a file whose lines are independent, such as a list of users or PEM with remarks: one line in another encoding must
-/// not cost the others. Binary data is an error.
+/// not cost the others. Binary data is an error. A bare CR between lines becomes LF.
 pub fn lines_of(bytes: &[u8]) -> io::Result<String> {
-    text_of(bytes).or_else(|_not_unicode| {
+    let text = text_of(bytes).or_else(|_not_unicode| {
         let is_binary =
             bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
         let text = with_latin_1(without_mark(bytes));
         if is_binary && !text.contains("-----BEGIN") {
-            return Err(invalid("neither a string nor PEM"));
+            return Err(invalid("neither text nor PEM: convert a .pfx or .p12 with `openssl pkcs12 -nodes -in FILE`, and a DER certificate with `openssl x509 -inform der -in FILE`"));
         }
         Ok(text)
-    })
+    })?;
+    let mut lines = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let (content, ending) = line.split_at(line.trim_end_matches(['\r', '\n']).len());
+        lines.push_str(&content.replace('\r', "\n"));
+        lines.push_str(ending);
+    }
+    Ok(lines)
 }
 
 /// UTF-8, with each byte that is not valid there read as Latin-1.
@@ -107,6 +114,11 @@ mod tests {
             let error = text_of(bytes).unwrap_err().to_string();
             assert_eq!(error, "line 2 is not UTF-8: save the file as UTF-8");
         }
+    }
+
+    #[test]
+    fn empty_rows_are_no_items() {
+        assert!(list_items("a\r,,\n; ;\n\"\",\"\"\nb").eq(["a", "b"]));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod encoding;
 pub mod entry_key;
 pub mod invisible;
 pub mod machine;
+pub mod name;
 pub mod node;
 pub mod quote;
 pub mod reason;

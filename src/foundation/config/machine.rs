@@ -4,6 +4,7 @@
 //! what it would read in there. Paths stay as they are configured, and pass through [`path`] once, just before a system call.
 
 use std::ffi::OsString;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{env, fs, io};
@@ -60,7 +61,7 @@ pub fn is_directory(configured: &Path) -> bool {
     !mount_points(configured).is_empty() || path(configured).is_dir()
 }
 
-/// The sorted entries of a directory, as configured paths.
+/// The sorted entries of a directory, as configured paths, without the metadata files of macOS.
 pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut names = mount_points(directory);
     match fs::read_dir(path(directory)) {
@@ -74,7 +75,22 @@ pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
     names.sort();
     names.dedup();
-    Ok(names.iter().map(|name| directory.join(name)).collect())
+    Ok(names
+        .iter()
+        .map(|name| directory.join(name))
+        .filter(|entry| !is_apple_double(entry))
+        .collect())
+}
+
+/// macOS copies the attributes of `NAME` to other systems as a binary file `._NAME`.
+fn is_apple_double(configured: &Path) -> bool {
+    /// RFC 1740, appendix B.
+    const MAGIC: [u8; 4] = [0, 5, 0x16, 7];
+    let mut start = [0; 4];
+    configured.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"._"))
+        && path(configured).is_file()
+        && fs::File::open(path(configured)).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start == MAGIC
 }
 
 fn mount_points(directory: &Path) -> Vec<OsString> {

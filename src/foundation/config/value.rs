@@ -10,8 +10,8 @@ use super::encoding::lines_of;
 pub use super::encoding::{list_items, read_text, text_of};
 use super::secret::Mark;
 
-/// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative.
-/// Written as Go writes it (`1m40s`).
+/// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative and may
+/// have days of 24 hours (`7d`). Written as Go writes it (`1m40s`), without days, which older peers cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct Duration {
     nanoseconds: i64,
@@ -19,11 +19,11 @@ pub struct Duration {
 
 /// Why a text is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a duration: write seconds (`30`) or units (`1m30s`, `250ms`)")]
+#[error("`{0}` is not a duration: write seconds (`30`) or units (`250ms`, `1m30s`, `12h`, `7d`)")]
 pub struct DurationError(String);
 
 /// Units in nanoseconds.
-const UNITS: [(&str, i128); 8] = [
+const UNITS: [(&str, i128); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -32,6 +32,7 @@ const UNITS: [(&str, i128); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
 impl Duration {
@@ -364,6 +365,8 @@ mod tests {
             ("1.5s", "1.5s"),
             ("-1ms", "-1ms"),
             ("60m", "1h0m0s"),
+            ("7d", "168h0m0s"),
+            ("1d12h", "36h0m0s"),
             ("100ms", "100ms"),
             ("0", "0s"),
             ("15us", "15µs"),

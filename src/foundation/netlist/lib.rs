@@ -57,7 +57,7 @@ fn entry(line: &str, parser: Parser) -> Result<Option<IpNet>, ErrorKind> {
         [] | [b'#' | b';', ..] | [b'/', b'/', ..] => Ok(None),
         [b'<', ..] => Err(ErrorKind::Html),
         [b'{', ..] => from_json(line, parser),
-        _ => from_columns(line, parser).map(Some),
+        _ => from_columns(line, parser),
     }
 }
 
@@ -73,20 +73,24 @@ fn from_json(line: &str, parser: Parser) -> Result<Option<IpNet>, ErrorKind> {
     field("cidr").and_then(parser).map(Some).ok_or(ErrorKind::Json)
 }
 
-fn from_columns(line: &str, parser: Parser) -> Result<IpNet, ErrorKind> {
+fn from_columns(line: &str, parser: Parser) -> Result<Option<IpNet>, ErrorKind> {
     let line = line.split_once('#').map_or(line, |(before, _comment)| before);
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '|' | '"' | '-');
     let mut columns = line.split(is_separator).filter(|column| !column.is_empty());
-    let first = columns.next().unwrap_or_default();
+    // A spreadsheet saves an empty row as its separators.
+    let Some(first) = columns.next() else { return Ok(None) };
     let network = parser(first).ok_or(ErrorKind::Invalid)?;
-    let Some(second) = columns.next() else { return Ok(network) };
+    let Some(second) = columns.next() else { return Ok(Some(network)) };
     let is_short_range = line.split_once(first).is_some_and(|(_, rest)| rest.starts_with('-'));
     let is_prefix_length = second.starts_with('/') && !second.starts_with("//");
     if !is_short_range && !is_prefix_length && parser(second).is_none() {
-        return Ok(network);
+        return Ok(Some(network));
     }
     let block = columns.next().and_then(|bits| parser(&format!("{first}/{bits}")));
-    block.filter(|it| second.parse::<IpAddr>() == Ok(it.broadcast())).ok_or(ErrorKind::Ambiguous)
+    block
+        .filter(|it| second.parse::<IpAddr>() == Ok(it.broadcast()))
+        .map(Some)
+        .ok_or(ErrorKind::Ambiguous)
 }
 
 fn quote(line: &str) -> String {

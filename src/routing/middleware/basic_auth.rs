@@ -61,17 +61,23 @@ impl Build for BasicAuth {
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let credential = Credential::authorization("Basic", Fallback::EarlierPass);
         context.declare_credential(credential, self.remove_header);
-        let mut users = HashMap::new();
+        let (mut users, mut is_escaped) = (HashMap::new(), false);
         for line in secret::lines(&self.users, &self.users_file) {
             let (name, hash) = line.split_once(':').ok_or_else(|| {
                 secret::refused(&self.users_file, line, "an entry is not `name:hash`")
             })?;
+            is_escaped |= hash.starts_with("$$");
             match User::new(name, hash) {
                 Some(user) => drop(users.insert(name.to_owned(), user)),
                 None => drop(users.remove(name)),
             }
         }
-        if users.is_empty() {
+        if is_escaped {
+            let who = if users.is_empty() { "no user can" } else { "a user cannot" };
+            context.warn(format!(
+                "{who} log in: write `$` for each `$$` in a hash; only Compose files double it"
+            ));
+        } else if users.is_empty() {
             context.warn("no user can log in: no password hash is bcrypt, `$apr1$` or `{SHA}`");
         }
         let header_field = UserField::parse(&self.header_field).unwrap_or_else(|problem| {

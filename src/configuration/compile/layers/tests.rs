@@ -83,10 +83,7 @@ fn a_root_has_children_and_these_have_services() {
 
 #[test]
 fn a_router_without_service_and_children_is_a_dead_end() {
-    let errors: &[&str] = &[
-        "router has no service and no child routers",
-        "router must have either a service or child routers",
-    ];
+    let errors: &[&str] = &["router has no service and no child routers", super::NO_SERVICE];
     check(&[("a", &[], "")], &[("a", Status::Disabled, errors)]);
 }
 

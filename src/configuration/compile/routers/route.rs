@@ -205,7 +205,7 @@ fn parts(
                 (handler, Some(below))
             })
         }
-        "" => Err("router must have either a service or child routers".into()),
+        "" => Err(layers::NO_SERVICE.into()),
         name => context.objects.service(&qualify(name, &provider)).map(|service| {
             let handler: SharedHandler = service;
             (handler, None)

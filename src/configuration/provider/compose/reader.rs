@@ -198,8 +198,9 @@ impl Reader {
         // Compose is usually run in the project's directory, wherever the check runs.
         outer.insert("PWD".to_owned(), absolute.display().to_string());
         let mut variables = self.variables(&outer, &directory, env_files);
-        let implicit = implicit_override(files).and_then(|path| self.file(&path, None));
-        let files: Vec<&File> = files.iter().chain(&implicit).collect();
+        let implied = implied_files(files, &variables);
+        let implied: Vec<File> = implied.iter().filter_map(|path| self.file(path, None)).collect();
+        let files: Vec<&File> = if implied.is_empty() { files } else { &implied }.iter().collect();
         let named = |file: &&File| self.member(&self.root(file, &directory, &variables)?, "name");
         let name = variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty()).cloned();
         let name = name.or_else(|| files.iter().rev().find_map(named));
@@ -235,6 +236,19 @@ impl Reader {
             })
         };
         names.into_iter().filter_map(service).collect()
+    }
+
+    /// A file of the project that a plain `docker compose up` would run in the working directory.
+    pub fn default_file(
+        env_files: &[PathBuf],
+        environment: &[(String, String)],
+    ) -> Option<PathBuf> {
+        let here = Path::new(".");
+        let variables =
+            Self::default().variables(&environment.iter().cloned().collect(), here, env_files);
+        let listed =
+            listed_files(here, &variables).into_iter().filter(|path| directory_of(path) == here);
+        listed.chain(FILE_NAMES.map(PathBuf::from)).find(|path| path.is_file())
     }
 
     /// The errors, and the files that were read beside the given ones.
@@ -404,12 +418,24 @@ fn directory_of(path: &Path) -> PathBuf {
         .to_owned()
 }
 
-/// The file that a plain `docker compose up` merges into one with a standard name.
-fn implicit_override(files: &[File]) -> Option<PathBuf> {
-    let [File { path, .. }] = files else { return None };
-    FILE_NAMES.iter().find(|name| path.ends_with(name))?;
-    FILE_NAMES
-        .iter()
-        .map(|name| path.with_file_name(name.replace('.', ".override.")))
-        .find(|it| it.is_file())
+/// The files in `COMPOSE_FILE`.
+fn listed_files(directory: &Path, variables: &Variables) -> Vec<PathBuf> {
+    let variable = |name: &str| variables.get(name).map(String::as_str).filter(|it| !it.is_empty());
+    let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or(":");
+    let names = variable("COMPOSE_FILE").unwrap_or_default().split(separator);
+    names.filter(|name| !name.is_empty()).map(|name| resolve(directory, name)).collect()
+}
+
+/// All files that a plain `docker compose up` merges, if a single one of them is given.
+fn implied_files(files: &[File], variables: &Variables) -> Vec<PathBuf> {
+    let [File { path, .. }] = files else { return Vec::new() };
+    let Ok(given) = fs::canonicalize(path) else { return Vec::new() };
+    let listed = listed_files(&directory_of(path), variables);
+    if listed.iter().any(|it| fs::canonicalize(it).is_ok_and(|it| it == given)) {
+        return listed;
+    }
+    let is_standard = FILE_NAMES.iter().any(|name| path.ends_with(name));
+    let overrides = FILE_NAMES.map(|name| path.with_file_name(name.replace('.', ".override.")));
+    let found = overrides.into_iter().find(|it| is_standard && it.is_file());
+    found.map(|it| vec![path.clone(), it]).unwrap_or_default()
 }

@@ -247,7 +247,7 @@ impl Known {
             for ((path, _), first) in holders.zip(first.iter().cycle()) {
                 let (path, shown) = (path.display(), shown(key));
                 problems.push(format!(
-                    "{path}: {shown} is already defined in {first}, which takes precedence"
+                    "{path}: {shown} is already defined in {first}, which takes precedence; this one is ignored: rename or remove it"
                 ));
             }
         }

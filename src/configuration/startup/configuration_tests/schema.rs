@@ -52,8 +52,8 @@ fn notations() -> Value {
         "number": {"type": ["number", "string", "null"], "pattern": format!("^ *[-+]?{number}([eE][-+]?[0-9]+)? *$")},
         "Duration": {
             "type": ["string", "integer", "null"],
-            "pattern": format!("^ *[-+]?([0-9]+|({number}(ns|us|µs|μs|ms|s|m|h))+) *$"),
-            "patternErrorMessage": "not a duration: write seconds (30) or units (1m30s, 250ms)",
+            "pattern": format!("^ *[-+]?([0-9]+|({number}(ns|us|µs|μs|ms|s|m|h|d))+) *$"),
+            "patternErrorMessage": "not a duration: write seconds (30) or units (250ms, 1m30s, 12h, 7d)",
         },
         // A value of a map: TOML takes keys apart at their dots.
         "dotted": {

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
+use pontoon_config::name::is_host_pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-const NAME_BYTES_MAX: usize = 253;
 
 /// A host name. As in rules, `*.` stands for one label and `**.` for one or more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,13 +23,7 @@ impl TryFrom<String> for HostPattern {
     fn try_from(text: String) -> Result<Self, InvalidHost> {
         let pattern = text.trim();
         let pattern = pattern.strip_suffix('.').unwrap_or(pattern).to_ascii_lowercase();
-        let name = pattern.strip_prefix("**.").or(pattern.strip_prefix("*.")).unwrap_or(&pattern);
-        let is_label = |label: &str| {
-            !label.is_empty()
-                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-        };
-        let is_valid = name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label);
-        if is_valid { Ok(Self(pattern)) } else { Err(InvalidHost(text)) }
+        if is_host_pattern(&pattern) { Ok(Self(pattern)) } else { Err(InvalidHost(text)) }
     }
 }
 

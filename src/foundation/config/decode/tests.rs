@@ -132,7 +132,7 @@ fn scalars_stand_for_each_other() {
         ("rule: [a]\n", "expected a string, found a list"),
         (
             "timeout: 5x\n",
-            "`5x` is not a duration: write seconds (`30`) or units (`1m30s`, `250ms`)",
+            "`5x` is not a duration: write seconds (`30`) or units (`250ms`, `1m30s`, `12h`, `7d`)",
         ),
         ("tls: maybe\n", "expected an object, found a string"),
         ("entryPoints: {a: 1}\n", "expected a list, found an object"),

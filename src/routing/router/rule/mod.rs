@@ -92,6 +92,12 @@ impl RuleError {
 
     /// For the forms that users of other proxies write.
     fn remedy(&self) -> Option<String> {
+        if let Self::Matcher {
+            matcher, source: MatcherError::Count { expected: [1], .. }, ..
+        } = self
+        {
+            return Some(format!("write one value in each: {matcher}(`…`) || {matcher}(`…`)"));
+        }
         let Self::Parse { rule, .. } = self else { return None };
         let is_bare = |c: char| c.is_alphanumeric() || "./:*_-".contains(c);
         let text = rule.trim();
@@ -133,7 +139,8 @@ impl RuleError {
         let text = match self {
             Self::Parse { rule, source } => format!("invalid rule: \"{rule}\" , {source}"),
             Self::Matcher { rule, source, .. } => {
-                format!("error while adding rule {rule}: {source}")
+                let remedy = self.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+                format!("error while adding rule {rule}: {source}{remedy}")
             }
             Self::TooLong { .. } => self.to_string(),
         };
@@ -233,6 +240,12 @@ impl Rule {
     /// Whether only requests for one of [`Self::hosts`] can match.
     pub fn requires_host(&self) -> bool {
         self.tree.required(&|matcher| matches!(matcher, Matcher::Host(_)).then_some(())).is_some()
+    }
+
+    /// Whether exactly the requests for [`Self::hosts`] match.
+    pub fn has_only_hosts(&self) -> bool {
+        let is_host = |tree: &Tree| matches!(tree, Tree::Is(Matcher::Host(_)));
+        is_host(&self.tree) || matches!(&self.tree, Tree::Any(terms) if terms.iter().all(is_host))
     }
 
     /// What is valid, but most likely a mistake, each with its remedy.
