@@ -10,9 +10,9 @@
 //! a Traefik that gets it makes an account of its own, and keeps the certificates.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -59,8 +59,12 @@ pub fn read(path: &Path) -> Result<Resolvers, Error> {
     Ok(Content::read(path)?.resolvers())
 }
 
-/// Makes an empty file where there is none, as Traefik does. Blocks.
+/// Makes an empty file where there is none, as Traefik does, and also its directory. Blocks.
 pub fn create(path: &Path) -> Result<(), Error> {
+    if let Some(directory) = path.parent() {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        made.map_err(|source| Error::Write { path: path.to_owned(), source })?;
+    }
     let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     match made {
         Err(source) if source.kind() != ErrorKind::AlreadyExists => {
@@ -434,14 +438,14 @@ mod tests {
     #[test]
     fn a_file_is_made_where_there_is_none_or_the_reason_is_told() {
         let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("acme.json");
+        let path = folder.path().join("new/directory/acme.json");
         create(&path).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(read(&path).unwrap().is_empty());
         std::fs::write(&path, FILE).unwrap();
         create(&path).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), FILE);
-        let lost = create(&folder.path().join("missing/acme.json")).unwrap_err();
+        let lost = create(&path.join("below-a-file.json")).unwrap_err();
         assert!(lost.to_string().starts_with("writing `"), "{lost}");
     }
 
