@@ -85,7 +85,13 @@ PACKAGES = {
         "zookeeper": "/usr/share/zookeeper/bin/zkCli.sh",
     },
 }
-PACKAGES["previous"] = PACKAGES["release"] = PACKAGES["peers"]
+PACKAGES["previous"] = PACKAGES["peers"]
+PACKAGES["release"] = {
+    **PACKAGES["peers"],
+    "e2fsprogs": "mkfs.ext4",
+    "mmdebstrap": "mmdebstrap",
+    "qemu-system-x86": "qemu-system-x86_64",
+}
 
 
 def prepare_environment() -> None:

@@ -83,6 +83,7 @@ def offline_backup(world: World, victim: Host) -> None:
 @drill(chain=False)
 def scheduled_backups(world: World, victim: Host) -> None:
     directory = "/var/backups/pontoon"
+    victim.run(f"rmdir {directory}")
     victim.configure("cluster", backups={"directory": directory, "interval": "2s", "keep": 2})
     victim.restart()
     victim.wait_problem("Check `cluster.backups.directory`")

@@ -14,8 +14,6 @@ from ..world import World
 
 
 def take_precautions(host: Host) -> None:
-    """Any machine can play the page's first one, once it has the operator's token."""
-    host.write(f"{ETC}/admin.token", host.environment["PONTOON_TOKEN"])
     follow("Before anything happens", {"edge-1": host})
 
 

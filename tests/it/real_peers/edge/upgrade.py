@@ -257,11 +257,11 @@ class Package(unittest.TestCase):
         cases = [(42, 0, 0, [upgrade]), (42, 1, 1, [upgrade]), (42, 3, 0, [upgrade, restart]), (0, 0, 0, [restart])]
         for pid, status, result, calls in cases:
             mocks = f"""
-                getent() {{ :; }}; chown() {{ :; }}; chmod() {{ :; }}
+                getent() {{ :; }}; install() {{ :; }}
                 systemctl() {{ if [ "$1" = show ]; then echo {pid}; else echo "$@"; fi; }}
                 pontoon() {{ echo "$@"; return {status}; }}
             """
-            command = ["/bin/sh", "-c", mocks + script, "postinst", "configure"]
+            command = ["/bin/sh", "-c", mocks + script, "postinst", "configure", "0.3.0"]
             ran = subprocess.run(command, env={"PATH": "/nonexistent"}, capture_output=True, text=True)
             self.assertEqual((ran.returncode, ran.stdout.splitlines()), (result, ["daemon-reload", *calls]))
 
