@@ -25,6 +25,10 @@ CORES = len(os.sched_getaffinity(0))
 SAMPLE_SECONDS = 0.5
 # Another test starts if at least this share of the CPU time was unused.
 SPARE_SHARE = 0.4
+# A virtual machine whose host withholds more than this share runs half as many tests. Each burst of work then lasts so
+# long that several at once would make the clusters miss their heartbeats.
+STOLEN_SHARE = 0.08
+STOLEN_SAMPLE_SECONDS = 20
 TIMEOUT_SECONDS = 20 * 60
 # A background test may get no CPU time until all others have ended.
 BACKGROUND_TIMEOUT_SECONDS = 120 * 60
@@ -44,6 +48,25 @@ class Result:
         return bool(self.failure) and not self.test.may_fail
 
 
+def core_ticks() -> list[list[int]]:
+    """For each of this process's cores, the times from `user` to `steal` of proc_stat(5)."""
+    cores = {f"cpu{core}" for core in os.sched_getaffinity(0)}
+    lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
+    return [[int(ticks) for ticks in line[1:9]] for line in lines if line[0] in cores]
+
+
+class StolenTime:
+    """The CPU time that the host of this virtual machine gives to others, from now on."""
+
+    def __init__(self) -> None:
+        self.started, rows = time.monotonic(), core_ticks()
+        self.stolen, self.total = sum(row[-1] for row in rows), sum(map(sum, rows))
+
+    def share(self) -> float:
+        now = StolenTime()
+        return (now.stolen - self.stolen) / max(now.total - self.total, 1)
+
+
 class Load:
     def __init__(self) -> None:
         self.sampled, self.ticks = time.monotonic(), self.read_ticks(set())
@@ -51,9 +74,7 @@ class Load:
     @staticmethod
     def read_ticks(background: set[int]) -> tuple[int, int]:
         """Spare and total time of this process's cores. What the process groups `background` use counts as spare."""
-        cores = {f"cpu{core}" for core in os.sched_getaffinity(0)}
-        lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
-        rows = [[int(ticks) for ticks in line[1:9]] for line in lines if line[0] in cores]
+        rows = core_ticks()
         spare = sum(idle for _, _, _, idle, *_ in rows)
         for process in filter(str.isdigit, os.listdir("/proc") if background else []):
             with suppress(OSError):
@@ -117,7 +138,7 @@ class Pool:
         self.pending: dict[Scheduling, list[Test]] = {scheduling: [] for scheduling in Scheduling}
         self.running: dict[str, Process] = {}
         self.results: queue.Queue[Result] = queue.Queue()
-        self.load = Load()
+        self.load, self.stolen, self.shared_max = Load(), StolenTime(), jobs
 
     def add(self, test: Test) -> None:
         self.pending[test.scheduling].append(test)
@@ -126,6 +147,7 @@ class Pool:
         """Yields results as tests end. More tests can be added meanwhile."""
         try:
             while self.running or any(self.pending.values()):
+                self.adapt_to_host()
                 for scheduling in Scheduling:
                     self.start_tests(scheduling)
                 for process in self.running.values():
@@ -139,6 +161,11 @@ class Pool:
             for process in self.running.values():
                 process.kill()
 
+    def adapt_to_host(self) -> None:
+        if time.monotonic() - self.stolen.started >= STOLEN_SAMPLE_SECONDS:
+            self.shared_max = (self.jobs + 1) // 2 if self.stolen.share() > STOLEN_SHARE else self.jobs
+            self.stolen = StolenTime()
+
     def count(self, scheduling: Scheduling) -> int:
         return sum(process.test.scheduling is scheduling for process in self.running.values())
 
@@ -151,7 +178,7 @@ class Pool:
         if scheduling is Scheduling.EXCLUSIVE:
             return shared == 0
         background = {it.child.pid for it in self.running.values() if it.test.scheduling is Scheduling.BACKGROUND}
-        return shared < self.jobs and (shared < CORES or self.load.admits_another(background))
+        return shared < self.shared_max and (shared < CORES or self.load.admits_another(background))
 
     def start_tests(self, scheduling: Scheduling) -> None:
         pending = self.pending[scheduling]

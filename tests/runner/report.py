@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from .model import STAGES, Selection, Test
-from .pool import Result
+from .pool import STOLEN_SHARE, Result, StolenTime
 
 SLOWEST_SHOWN = 5
 # They take minutes, so they start first even before any duration is known.
@@ -21,7 +21,7 @@ def duration(seconds: float) -> str:
 
 class Report:
     def __init__(self, durations_file: Path) -> None:
-        self.started = time.monotonic()
+        self.started, self.stolen = time.monotonic(), StolenTime()
         self.results: list[Result] = []
         self.skipped: list[Test] = []
         self.errors: list[str] = []
@@ -53,6 +53,8 @@ class Report:
         with suppress(OSError):
             self.durations_file.write_text(json.dumps(self.durations, indent=0))
         print(f"\n== summary, after {duration(time.monotonic() - self.started)}")
+        if (share := self.stolen.share()) > STOLEN_SHARE:
+            print(f"the host of this virtual machine withheld {share:.0%} of the CPU time")
         for stage in selection.stages:
             cpu = [result.cpu_seconds for result in self.results if result.test.stage == stage]
             print(f"{stage:<10} {len(cpu):5} tests, CPU {duration(sum(cpu))}")

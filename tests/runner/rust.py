@@ -19,7 +19,18 @@ LOCKS = ["real_peers::dashboard::"]
 # These run alone, because the leases of floating addresses lapse when an unoptimized peer lacks CPU time.
 LEASES = "real_peers::presence::"
 # These are slow, and few changes affect them.
-BEFORE_RELEASE = ("real_peers::gateway_api::", "real_peers::packages::")
+BEFORE_RELEASE = (
+    "cluster::news::people_can_go_back_whatever_providers_do",
+    "cluster::real_peers::on_demand::names_requested_at_all_peers_",
+    "cluster::sessions::no_session_moves_that_need_not",
+    "flat::changes_under_load_",
+    "real_peers::chart::values_of_traefiks_chart_",
+    "real_peers::deploy::three_peers_in_containers_",
+    "real_peers::docker::a_rolling_update_of_a_swarm_",
+    "real_peers::gateway_api::",
+    "real_peers::packages::",
+    "real_peers::traefik::",
+)
 
 
 class Workspace:
@@ -81,7 +92,7 @@ def stage_of(package: str, target: str, name: str, needs: str) -> str:
         return "unit"
     if "real_peers::upgrade::" in name:
         return "upgrade" if needs == "PONTOON_TEST_PREVIOUS" else "release"
-    if name.startswith(BEFORE_RELEASE):
+    if target == "it" and name.startswith(BEFORE_RELEASE):
         return "release"
     return "peers" if needs_host else "it"
 
