@@ -28,11 +28,14 @@ impl Parent<'_, '_> {
         let home = last.filter(|last| exchange.has_affinity() && !attempts.is_unreachable(*last));
         home.and_then(|home| {
             self.pick(&|child| {
-                self.keeps(child, request) && child.has_endpoint(&|it| it.upstream.id() == home)
+                self.keeps(child, request)
+                    && child.has_endpoint(request, &|it| it.upstream.id() == home)
             })
         })
-        .or_else(|| self.pick(&|child| child.has_server(&|it| !attempts.has_tried(it.id()))))
-        .or_else(|| self.pick(&|child| child.has_server(&|it| Some(it.id()) != last)))
+        .or_else(|| {
+            self.pick(&|child| child.has_server(request, &|it| !attempts.has_tried(it.id())))
+        })
+        .or_else(|| self.pick(&|child| child.has_server(request, &|it| Some(it.id()) != last)))
     }
 
     /// The child with the server of an MCP session, or with the one that has authenticated the client's connection.
@@ -44,7 +47,7 @@ impl Parent<'_, '_> {
         }
         let sender = Sample::of(request).client;
         self.pick(&|child| {
-            child.has_endpoint(&|it| {
+            child.has_endpoint(request, &|it| {
                 let is_named = |pin| [Pinned::to(it.id()), Pinned::to(it.server())].contains(pin);
                 pin.map_or_else(|| it.upstream.is_pinned_by(client), is_named)
                     && it.keeps_session(false, sender)
@@ -59,10 +62,13 @@ impl Parent<'_, '_> {
 
     /// A session leaves a failing child only when it would leave each of its servers.
     pub(super) fn keeps(&self, child: &dyn Service, request: &Request) -> bool {
-        !self.avoids(child, request)
-            || child.has_endpoint(&|it| {
-                it.accepts_new_sessions() && !it.health.has_only_failed(Sample::of(request).client)
-            })
+        if !self.avoids(child, request) {
+            return true;
+        }
+        let sender = Sample::of(request).client;
+        child.has_endpoint(request, &|it| {
+            it.accepts_new_sessions() && !it.health.has_only_failed(sender)
+        })
     }
 
     fn avoids(&self, child: &dyn Service, request: &Request) -> bool {

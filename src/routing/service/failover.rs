@@ -11,9 +11,7 @@ use pontoon_http::attempts::Repeat;
 use pontoon_http::edge::{Reserve, Selection, is_server_error, offline_copy, replaced_error};
 use pontoon_http::held::{self, Lease, Purpose, Replay};
 use pontoon_http::length_limit::LengthLimit;
-use pontoon_http::{
-    Body, Exchange, Handler, Needs, ProxyError, Request, Response, Side, plain_text,
-};
+use pontoon_http::{Body, Handler, Needs, ProxyError, Request, Response, Side, plain_text};
 
 use super::ai::FallbackUse;
 use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
@@ -67,8 +65,8 @@ impl Failover {
     fn skips_main(&self, request: &Request) -> bool {
         let fallback = &self.fallback;
         let is_reachable = || {
-            !fallback.has_endpoint(&|_| true)
-                || fallback.has_endpoint(&|it| !it.has_failed_to_connect())
+            !fallback.has_endpoint(request, &|_| true)
+                || fallback.has_endpoint(request, &|it| !it.has_failed_to_connect())
         };
         let is_failing = self.main_watched && self.main.is_failing(request);
         !self.main_up()
@@ -109,13 +107,14 @@ impl Failover {
     }
 
     /// Whether a retry has failed at all servers of the first service, but not at all of the fallback.
-    fn is_only_fallback_untried(&self, exchange: &Exchange) -> bool {
+    fn is_only_fallback_untried(&self, request: &Request) -> bool {
+        let exchange = request.exchange();
         if !exchange.is_repeated() {
             return false;
         }
         let attempts = exchange.record().attempts.clone();
         let has = |service: &dyn Service, is_tried: bool| {
-            service.has_server(&|server| attempts.has_tried(server.id()) == is_tried)
+            service.has_server(request, &|server| attempts.has_tried(server.id()) == is_tried)
         };
         // A fallback that was never tried shows that `errors` does not list this failure.
         !has(&*self.main, false) && has(&*self.fallback, true) && has(&*self.fallback, false)
@@ -125,7 +124,7 @@ impl Failover {
     /// the first service goes down while the request waits in its queue, so neither the body nor an attempt is kept in reserve.
     async fn try_main(&self, mut request: Request) -> Result<Response, ProxyError> {
         let may_resend = !self.failures.is_empty();
-        if may_resend && self.is_only_fallback_untried(request.exchange()) {
+        if may_resend && self.is_only_fallback_untried(&request) {
             return self.fall_back(request).await;
         }
         let (_, body, exchange) = request.parts_mut();
@@ -148,7 +147,8 @@ impl Failover {
             return result;
         }
         let attempts = copy.exchange().record().attempts.clone();
-        let is_untried = !self.fallback.has_server(&|server| attempts.has_tried(server.id()));
+        let is_untried =
+            !self.fallback.has_server(&copy, &|server| attempts.has_tried(server.id()));
         let repeat = Repeat::Fallback { is_untried };
         if attempts.allows(repeat)
             && let Some(body) = replay.rewind()
@@ -212,10 +212,10 @@ impl Service for Failover {
             && (!self.fallback_up() || self.fallback.is_failing(request))
     }
 
-    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
-        let uses_fallback = !self.main_up() || !self.failures.is_empty();
-        (self.main_up() && self.main.has_endpoint(matches))
-            || (uses_fallback && self.fallback_up() && self.fallback.has_endpoint(matches))
+    fn has_endpoint(&self, request: &Request, matches: Matches<'_>) -> bool {
+        let uses_fallback = !self.failures.is_empty() || self.skips_main(request);
+        (self.main_up() && self.main.has_endpoint(request, matches))
+            || (uses_fallback && self.fallback_up() && self.fallback.has_endpoint(request, matches))
     }
 
     fn has_queue(&self) -> bool {

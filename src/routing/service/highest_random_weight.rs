@@ -99,10 +99,10 @@ impl Service for HighestRandomWeight {
                 .all(|child| child.is_failing(request))
     }
 
-    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+    fn has_endpoint(&self, request: &Request, matches: Matches<'_>) -> bool {
         (0..self.children.len())
             .filter_map(|index| self.usable_child(index))
-            .any(|child| child.has_endpoint(matches))
+            .any(|child| child.has_endpoint(request, matches))
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

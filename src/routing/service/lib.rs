@@ -66,14 +66,14 @@ pub trait Service: Handler {
         false
     }
 
-    /// Whether it leads to an endpoint that `matches`, directly or through other services that are up.
-    fn has_endpoint(&self, _matches: Matches<'_>) -> bool {
+    /// Whether it can lead the request to an endpoint that `matches`, directly or through other services that are up.
+    fn has_endpoint(&self, _request: &Request, _matches: Matches<'_>) -> bool {
         false
     }
 
     /// Whether a request without a session could now go to a server that `matches`.
-    fn has_server(&self, matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
-        self.has_endpoint(&|it| {
+    fn has_server(&self, request: &Request, matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
+        self.has_endpoint(request, &|it| {
             it.accepts_new_sessions() && it.health.is_up() && matches(&it.upstream)
         })
     }

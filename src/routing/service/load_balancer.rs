@@ -208,7 +208,7 @@ impl Service for LoadBalancer {
         self.endpoints.is_failing()
     }
 
-    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
+    fn has_endpoint(&self, _: &Request, matches: Matches<'_>) -> bool {
         self.endpoints.current().all().iter().any(matches)
     }
 

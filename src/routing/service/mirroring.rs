@@ -221,8 +221,8 @@ impl Service for Mirroring {
         self.watched && self.main.is_failing(request)
     }
 
-    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
-        self.main.has_endpoint(matches)
+    fn has_endpoint(&self, request: &Request, matches: Matches<'_>) -> bool {
+        self.main.has_endpoint(request, matches)
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

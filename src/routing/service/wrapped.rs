@@ -91,8 +91,8 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.is_failing(request)
     }
 
-    fn has_endpoint(&self, matches: Matches<'_>) -> bool {
-        self.service.has_endpoint(matches)
+    fn has_endpoint(&self, request: &Request, matches: Matches<'_>) -> bool {
+        self.service.has_endpoint(request, matches)
     }
 
     fn server_statuses(&self) -> Vec<ServerStatus> {

@@ -122,6 +122,23 @@ class Health(Balancing):
             self.assertEqual({self.get("/page").status for _ in range(12)}, {500}, parent)
             self.assertEqual(self.get().status, 200, parent)
 
+    def test_a_retried_session_returns_to_the_fallback_of_a_service_that_fails_its_passive_check(self):
+        main, backup, other = Origin(failing="/page"), Origin(failing="/page/bad"), Origin()
+        services = {
+            "a": self.balancer(main, healthCheck=HOURLY, passiveHealthCheck={"failureWindow": "1h"}),
+            "b": self.balancer(backup, **SESSIONS["cookie"]),
+            "c": self.balancer(other),
+            "pair": {"failover": {"service": "a", "fallback": "b"}},
+        }
+        parent = {"weighted": {"services": [{"name": "pair"}, {"name": "c"}]}}
+        self.route({"retry": {"attempts": 2, "status": ["500"]}}, service=parent, services=services)
+        (user,) = self.users("app.test", 1)
+        eventually(lambda: user.visit("/page") == backup.server_port)
+        paths = [f"/page/bad/{number}" for number in range(6)]
+        for path in paths:
+            user.visit(path)
+        self.assertEqual({(backup.count(path), other.count(path)) for path in paths} - {(0, 1)}, {(2, 0)})
+
     def test_a_dead_server_is_tested_by_no_visitor_and_used_again_when_it_returns(self):
         good, dead = Origin(), Origin()
         dead.drop_packets()
