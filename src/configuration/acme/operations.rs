@@ -177,5 +177,5 @@ async fn is_renewed(desk: &Desk, resolver: &Resolver, certificate: &Certificate)
     }
     let record = desk.book.inventory().order(&certificate.key).unwrap_or_default();
     let is_dropped = record.unused_since > 0 && record.renew_at == 0;
-    !is_dropped && desk.is_allowed(resolver, names).await.unwrap_or(true)
+    !is_dropped && !desk.allowed(resolver, names).await.is_ok_and(|names| names.is_empty())
 }

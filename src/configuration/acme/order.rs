@@ -28,6 +28,7 @@ use super::permission::AskError;
 use super::resolver::{self, Resolver, Way};
 use super::session::{Session, looks, patiently};
 use super::state::{Issued, Order, Place, Record};
+use super::wanted::is_wildcard;
 
 /// Longest wait for an authority to look at the answers.
 const VALIDATION_MAX: Duration = Duration::from_mins(5);
@@ -253,29 +254,36 @@ impl Desk {
         Self { book, accounts: Accounts::default(), account_keys: RwLock::default() }
     }
 
-    /// Whether `onDemand`, if the resolver has it, allows any of the names.
-    pub(crate) async fn is_allowed(
+    /// The names that `onDemand`, if the resolver has it, allows. No visitor asks for a wildcard, so that stays with any other.
+    pub(crate) async fn allowed(
         &self,
         resolver: &Resolver,
         names: &[String],
-    ) -> Result<bool, AskError> {
-        let Some(permission) = &resolver.permission else { return Ok(true) };
+    ) -> Result<Vec<String>, AskError> {
+        let Some(permission) = &resolver.permission else { return Ok(names.to_vec()) };
+        let (mut kept, mut is_any_allowed) = (Vec::new(), false);
         for name in names {
-            if permission.allows(&self.book.inventory(), name).await? {
-                return Ok(true);
+            let is_allowed = permission.allows(&self.book.inventory(), name).await?;
+            is_any_allowed |= is_allowed;
+            if is_allowed || (is_wildcard(name) && resolver.proves_wildcards()) {
+                kept.push(name.clone());
             }
         }
-        Ok(false)
+        Ok(if is_any_allowed { kept } else { Vec::new() })
     }
 
     /// Gets the certificate and puts it in force.
     pub(crate) async fn carry_out(&self, job: &mut Job) -> Result<Outcome, Failure> {
-        if job.needs_permission && !self.is_allowed(&job.resolver, &job.record.names).await? {
-            return Err(Failure::NotAllowed);
+        if job.needs_permission {
+            let names = self.allowed(&job.resolver, &job.record.names).await?;
+            if names.is_empty() {
+                return Err(Failure::NotAllowed);
+            }
+            job.record = std::mem::take(&mut job.record).with_names(names);
         }
         let _keys = self.account_keys.read().await;
         let resolver = job.resolver.clone();
-        let wildcard = job.record.names.iter().find(|name| name.starts_with("*."));
+        let wildcard = job.record.names.iter().find(|name| is_wildcard(name));
         if let Some(name) = wildcard.filter(|_| !resolver.proves_wildcards()) {
             return Err(Failure::Wildcard(name.clone()));
         }

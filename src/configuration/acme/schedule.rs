@@ -254,6 +254,11 @@ fn names_to_renew(coverage: &Coverage<'_>, held: &Held<'_>, record: &Record) -> 
         // Only unused names were left to fail.
         names = held.names().to_vec();
         names.retain(|name| coverage.wanted.uses(&held.place.0, name));
+    } else if held.policy.is_some_and(|policy| policy.is_on_demand)
+        && names.iter().any(|name| !record.failed_names.contains(name))
+    {
+        // A customer may have moved away and still be allowed. If not, the next handshake orders the name by itself.
+        names.retain(|name| !record.failed_names.contains(name));
     }
     without_redundant(&names)
 }

@@ -373,6 +373,16 @@ fn failed_for(name: &str, failures: u32) -> Record {
 }
 
 #[test]
+fn an_on_demand_name_that_fails_does_not_block_the_renewal_of_the_others() {
+    for (all, renewed) in [(&["a.test", "gone.test"][..], "a.test"), (&["gone.test"], "gone.test")]
+    {
+        let world = World { is_on_demand: true, ..World::default() }.holds(all, 80);
+        let record = Record { next_try: 0, ..failed_for("gone.test", 1) };
+        assert_eq!(world.records(all, record).due(), [[renewed]]);
+    }
+}
+
+#[test]
 fn a_name_that_moves_is_ordered_at_once_and_only_by_its_new_resolver() {
     for resolver in ["other", "private", "staging"] {
         for (is_on_demand, age) in [(false, 1), (true, 1), (true, 89), (false, 91)] {

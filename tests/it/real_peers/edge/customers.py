@@ -192,6 +192,22 @@ class Listed(Case):
 
 
 class Asked(Case):
+    def test_a_name_that_has_left_is_dropped_from_the_renewal_of_a_shared_certificate(self):
+        request = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out certificate "
+            "-subj /CN=gone.test -addext subjectAltName=DNS:gone.test,DNS:stays.test -addext basicConstraints=CA:FALSE"
+        )
+        subprocess.run(request.split(), cwd=self.root, check=True, capture_output=True)
+        stored = {name: base64.b64encode((self.root / name).read_bytes()).decode() for name in ["certificate", "key"]}
+        stored["domain"] = {"main": "gone.test", "sans": ["stays.test"]}
+        self.verdicts["gone.test"] = 404
+        self.assertEqual(self.api("POST", "certificates/import", {"le": {"Certificates": [stored]}}).status, 200)
+        eventually(lambda: self.is_served("gone.test"))
+        self.command("certificate", "renew", "stays.test")
+        eventually(lambda: not self.is_served("gone.test"))
+        self.assertTrue(self.is_served("stays.test"))
+        self.assertEqual(self.first.orders, 1)
+
     def test_a_customer_is_ordered_ahead_retried_and_forgotten(self):
         for verdict, status in [(404, 404), (429, 502)]:
             self.verdicts["shop.test"] = verdict
