@@ -40,6 +40,7 @@ pub use self::common::time_bounds::TimeBounds;
 pub use self::consensus::proposals::{Applied, ProposeError};
 pub use self::consensus::reads::ReadError;
 pub use self::membership::changes::{Change as MemberChange, ChangeError};
+pub use self::membership::conversion::{Conversion, Error as ConversionError};
 pub use self::membership::founding::{Error as FoundingError, permit as permit_founding};
 pub use self::peer::call::{CALL_BYTES_MAX, CallHandler, LeaderResponse, PeerCall, PeerCallError};
 pub use self::peer::handle::Cluster;

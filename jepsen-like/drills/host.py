@@ -176,6 +176,7 @@ class Host(Machine):
 
     def configure(self, section: str, **options: object) -> None:
         """Sets options in a top-level section of the startup configuration; `None` removes one."""
+        self.write(STARTUP, re.sub(r"(?m)^#.*\n", "", self.read(STARTUP)))
         for name, value in options.items():
             line = "" if value is None else f"  {name}: {json.dumps(value)}\n"
             self.edit(rf"^({section}:\n(?:(?!  {name}:) .*\n)*)(?:  {name}:.*\n(?:  [ -].*\n)*)?", rf"\g<1>{line}")

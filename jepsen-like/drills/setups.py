@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 
+from .common import ROOT
 from .host import DATA, ETC, SECRET, STARTUP, Host
 from .services import AUTHORITY, ENDPOINT, REDIS
 from .sites import CA_FILE, Source, api_sites
@@ -16,6 +17,8 @@ PROVIDERS = {
 }
 # A debug build on a busy machine takes minutes for the default RSA key.
 RESOLVER = {"email": "you@example.com", "keyType": "EC256", "tlsChallenge": {}, "caServer": f"https://{AUTHORITY}/dir"}
+# Without the section `cluster`, which Traefik and `cluster init` of 0.3.0 reject.
+OLD_STARTUP = ROOT / "src/cli/setup/packaged-0.3.yml"
 BOUNCER = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}
 
 
@@ -29,6 +32,7 @@ def tutorial(world: World) -> None:
 def previous_release(world: World) -> None:
     for host in world.hosts:
         host.install(PREVIOUS)
+        host.write(STARTUP, OLD_STARTUP.read_text())
     tutorial(world)
 
 
@@ -43,6 +47,7 @@ def by_hand(world: World) -> None:
 
 def independent_traefiks(world: World) -> None:
     for host in world.hosts:
+        host.write(STARTUP, OLD_STARTUP.read_text())
         add_sources(world, host)
         add_local_port(host)
         append(host, {"global": {"checkNewVersion": False, "sendAnonymousUsage": False}})
@@ -74,7 +79,8 @@ def write_by_hand(world: World) -> None:
         host.write(SECRET, secret)
         host.write(f"{ETC}/tokens", re.findall(r"admin admin sha256:\w+", printed)[0] + "\n")
         api = {"insecure": True, "writable": True, "tokenFile": f"{ETC}/tokens"}
-        append(host, {"api": api, "cluster": {"name": host.name, "dataDir": DATA, "secretFile": SECRET}})
+        append(host, {"api": api})
+        host.configure("cluster", name=host.name, dataDir=DATA, secretFile=SECRET)
 
 
 def open_sites(world: World) -> None:

@@ -16,6 +16,7 @@ use pontoon_provider::file::entries_of;
 use pontoon_startup::{Inputs, load};
 
 use super::output::{self, quoted};
+use super::setup::starter;
 use crate::app::{self, Start, Started};
 use addresses::Site;
 
@@ -161,26 +162,7 @@ impl Proxy {
         match &self.tls {
             Tls::None => format!("entryPoints:\n  web:\n    address: \"{address}\"\n"),
             Tls::Local(_) => format!("entryPoints:\n  websecure:\n    address: \"{address}\"\n"),
-            Tls::LetsEncrypt { email, storage } => format!(
-                "entryPoints:
-  web:
-    address: \":80\"
-    http:
-      redirections:
-        entryPoint:
-          to: websecure
-  websecure:
-    address: \"{address}\"
-
-certificatesResolvers:
-  letsencrypt:
-    acme:
-      email: {email}
-      storage: {}
-      tlsChallenge: {{}}
-",
-                scalar(storage)
-            ),
+            Tls::LetsEncrypt { email, storage } => starter::standalone(email, storage),
         }
     }
 
@@ -190,14 +172,11 @@ certificatesResolvers:
             None => "PathPrefix(`/`)".to_owned(),
         };
         let (of_router, certificates) = match &self.tls {
-            Tls::None => ("", String::new()),
+            Tls::None | Tls::LetsEncrypt { .. } => ("", String::new()),
             Tls::Local(files) => {
                 let [certificate, key] = [&files.certificate, &files.key].map(|path| scalar(path));
                 let pair = format!("    - certFile: {certificate}\n      keyFile: {key}\n");
                 ("      tls: {}\n", format!("\ntls:\n  certificates:\n{pair}"))
-            }
-            Tls::LetsEncrypt { .. } => {
-                ("      tls:\n        certResolver: letsencrypt\n", String::new())
             }
         };
         let servers = self.servers.join("\n          - url: ");

@@ -45,10 +45,4 @@ mod real_peers {
     fn the_tutorial_works_as_written() {
         check(&["tutorial", BINARY]);
     }
-
-    #[test]
-    #[ignore = "needs root"]
-    fn three_machines_form_a_cluster_as_written() {
-        check(&["machines", BINARY]);
-    }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
+pub(crate) use self::database::is_locked;
 use self::database::{BATCHES, OpenStore};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use self::snapshot::SnapshotFile;

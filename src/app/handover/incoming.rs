@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use pontoon_api::ping::Readiness;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Inheritance, Replica};
+use pontoon_cluster::{Conversion, Inheritance, Replica};
 use pontoon_control::documents::Store;
 use pontoon_control::membership;
 use pontoon_control::providers::orphaned_documents::provider_of;
@@ -104,6 +104,10 @@ impl Inherited {
         ensure!(
             startup.cluster.as_ref().map(|it| Path::new(&it.data_dir)) == data_dir.as_deref(),
             "`cluster.dataDir` has changed, which needs a restart"
+        );
+        ensure!(
+            is_fallback || data_dir.as_deref().and_then(Conversion::pending).is_none(),
+            "`pontoon cluster init` or `pontoon join` has been run, which needs a restart"
         );
         check_files(startup)?;
         let mut channel = channel()?;

@@ -8,7 +8,8 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use pontoon_acme::storage;
 use pontoon_config::node::Format;
-use pontoon_startup::Startup;
+use pontoon_control::membership::cluster::secrets;
+use pontoon_startup::{Cluster, Startup};
 use serde_json::{Map, Value};
 
 use super::section;
@@ -28,7 +29,7 @@ pub(super) struct Options {
     /// Directory for the configuration, the secret and the tokens; default: /etc/pontoon for root, else the current one
     #[arg(long, value_name = "DIRECTORY")]
     dir: Option<PathBuf>,
-    /// Directory for the cluster's data; default: /var/lib/pontoon beside /etc/pontoon, else `data` in --dir
+    /// Directory for the cluster's data; default: the configured one, or /var/lib/pontoon beside /etc/pontoon, else `data` in --dir
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 }
@@ -41,6 +42,8 @@ pub(super) struct Place {
     owner: Option<(u32, u32)>,
     /// The startup configuration that is there.
     pub(super) existing: Option<Existing>,
+    /// The secrets of the single node whose data is in `data`.
+    pub(super) single_node_secrets: Option<Vec<String>>,
 }
 
 pub(super) struct Existing {
@@ -52,11 +55,7 @@ pub(super) struct Existing {
 
 impl Options {
     pub(super) fn name(&self) -> anyhow::Result<String> {
-        let host = || {
-            fs::read_to_string("/proc/sys/kernel/hostname")
-                .context("reading the host name: use --name")
-        };
-        let name = self.name.clone().map_or_else(host, Ok)?.trim().to_owned();
+        let name = self.name.clone().unwrap_or_else(pontoon_base::host::name).trim().to_owned();
         ensure!(!name.is_empty() && !name.contains(char::is_whitespace), "--name must be one word");
         Ok(name)
     }
@@ -68,40 +67,55 @@ impl Options {
             self.dir.clone().unwrap_or_else(|| if is_root { SYSTEM_DIRECTORY } else { "." }.into());
         let directory = std::path::absolute(directory)?.components().collect::<PathBuf>();
         let is_system = directory == Path::new(SYSTEM_DIRECTORY);
-        let data = self
-            .data_dir
-            .clone()
+        ensure_writable(&directory, "--dir")?;
+        let existing = existing(&directory)?;
+        let configured = existing.as_ref().map(Existing::data_dir).transpose()?.flatten();
+        let working = if is_system { Path::new(SYSTEM_DATA) } else { &directory };
+        let configured = configured.map(|path| working.join(path));
+        let data = self.data_dir.clone().or_else(|| configured.clone());
+        let data = data
             .unwrap_or_else(|| if is_system { SYSTEM_DATA.into() } else { directory.join("data") });
         let data = std::path::absolute(data)?;
-        for path in [&directory, &data] {
-            let parent = path.ancestors().find(|path| path.exists()).unwrap_or(path);
-            tempfile::tempfile_in(parent).with_context(|| {
-                format!("cannot write to {}: run this as root, or use --dir", parent.display())
-            })?;
-        }
-        let stored = pontoon_cluster::stored_name(&data)?;
-        ensure!(
-            stored.is_none(),
-            "{} holds the data of a peer: use another --data-dir, or delete it",
-            data.display()
-        );
-        let existing = existing(&directory)?;
-        if let Some(Existing { path, startup, .. }) = &existing {
-            let remedy =
-                "remove it first; on a running peer, `pontoon cluster token` prints a join token";
+        ensure_writable(&data, "--data-dir")?;
+        let mut single_node_secrets = None;
+        if pontoon_cluster::stored_name(&data)?.is_some() {
+            let own =
+                secrets(&Cluster { data_dir: data.display().to_string(), ..Cluster::default() })?;
             ensure!(
-                startup.cluster.is_none(),
-                "{} already has a section `cluster`: {remedy}",
-                path.display()
+                configured.as_ref() == Some(&data) && !own.is_empty(),
+                "{} holds the data of a peer: use another --data-dir, or delete it",
+                data.display()
             );
+            single_node_secrets = Some(own);
+        } else if let Some(unused) = configured.filter(|path| *path != data && path.exists()) {
+            output::line(&format!(
+                "The data in {}, including any certificates, will not be used.",
+                unused.display()
+            ));
         }
-        Ok(Place {
-            directory,
-            data,
-            owner: (is_root && is_system).then(service_user).flatten(),
-            existing,
-        })
+        let owner = (is_root && is_system).then(service_user).flatten();
+        Ok(Place { directory, data, owner, existing, single_node_secrets })
     }
+}
+
+impl Existing {
+    /// The data directory of a single node. The configuration of a cluster's peer is an error.
+    fn data_dir(&self) -> anyhow::Result<Option<&str>> {
+        let Some(cluster) = &self.startup.cluster else { return Ok(None) };
+        ensure!(
+            cluster.is_alone(),
+            "{} already has a section `cluster` for several peers: remove it first; on a running peer, `pontoon cluster token` prints a join token",
+            self.path.display()
+        );
+        Ok(Some(&cluster.data_dir))
+    }
+}
+
+fn ensure_writable(path: &Path, flag: &str) -> anyhow::Result<()> {
+    let parent = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+    tempfile::tempfile_in(parent).map(drop).with_context(|| {
+        format!("cannot write to {}: run this as root, or use {flag}", parent.display())
+    })
 }
 
 fn existing(directory: &Path) -> anyhow::Result<Option<Existing>> {
@@ -239,7 +253,7 @@ pub(super) fn address(text: &str, port: u16) -> anyhow::Result<String> {
         .parse::<http::uri::Authority>()
         .is_ok_and(|it| it.port_u16().is_some_and(|port| port > 0));
     ensure!(
-        is_valid && pontoon_startup::Cluster::is_reachable(&address),
+        is_valid && Cluster::is_reachable(&address),
         "--advertise must be an address at which the other peers reach this one, such as 10.0.0.1:{port}, not `{text}`"
     );
     Ok(address)

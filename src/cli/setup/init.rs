@@ -6,14 +6,17 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pontoon_cluster::{Conversion, FoundingError};
 use pontoon_config::node::Format;
 use pontoon_config::value::Duration;
 use pontoon_control::membership::admission::{TTL_MAX, USES_MAX, invite};
+use pontoon_startup::Startup;
 use serde_json::{Value, json};
 
 use super::docker;
-use super::files::{Options, Place, address};
-use super::section::with_cluster;
+use super::files::{Existing, Options, Place, address};
+use super::section::{cluster_options, parse, with_cluster};
+use super::starter::{self, PACKAGED, PACKAGED_0_3, RESOLVER};
 use crate::cli::output;
 
 const PORT: u16 = 7300;
@@ -23,7 +26,7 @@ pub(crate) struct Arguments {
     /// Address at which the other peers reach this one; the port is 7300 by default
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: String,
-    /// Add the certificate resolver `letsencrypt`, with this contact address
+    /// Give every site a Let's Encrypt certificate and a redirect to HTTPS, with this contact address
     #[arg(long)]
     email: Option<String>,
     /// Serve the containers with the label `traefik.enable=true`, from the Docker socket of every peer
@@ -43,47 +46,44 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (advertise, name) = (address(&arguments.advertise, PORT)?, arguments.options.name()?);
+    let advertise = address(&arguments.advertise, PORT)?;
     let ttl = arguments
         .ttl
         .positive()
         .filter(|ttl| *ttl <= TTL_MAX)
         .context("--ttl must be from 1s to 168h")?;
     let place = arguments.options.place()?;
-    let secrets = [pontoon_cluster::new_secret()?];
-    let mut files = vec![(place.path("secret"), format!("{}\n", secrets.concat()))];
-    let (path, mut text, format) = configuration(arguments, &place, &advertise)?;
     let startup = place.existing.as_ref().map(|existing| &existing.startup);
-    let is_extensible = format == Format::Yaml && !text.trim_start().starts_with('{');
-    let adds_api = is_extensible && startup.is_none_or(|startup| startup.api.is_none());
+    let mut cluster = startup.map(cluster_options).unwrap_or_default();
+    let name = match cluster.get("name").and_then(Value::as_str) {
+        Some(configured) if arguments.options.name.is_none() => configured.to_owned(),
+        _ => arguments.options.name()?,
+    };
+    // A single node's data is encrypted with its secret.
+    let secrets = match &place.single_node_secrets {
+        Some(secrets) => secrets.clone(),
+        None => vec![pontoon_cluster::new_secret()?],
+    };
+    let mut files = vec![(place.path("secret"), secrets.join("\n") + "\n")];
+    let (path, mut text, format) = configuration(arguments, &place, &advertise)?;
+    let adds_api =
+        is_extensible(&text, format) && startup.is_none_or(|startup| startup.api.is_none());
     if adds_api {
         let (token, sha256) = pontoon_api::tokens::generate().context("no random numbers")?;
         files.push((place.path("tokens"), format!("admin admin sha256:{sha256}\n")));
         files.push((place.path("admin.token"), token + "\n"));
         // The operator's own configuration has no entry point that keeps the API on loopback.
-        let is_on_port = place.existing.as_ref().is_none_or(|it| it.text == PACKAGED);
+        let is_on_port = unedited(&place).is_some();
         write!(text, "{}", api(&place.path("tokens"), is_on_port))?;
     }
-    if let Some(email) = &arguments.email {
-        ensure!(
-            is_extensible && startup.is_none_or(|it| it.certificates_resolvers.is_empty()),
-            "{} exists: add the certificate resolver there, in the place of --email",
-            path.display()
-        );
-        write!(
-            text,
-            "\ncertificatesResolvers:\n  letsencrypt:\n    acme:\n      email: {}\n      tlsChallenge: {{}}\n",
-            json!(email)
-        )?;
-    }
-    let mut cluster = place.cluster(&name, &advertise);
+    cluster.extend(place.cluster(&name, &advertise));
     // With `initialPeers` it would found another cluster whenever its data is lost.
     cluster.insert("join".to_owned(), json!([advertise]));
     files.push((path.clone(), with_cluster(&text, format, &cluster)?.0));
     let tokens = (0..arguments.tokens).map(|_| invite(&secrets, vec![advertise.clone()], ttl, 1));
     let tokens = tokens.collect::<Result<Vec<_>, _>>()?;
     place.write(&files)?;
-    pontoon_cluster::permit_founding(&place.data)?;
+    prepare_data(&place)?;
     if arguments.docker {
         output::line(
             "On each machine, Pontoon's user needs access to the Docker socket: `usermod -aG docker pontoon`.",
@@ -92,10 +92,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     print_next_steps(&place.start_command(&path), &tokens, arguments.ttl);
     if adds_api {
         let file = output::quoted(&place.path("admin.token").display().to_string());
-        output::line(&format!(
-            "Commands that change the configuration need `--token-file {file}`."
-        ));
-    } else if startup.is_none_or(|startup| startup.api.as_ref().is_none_or(|api| !api.writable)) {
+        output::line(&format!("The token for changes in the dashboard is in {file}."));
+    } else if startup
+        .is_none_or(|startup| startup.api.as_ref().is_none_or(|api| api.writable != Some(true)))
+    {
         output::line(
             "To change routes through the API, set `api.writable: true` before the start, and run `pontoon token create NAME` after it.",
         );
@@ -103,22 +103,86 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The startup configuration, still without the sections `api` and `cluster`.
+fn prepare_data(place: &Place) -> anyhow::Result<()> {
+    if place.single_node_secrets.is_some() {
+        Conversion::Init.request(&place.data)?;
+        output::line("The cluster keeps this node's routes and certificates.");
+    }
+    match pontoon_cluster::permit_founding(&place.data) {
+        // A single node is a cluster of one already.
+        Err(FoundingError::Member(_)) if place.single_node_secrets.is_some() => Ok(()),
+        permitted => Ok(permitted?),
+    }
+}
+
+/// The starter configuration to build on; `None` if the operator has written or edited the existing one.
+fn unedited(place: &Place) -> Option<String> {
+    match &place.existing {
+        None => Some(starter::portable().to_owned()),
+        // Its sites may rely on plain HTTP.
+        Some(it) if it.text == PACKAGED_0_3 => Some(starter::without_https(PACKAGED)),
+        Some(it) => starter::is_packaged(&it.text, email(&it.startup)).then(|| it.text.clone()),
+    }
+}
+
+fn email(startup: &Startup) -> Option<&str> {
+    Some(&startup.certificates_resolvers.get(RESOLVER)?.acme.as_ref()?.email)
+}
+
+/// Whether sections can be appended.
+fn is_extensible(text: &str, format: Format) -> bool {
+    format == Format::Yaml && !text.trim_start().starts_with('{')
+}
+
+/// The startup configuration, with all but the sections `api` and `cluster`.
 fn configuration(
     arguments: &Arguments,
     place: &Place,
     advertise: &str,
 ) -> anyhow::Result<(PathBuf, String, Format)> {
-    let own = match &place.existing {
-        Some(it) if it.text != PACKAGED => it,
-        Some(it) => {
-            return Ok((it.path.clone(), extend(PACKAGED, arguments, advertise)?, it.format));
-        }
-        None => {
-            let text = extend(ENTRY_POINTS, arguments, advertise)?;
-            return Ok((place.path("pontoon.yml"), text, Format::Yaml));
-        }
+    let existing = place.existing.as_ref();
+    let path = existing.map_or_else(|| place.path("pontoon.yml"), |it| it.path.clone());
+    let format = existing.map_or(Format::Yaml, |it| it.format);
+    let secure = |text: String| match &arguments.email {
+        Some(address) => with_email(text, format, address).with_context(|| {
+            format!(
+                "{} exists: add the certificate resolver there, in the place of --email",
+                path.display()
+            )
+        }),
+        None => Ok(text),
     };
+    let text = match (unedited(place), existing) {
+        (None, Some(own)) => secure(adapt(own, arguments)?)?,
+        (starter, _) => extend(secure(starter.unwrap_or_default())?, arguments, advertise)?,
+    };
+    Ok((path, text, format))
+}
+
+/// Enables the starter's lines for HTTPS, or else only adds the resolver. `None` if neither is possible.
+fn with_email(text: String, format: Format, address: &str) -> Option<String> {
+    let startup = parse(&text, format).ok()?;
+    if email(&startup) == Some(address) {
+        return Some(text);
+    }
+    if !is_extensible(&text, format) || !startup.certificates_resolvers.is_empty() {
+        return None;
+    }
+    let enabled = starter::with_https(&text, address);
+    if parse(&enabled, format).is_ok_and(|it| email(&it) == Some(address)) {
+        return Some(enabled);
+    }
+    output::line(&format!(
+        "The entry points stay as they are, without a new redirect. For a certificate, give a router `tls: {{certResolver: {RESOLVER}}}`."
+    ));
+    Some(format!(
+        "{text}\ncertificatesResolvers:\n  {RESOLVER}:\n    acme:\n      email: {}\n      tlsChallenge: {{}}\n",
+        json!(address)
+    ))
+}
+
+/// Prepares the operator's own configuration for several machines.
+fn adapt(own: &Existing, arguments: &Arguments) -> anyhow::Result<String> {
     let path = own.path.display();
     ensure!(
         !arguments.docker || own.startup.providers.docker.is_some(),
@@ -137,7 +201,7 @@ fn configuration(
         ));
         text = edited.unwrap_or(text);
     }
-    Ok((own.path.clone(), text, own.format))
+    Ok(text)
 }
 
 /// `pontoon cluster found`
@@ -164,29 +228,19 @@ fn print_next_steps(start_command: &str, tokens: &[String], ttl: Duration) {
     output::line("\n`pontoon cluster token` prints another join token.");
 }
 
-/// The configuration that the Debian package installs.
-const PACKAGED: &str = include_str!("../../../deploy/package.d/pontoon.yml");
-
-const ENTRY_POINTS: &str = r#"# The startup configuration. `pontoon check` validates it, and `pontoon reload` applies a change.
-entryPoints:
-  web:
-    address: ":80"
-  websecure:
-    address: ":443"
-"#;
-
 const API_ENTRY_POINT: &str = r#"
 entryPoints:
   # The API and the dashboard, for this machine only.
   traefik:
     address: "127.0.0.1:8080"
+    http: {aliasHeadersStrategy: keep}
 "#;
 
 const DOCKER: &str = "\nproviders:\n  docker: {runsOn: eachPeer, exposedByDefault: false}\n";
 
-/// Adds the loopback entry point, monitoring and Docker to [`ENTRY_POINTS`] or [`PACKAGED`].
-fn extend(base: &str, arguments: &Arguments, advertise: &str) -> anyhow::Result<String> {
-    let (mut text, mut entry_points) = (base.to_owned(), API_ENTRY_POINT.to_owned());
+/// Adds the loopback entry point, monitoring and Docker to the starter configuration.
+fn extend(mut text: String, arguments: &Arguments, advertise: &str) -> anyhow::Result<String> {
+    let mut entry_points = API_ENTRY_POINT.to_owned();
     if arguments.docker {
         let section = "\nproviders:\n";
         text =
@@ -200,9 +254,12 @@ fn extend(base: &str, arguments: &Arguments, advertise: &str) -> anyhow::Result<
             "--monitoring-port {port} is taken: choose another, such as 8080"
         );
         write!(entry_points, "  monitoring:\n    address: {}\n", json!(format!("{host}:{port}")))?;
+        entry_points.push_str("    http: {aliasHeadersStrategy: keep}\n");
         // Routers without `entryPoints` must not be served there.
-        text = text.replace("{address:", "{asDefault: true, address:");
-        text = text.replace("\n    address:", "\n    asDefault: true\n    address:");
+        text = starter::without_https(&text);
+        if !text.contains("asDefault:") {
+            text = text.replace("\n    address:", "\n    asDefault: true\n    address:");
+        }
         options = "{entryPoint: monitoring}";
     }
     write!(text, "\nping: {options}\n\nmetrics:\n  prometheus: {options}\n")?;
@@ -217,10 +274,8 @@ fn api(token_file: &Path, is_on_port: bool) -> String {
 #[cfg(test)]
 mod tests {
     use clap::FromArgMatches as _;
-    use pontoon_startup::Startup;
 
     use super::*;
-    use crate::cli::setup::section::parse;
 
     /// What `init --email` makes of the `existing` configuration.
     fn initialize(existing: Option<&str>, flags: &[&str]) -> Startup {
@@ -230,8 +285,15 @@ mod tests {
             std::fs::write(&path, text).unwrap();
         }
         let place = format!("--dir={}", directory.path().display());
-        let words =
-            ["init", "--advertise=10.0.0.1", "--name=a", "--email=a@example.com", place.as_str()];
+        let data = format!("--data-dir={}/data", directory.path().display());
+        let words = [
+            "init",
+            "--advertise=10.0.0.1",
+            "--name=a",
+            "--email=a@example.com",
+            place.as_str(),
+            data.as_str(),
+        ];
         let command = Arguments::augment_args(clap::Command::new("init"));
         let matches = command.try_get_matches_from(words.iter().chain(flags)).unwrap();
         assert_eq!(
@@ -243,7 +305,8 @@ mod tests {
 
     #[test]
     fn the_packaged_configuration_gets_all_that_a_new_one_has() {
-        for existing in [None, Some(PACKAGED)] {
+        let enabled = starter::with_https(PACKAGED, "a@example.com");
+        for existing in [None, Some(PACKAGED), Some(enabled.as_str()), Some(PACKAGED_0_3)] {
             let startup = initialize(existing, &[]);
             assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
             assert_eq!(startup.providers.file.is_some(), existing.is_some());
@@ -256,12 +319,14 @@ mod tests {
 
     #[test]
     fn the_monitoring_port_serves_neither_the_api_nor_sites() {
-        for existing in [None, Some(PACKAGED)] {
+        for (existing, default) in
+            [(None, "websecure"), (Some(PACKAGED), "websecure"), (Some(PACKAGED_0_3), "web")]
+        {
             let startup = initialize(existing, &["--monitoring-port=8080"]);
             assert_eq!(startup.entry_points["monitoring"].address, "10.0.0.1:8080");
             assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
             for (name, entry_point) in &startup.entry_points {
-                assert_eq!(entry_point.as_default, name.starts_with("web"), "{name}");
+                assert_eq!(entry_point.as_default, name.starts_with(default), "{name}");
             }
             assert_eq!(json!(startup)["metrics"]["prometheus"]["entryPoint"], "monitoring");
             assert_eq!(startup.ping.unwrap().entry_point, "monitoring");

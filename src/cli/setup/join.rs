@@ -7,14 +7,14 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Args;
 use pontoon_acme::options::Acme;
-use pontoon_cluster::{AdmissionError, Invitation};
+use pontoon_cluster::{AdmissionError, Conversion, Invitation};
 use pontoon_config::node::Format;
 use pontoon_control::membership::admission::{Application, Cancellation, Setup};
 use pontoon_startup::Startup;
 use serde_json::{Map, Value, json};
 
 use super::files::{Options, Place, address, keep_old};
-use super::section::{parse, with_cluster};
+use super::section::{cluster_options, parse, with_cluster};
 use crate::cli::output;
 
 #[derive(Args)]
@@ -77,6 +77,13 @@ fn install(setup: &Setup, place: &Place, arguments: &Arguments) -> anyhow::Resul
         keep_old(&existing.path)?;
     }
     place.write(&files)?;
+    if place.single_node_secrets.is_some() {
+        Conversion::Join.request(&place.data)?;
+        output::line(&format!(
+            "The cluster's routes and certificates replace this node's own. Its next start moves those to {}.",
+            place.data.join("before-join").display()
+        ));
+    }
     let needed =
         dependencies.omitted.iter().map(PathBuf::as_path).chain([Path::new(&routes.filename)]);
     for missing in needed.filter(|needed| !base.join(needed).exists()) {
@@ -267,9 +274,6 @@ fn own_dns_address(address: &str, startup: &Startup, public: &[IpAddr]) -> Optio
 
 /// The options of `cluster` that all peers share, where they are not the default.
 fn shared_options(theirs: &Startup) -> Map<String, Value> {
-    let [theirs, default] =
-        [theirs.cluster.clone().unwrap_or_default(), pontoon_startup::Cluster::default()]
-            .map(|it| json!(it));
     let names = [
         "heartbeatInterval",
         "electionTimeout",
@@ -282,8 +286,9 @@ fn shared_options(theirs: &Startup) -> Map<String, Value> {
         "fitness",
         "floatingAddresses",
     ];
-    let set = names.into_iter().filter(|name| theirs.get(name) != default.get(name));
-    set.filter_map(|name| Some((name.to_owned(), theirs.get(name)?.clone()))).collect()
+    let mut options = cluster_options(theirs);
+    options.retain(|name, _| names.contains(&name.as_str()));
+    options
 }
 
 /// Replaces `old` where it is a whole value: not a key, nor a part of a longer text.

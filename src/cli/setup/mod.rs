@@ -5,3 +5,4 @@ mod files;
 pub(super) mod init;
 pub(super) mod join;
 mod section;
+pub(super) mod starter;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use pontoon_config::node::{Document, Format};
-use pontoon_startup::{Inputs, Startup, load_document};
-use serde_json::{Map, Value};
+use pontoon_startup::{Cluster, Inputs, Startup, load_document};
+use serde_json::{Map, Value, json};
 
 /// `text` with `options` as its section `cluster`, and what it then says.
 pub(super) fn with_cluster(
@@ -35,6 +35,14 @@ pub(super) fn with_cluster(
         "the section `cluster` cannot be replaced in this configuration"
     );
     Ok((text, startup))
+}
+
+/// The options of `cluster` that differ from their defaults.
+pub(super) fn cluster_options(startup: &Startup) -> Map<String, Value> {
+    let Value::Object(mut options) = json!(startup.cluster) else { return Map::new() };
+    let default = json!(Cluster::default());
+    options.retain(|name, value| default.get(name) != Some(&*value));
+    options
 }
 
 pub(super) fn parse(text: &str, format: Format) -> anyhow::Result<Startup> {
@@ -81,8 +89,6 @@ fn toml(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -1,4 +1,4 @@
-//! `pontoon join` against running peers. `tests/manual machines` follows the tutorial from `cluster init` on.
+//! `pontoon join` against running peers. `edge/first_site.py` follows the tutorial from `cluster init` on.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;

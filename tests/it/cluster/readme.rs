@@ -1,9 +1,8 @@
-//! The configurations in README.md and the cluster guide, with only paths and ports replaced.
+//! The configuration in the cluster guide, with only paths and ports replaced. `edge/first_site.py` runs the README's.
 
 use super::peers::{json, peer_addresses, run, text, token};
-use crate::support::running::{Running, echo, eventually, get};
+use crate::support::running::{Running, eventually, get};
 
-const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/CLUSTER.md");
 /// What people have in their startup file already.
 const ENTRY_POINTS: &str = "
@@ -53,19 +52,4 @@ async fn the_file_for_three_peers_has_all_that_its_commands_need() {
     let api = format!("--api=http://{}", peers[1].address("traefik"));
     let put = run(&["config", "put", &file, &api, &format!("--token={token}")]).await;
     assert!(text(&put).contains("+ http.routers.a"), "{put:?}");
-}
-
-#[tokio::test]
-async fn the_smallest_file_serves_its_host_and_the_dashboard() {
-    let (_backend, server) = echo("shop", "http").await;
-    let startup = block(README, "entryPoints:")
-        .replace("entryPoints:", "entryPoints:\n  traefik: {address: '127.0.0.1:0'}")
-        .replace("\":80\"", "127.0.0.1:0")
-        .replace("shop.example", "localhost")
-        .replace("10.0.0.5:3000", &server);
-    let running = Running::start(&startup, &[]).await;
-    assert_eq!(running.until("/", |answer| answer.status == 200).await.status, 200);
-    let page = get(running.address("traefik"), "/dashboard/").await.unwrap();
-    assert!(page.status == 200 && page.text().contains("<html"), "{}", page.text());
-    assert_eq!(running.output(), "", "nothing is wrong with it");
 }

@@ -67,7 +67,7 @@ pub(super) fn open_database(folder: &Path) -> Result<(sled::Db, u64), Error> {
 }
 
 /// Whether the database in `folder` is open elsewhere. sled reports that only in the text of an error.
-fn is_locked(folder: &Path) -> bool {
+pub(crate) fn is_locked(folder: &Path) -> bool {
     let Ok(file) = File::open(folder.join("db")) else { return false };
     match file.try_lock_shared() {
         Ok(()) => {

@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures_util::future::join3;
 use pontoon_base::clock;
 use pontoon_base::task::Group;
-use pontoon_cluster::{ChangeError, ClockVerdict, Cluster, Inheritance, MemberChange, Options};
+use pontoon_cluster::{
+    ChangeError, ClockVerdict, Cluster, Conversion, Inheritance, MemberChange, Options,
+};
 use pontoon_config::value::read_text;
 use pontoon_startup as startup;
 use tokio::time::Instant;
@@ -33,6 +35,8 @@ pub enum Error {
     Option { option: &'static str, problem: String },
     #[error("cluster")]
     Start(#[from] pontoon_cluster::Error),
+    #[error("cluster.dataDir")]
+    Conversion(#[from] pontoon_cluster::ConversionError),
 }
 
 fn option(option: &'static str, problem: impl Into<String>) -> Error {
@@ -54,8 +58,31 @@ pub async fn start(
     }
     Ok(match inheritance {
         Some(inheritance) => Cluster::take_over(translated, inheritance).await?,
-        None => Cluster::start(translated).await?,
+        None => {
+            convert(options, &translated)?;
+            Cluster::start(translated).await?
+        }
     })
+}
+
+/// Completes `pontoon cluster init` or `pontoon join` on a former single node, unless its old configuration is back.
+fn convert(options: &startup::Cluster, translated: &Options) -> Result<(), Error> {
+    let directory = &translated.data_dir;
+    if options.is_alone() {
+        return Ok(Conversion::cancel(directory)?);
+    }
+    let is_init = Conversion::pending(directory) == Some(Conversion::Init);
+    Conversion::complete(directory, &translated.name)?;
+    // The secret encrypts the data, so it stays beside it only while there is no other copy.
+    let (own, named) = (options.own_secret(), Path::new(&options.secret_file));
+    if is_init
+        && named.canonicalize().ok() != own.canonicalize().ok()
+        && read_text(named).is_ok_and(|copy| read_text(&own).is_ok_and(|text| text == copy))
+        && let Err(error) = std::fs::remove_file(&own)
+    {
+        warn!(%error, "cannot delete the file `secret` in the data directory");
+    }
+    Ok(())
 }
 
 /// The mode of `secretFile`, if others than its owner and its group may read or change it.
@@ -75,7 +102,7 @@ fn completed(options: &startup::Cluster) -> Result<startup::Cluster, Error> {
     if options.name.is_empty() {
         // The name of a machine, or of a container above all, may be another one after the next start.
         let stored = pontoon_cluster::stored_name(&folder).map_err(pontoon_cluster::Error::from)?;
-        options.name = stored.map_or_else(|| name(""), Ok)?;
+        options.name = stored.unwrap_or_else(pontoon_base::host::name);
     }
     if secrets(&options)?.is_empty() {
         let made = make_secret(&folder, &options.own_secret());
@@ -100,7 +127,7 @@ fn make_secret(folder: &Path, secret_file: &Path) -> io::Result<()> {
 
 fn translated(options: &startup::Cluster) -> Result<Options, Error> {
     let options = &completed(options)?;
-    let name = name(&options.name)?;
+    let name = name(&options.name);
     let advertise = options.advertised(&name).to_owned();
     if !startup::Cluster::is_reachable(&advertise) {
         let problem = format!("must be set, since `initialPeers` has no `{name}`");
@@ -139,7 +166,7 @@ fn joined(options: &startup::Cluster) -> Vec<String> {
 
 /// The host by which other peers know this one, without brackets.
 pub fn host(options: &startup::Cluster) -> Option<String> {
-    let shown = options.advertised(&name(&options.name).ok()?);
+    let shown = options.advertised(&name(&options.name));
     let host = shown.rsplit_once(':')?.0.trim_matches(['[', ']']);
     (!host.is_empty()).then(|| host.to_owned())
 }
@@ -175,14 +202,8 @@ fn address(text: &str) -> Result<SocketAddr, Error> {
     })
 }
 
-fn name(given: &str) -> Result<String, Error> {
-    if !given.is_empty() {
-        return Ok(given.to_owned());
-    }
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").map_err(|error| {
-        option("name", format!("is not set and the host name cannot be read: {error}"))
-    })?;
-    Ok(host.trim().to_owned())
+fn name(given: &str) -> String {
+    if given.is_empty() { pontoon_base::host::name() } else { given.to_owned() }
 }
 
 /// The lines of `secret`, `secretFile`, or of the file that a peer alone has made; none where it is still to be made.

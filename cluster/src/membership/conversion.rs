@@ -1,0 +1,116 @@
+//! Converts the data directory of a single node for `pontoon cluster init` or `pontoon join`.
+//!
+//! The node may be running when these commands are, so they only leave a marker file, and its next start does the work.
+//! The marker is deleted last, so an interrupted conversion is repeated.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::storage::LOG_FOLDER;
+use crate::storage::disk::is_locked;
+use crate::storage::identity::{self, Identity};
+
+const ARCHIVE: &str = "before-join";
+/// What belongs to the node's own history. Other files stay, because the directory is also the service's working directory.
+const STATE: [&str; 10] = [
+    "identity.json",
+    LOG_FOLDER,
+    "state",
+    "written",
+    "secret",
+    "artifacts",
+    "files.json",
+    "plan-last-good",
+    "plan-marker",
+    "pending-maintenance",
+];
+
+/// Why a data directory was not converted.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The single node still runs.
+    #[error("another process uses the data directory {}: stop it first", .0.display())]
+    InUse(PathBuf),
+    /// Its identity cannot be read or written.
+    #[error(transparent)]
+    Identity(#[from] identity::Error),
+    /// A file cannot be created, moved or deleted.
+    #[error("cannot write to {}", .0.display())]
+    Write(PathBuf, #[source] io::Error),
+}
+
+/// What becomes of a single node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Conversion {
+    /// It keeps its data as the first peer of a cluster, possibly under another name.
+    Init,
+    /// It sets its data aside, and joins another cluster.
+    Join,
+}
+
+impl Conversion {
+    const ALL: [Self; 2] = [Self::Init, Self::Join];
+
+    /// Asks the next start for this conversion.
+    pub fn request(self, directory: &Path) -> Result<(), Error> {
+        Self::cancel(directory)?;
+        let created = File::create_new(self.marker(directory));
+        created.and_then(|_| File::open(directory)?.sync_all()).map_err(write_error(directory))
+    }
+
+    /// The conversion that has been requested.
+    pub fn pending(directory: &Path) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.marker(directory).exists())
+    }
+
+    /// Withdraws a request, if there is one.
+    pub fn cancel(directory: &Path) -> Result<(), Error> {
+        let Some(pending) = Self::pending(directory) else { return Ok(()) };
+        fs::remove_file(pending.marker(directory)).map_err(write_error(directory))
+    }
+
+    /// Carries out a request, if there is one, for a peer that is about to start as `name`.
+    pub fn complete(directory: &Path, name: &str) -> Result<(), Error> {
+        let Some(pending) = Self::pending(directory) else { return Ok(()) };
+        if is_locked(&directory.join(LOG_FOLDER)) {
+            return Err(Error::InUse(directory.to_owned()));
+        }
+        match pending {
+            Self::Init => {
+                // The membership gets the name along with the new address.
+                if let Some(identity) = Identity::read(directory)? {
+                    Identity { name: name.to_owned(), ..identity }.save(directory)?;
+                }
+            }
+            Self::Join => archive(directory).map_err(write_error(directory))?,
+        }
+        Self::cancel(directory)
+    }
+
+    fn marker(self, directory: &Path) -> PathBuf {
+        directory.join(match self {
+            Self::Init => "pending-init",
+            Self::Join => "pending-join",
+        })
+    }
+}
+
+fn archive(directory: &Path) -> io::Result<()> {
+    let first = directory.join(ARCHIVE);
+    let partial = first.with_extension("partial");
+    fs::create_dir_all(&partial)?;
+    for name in STATE.into_iter().filter(|name| directory.join(name).exists()) {
+        fs::rename(directory.join(name), partial.join(name))?;
+    }
+    let numbered = (2..=u16::MAX).map(|number| first.with_extension(number.to_string()));
+    let mut paths = std::iter::once(first.clone()).chain(numbered);
+    let path = paths.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    fs::rename(partial, &path)?;
+    tracing::info!(path = %path.display(), "moved the single node's data aside");
+    File::open(directory)?.sync_all()
+}
+
+fn write_error(directory: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Write(directory.to_owned(), error)
+}
