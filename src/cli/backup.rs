@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
-use pontoon_acme::storage;
 use pontoon_backup::{Preview, Summary};
+use pontoon_base::state_file;
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -69,7 +69,7 @@ impl Backup {
                 .headers
                 .get("pontoon-backup")
                 .and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
-            let written = storage::replace_from(&self.file, response.reader());
+            let written = state_file::replace_from(&self.file, response.reader());
             (summary, written.with_context(|| format!("writing {}", self.file.display()))?)
         };
         output::line(&format!("{bytes} bytes in {}", self.file.display()));

@@ -167,7 +167,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Import { file, json, api } => show(*json, &import(file, api)?, imported),
         Command::Export { file, api } => {
             let export = api.call(&Call::new("GET", "/api/certificates/export"))?.reader();
-            let bytes = storage::replace_from(file, export)
+            let bytes = pontoon_base::state_file::replace_from(file, export)
                 .with_context(|| format!("writing {}", file.display()))?;
             output::line(&format!("{bytes} bytes in {}", file.display()));
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use pontoon_acme::storage;
+use pontoon_base::state_file;
 use pontoon_config::node::Format;
 use pontoon_control::membership::cluster::secrets;
 use pontoon_startup::{Cluster, Startup};
@@ -158,7 +158,7 @@ impl Place {
         self.hand_over(&self.data)?;
         for (path, text) in files {
             keep_old(path)?;
-            storage::replace(path, text.as_bytes())
+            state_file::replace(path, text.as_bytes())
                 .with_context(|| format!("writing {}", path.display()))?;
             // The admin's own token is not for the service.
             if path.extension().is_none_or(|extension| extension != "token") {
@@ -198,7 +198,7 @@ impl Place {
             return Ok(());
         }
         self.create_directory(path.parent().unwrap_or(path))?;
-        storage::replace(path, content).with_context(|| format!("writing {shown}"))?;
+        state_file::replace(path, content).with_context(|| format!("writing {shown}"))?;
         // The service may read these files, but not change them: a hook runs with more privileges than it has.
         let mode = if is_executable { 0o750 } else { 0o640 }
             & if self.owner.is_some() { 0o777 } else { 0o700 };

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+pub use pontoon_base::state_file::replace;
 use serde_json::{Map, Value, json};
 
 use super::inventory::{Certificate, Inventory};
@@ -252,23 +253,6 @@ impl Content {
 /// The old file must not be cut off when the new one has no place.
 fn is_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-/// Puts a file in place of the one at `path`, whole or not at all; its owner alone may read it. Blocks until it is on the disk.
-pub fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    replace_from(path, bytes).map(drop)
-}
-
-/// As [`replace`], from a stream. Returns the number of bytes.
-pub fn replace_from(path: &Path, mut source: impl std::io::Read) -> std::io::Result<u64> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    // Mode 0600 from the start.
-    let mut file = tempfile::Builder::new().prefix(".pontoon").tempfile_in(folder)?;
-    let bytes = std::io::copy(&mut source, &mut file)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map_err(|error| error.error)?;
-    File::open(folder)?.sync_all().map(|()| bytes)
 }
 
 fn in_place(path: &Path, bytes: &[u8]) -> std::io::Result<()> {

@@ -96,7 +96,7 @@ pub fn take_offline(data_dir: &Path, secrets: &[String]) -> Result<Snapshot, Err
 /// Replaces `path` only once the whole backup is on disk, and returns its size. Blocks.
 pub fn save(snapshot: Snapshot, path: &Path) -> Result<u64, Error> {
     let pieces = Pieces { rest: snapshot.encrypt(), current: io::Cursor::default() };
-    pontoon_acme::storage::replace_from(path, pieces)
+    pontoon_base::state_file::replace_from(path, pieces)
         .map_err(|error| Error::Write(path.to_owned(), error))
 }
 

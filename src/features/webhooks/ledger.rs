@@ -1,10 +1,10 @@
 //! The events of one webhook, and which of them it has received. Copies can be merged in any order.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::Path;
 
+use pontoon_base::state_file;
 use pontoon_feature::Severity;
 use pontoon_feature::api::timestamp;
 use pontoon_feature::problems::ReportedProblem;
@@ -205,16 +205,7 @@ impl Ledger {
 
     /// Replaces the file atomically. Blocks.
     pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        let temporary = path.with_extension("new");
-        let mut file = std::fs::File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        std::fs::rename(temporary, path)
+        state_file::replace(path, &serde_json::to_vec(self)?)
     }
 }
 

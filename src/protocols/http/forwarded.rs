@@ -5,7 +5,6 @@
 //! If no rule, middleware, log or trace reads these headers, they are deferred: they bypass the header map, and are
 //! serialized directly into the upstream request.
 
-use std::fs;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 
@@ -293,8 +292,7 @@ fn join_forwarded_for(headers: &mut HeaderMap) {
 fn host_name() -> Option<&'static HeaderValue> {
     static NAME: OnceLock<Option<HeaderValue>> = OnceLock::new();
     NAME.get_or_init(|| {
-        let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-        HeaderValue::from_str(name.trim())
+        HeaderValue::from_str(&pontoon_base::host::name())
             .ok()
             .filter(|name| !name.is_empty())
             .map(crate::interned::value)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use pontoon_base::state_file;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -67,8 +68,7 @@ impl Members {
     }
 
     async fn write(&self, members: &BTreeMap<String, Report>) -> io::Result<()> {
-        let (temporary, bytes) = (self.path.with_extension("tmp"), serde_json::to_vec(members)?);
-        tokio::fs::write(&temporary, bytes).await?;
-        tokio::fs::rename(&temporary, &self.path).await
+        let (path, bytes) = (self.path.clone(), serde_json::to_vec(members)?);
+        tokio::task::spawn_blocking(move || state_file::replace(&path, &bytes)).await?
     }
 }

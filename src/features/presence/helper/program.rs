@@ -3,6 +3,7 @@
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -31,12 +32,12 @@ pub(crate) async fn run(mut command: Command, limit: Duration) -> Result<(), Fai
 struct GroupLeader(Child);
 
 impl Drop for GroupLeader {
-    #[expect(unsafe_code, reason = "the standard library cannot signal a process group")]
     fn drop(&mut self) {
         // A child has an id until it is reaped, so no other group can have this one.
-        if let Some(group) = self.0.id().and_then(|id| libc::pid_t::try_from(id).ok()) {
-            // SAFETY: the call takes only numbers.
-            unsafe { libc::killpg(group, libc::SIGKILL) };
+        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?))
+            && let Err(error) = kill_process_group(group, Signal::KILL)
+        {
+            tracing::debug!(%error, "cannot kill the program");
         }
     }
 }

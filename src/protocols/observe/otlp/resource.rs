@@ -47,10 +47,8 @@ fn found() -> BTreeMap<String, String> {
         ("telemetry.sdk.language".to_owned(), "rust".to_owned()),
         ("telemetry.sdk.name".to_owned(), "pontoon".to_owned()),
         ("telemetry.sdk.version".to_owned(), env!("CARGO_PKG_VERSION").to_owned()),
+        ("host.name".to_owned(), pontoon_base::host::name()),
     ]);
-    if let Ok(host) = std::fs::read_to_string("/proc/sys/kernel/hostname") {
-        found.insert("host.name".to_owned(), host.trim().to_owned());
-    }
     if let Ok(program) = std::env::current_exe()
         && let Some(name) = program.file_name()
     {

@@ -5,14 +5,18 @@
 #![expect(unsafe_code, reason = "no library reads TCP_INFO or dissolves a TCP connection")]
 
 use std::collections::BTreeMap;
-use std::ops::{Deref, DerefMut};
+use std::io::{self, IoSlice};
+use std::ops::Deref;
 use std::os::fd::{AsRawFd, RawFd};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Path, Peer};
+use super::{Path, Peer, PeerStream};
 
 /// Retransmissions in a row after which a connection counts as stalled. They take at least 600 ms.
 const MISSED_MIN: u8 = 2;
@@ -28,7 +32,8 @@ pub(crate) enum Remote {
     Peer(Arc<Peer>),
 }
 
-/// A stream whose socket is listed until just before it closes. The stream must not be replaced.
+/// A stream whose socket is listed until just before it closes. It lends no `&mut S`, because the descriptor of a replaced
+/// stream would stay listed, and an abort would hit the connection that reuses it.
 #[derive(Debug)]
 pub struct Watched<S> {
     stream: S,
@@ -54,9 +59,49 @@ impl<S> Deref for Watched<S> {
     }
 }
 
-impl<S> DerefMut for Watched<S> {
-    fn deref_mut(&mut self) -> &mut S {
-        &mut self.stream
+impl Watched<PeerStream> {
+    pub(crate) fn tls_mut(&mut self) -> &mut rustls::ClientConnection {
+        self.stream.get_mut().1
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
@@ -158,7 +203,7 @@ fn abort(socket: RawFd) {
     let size = libc::socklen_t::try_from(size_of_val(&address)).unwrap_or(0);
     // SAFETY: the kernel reads `size` bytes of `address`, and the descriptor stays open.
     if unsafe { libc::connect(socket, &raw const address, size) } != 0 {
-        tracing::debug!(error = %std::io::Error::last_os_error(), "cannot abort a connection");
+        tracing::debug!(error = %io::Error::last_os_error(), "cannot abort a connection");
     }
 }
 
@@ -182,7 +227,7 @@ mod tests {
         aborted.write_u8(1).await.unwrap();
         let (read, ()) =
             tokio::join!(aborted.read_u8(), async { lost.abort_waiting_connections() });
-        assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         spared.write_u8(1).await.unwrap();
     }
 }

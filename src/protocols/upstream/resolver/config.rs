@@ -95,7 +95,7 @@ impl<T> Cached<T> {
 
 /// Adds the default search domain and the variables of resolv.conf(5) as lines. Later lines win.
 fn with_environment(text: &str) -> String {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = pontoon_base::host::name();
     let domain = host.split_once('.').map_or("", |(_, domain)| domain);
     let search = env::var("LOCALDOMAIN").map(|list| format!("search {list}")).unwrap_or_default();
     let options = env::var("RES_OPTIONS").unwrap_or_default();

@@ -2,11 +2,12 @@
 //! does a peer keep an encrypted copy in `dataDir`.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use pontoon_base::state_file;
 use pontoon_cluster::{Cluster, Document, Documents, Entry, Replica, Revision};
 
 use super::documents::configuration;
@@ -70,11 +71,8 @@ impl Snapshot {
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), revision, &mut bytes)
             .map_err(io::Error::other)?;
-        let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
-        file.write_all(&nonce)?;
-        file.write_all(&bytes)?;
-        file.persist(self.directory.join(NAME))?;
-        Ok(())
+        let content = nonce.as_slice().chain(bytes.as_slice());
+        state_file::replace_from(&self.directory.join(NAME), content).map(drop)
     }
 
     /// `None` unless it holds exactly this revision.

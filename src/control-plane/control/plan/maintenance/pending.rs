@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use pontoon_base::clock;
 use pontoon_base::task::Group;
+use pontoon_base::{clock, state_file};
 use pontoon_cluster::{
     API_TOKENS, Documents, Expected, ProposeError, REVOKED_TOKENS, Reply, Revision,
 };
@@ -135,11 +135,7 @@ fn load(path: &Path) -> Option<Switches> {
 }
 
 fn save(path: &Path, switches: &Switches) -> io::Result<()> {
-    let file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    fs::write(file.path(), serde_json::to_vec(switches)?)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    Ok(())
+    state_file::replace(path, &serde_json::to_vec(switches)?)
 }
 
 async fn save_changes(path: PathBuf, mut changes: watch::Receiver<Switches>) {
