@@ -217,6 +217,23 @@ async fn an_emptied_directory_deletes_routes_only_if_all_peers_agree() {
     .await;
 }
 
+#[tokio::test]
+async fn a_site_goes_with_the_only_copy_of_its_file() {
+    let peers = Peers::start(FILES).await;
+    for peer in ALL {
+        write(&peers, peer, "/trial");
+        wait_current(&peers, peer, "/trial").await;
+        eventually("all digests", || digests(&peers, peer)).await;
+        fs::remove_file(peers.home(peer).join("dynamic/app.yml")).unwrap();
+        for asked in ALL {
+            eventually("the deletion", || async {
+                (peers.proxied(asked, "/trial").await == 404).then_some(())
+            })
+            .await;
+        }
+    }
+}
+
 /// A host with a mistake in its file, or without it, took the routes of all peers away once it led.
 async fn what_a_new_leader_cannot_read_stays(peers: &mut Peers, bad: usize) {
     write(peers, bad, "/third");

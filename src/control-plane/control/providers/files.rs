@@ -1,7 +1,8 @@
 //! The file provider in a cluster. Every peer watches its own files, and only an edit changes the active version.
 //!
 //! A change counts if the peer had the active version before it, also if the peer was stopped meanwhile, or if all reachable
-//! peers then have the same new files. Any other difference is a problem, which `pontoon cluster publish-files` settles.
+//! peers then have the same new files, or all voters the same files. Any other difference is a problem, which
+//! `pontoon cluster publish-files` settles.
 
 mod history;
 mod watcher;
@@ -135,6 +136,12 @@ impl Files {
     /// Such a leader would at once put its own files back.
     fn has_earlier_leader(&self) -> bool {
         self.cluster.status().peers.iter().any(|peer| peer.leader && peer.level < level::FILE_EDITS)
+    }
+
+    fn is_on_all_voters(&self, digest: &str) -> bool {
+        let peers = self.cluster.status().peers;
+        let mut voters = peers.iter().filter(|peer| peer.role == Role::Voter);
+        voters.all(|peer| peer.reachable && peer.files.get(PROVIDER).is_some_and(|it| it == digest))
     }
 
     /// `needs_all`: also the peers that are down must agree.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pontoon_base::state_file;
 use pontoon_cluster::Revision;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -48,11 +49,10 @@ impl History {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    /// It is not synced: with an older history, fewer changes count. Blocks.
+    /// Blocks.
     pub(super) fn save(&self, data_dir: &Path) {
-        let temporary = data_dir.join(FILE).with_extension("new");
-        let written = fs::write(&temporary, serde_json::to_vec(self).unwrap_or_default());
-        if let Err(error) = written.and_then(|()| fs::rename(&temporary, data_dir.join(FILE))) {
+        let bytes = serde_json::to_vec(self).unwrap_or_default();
+        if let Err(error) = state_file::replace(&data_dir.join(FILE), &bytes) {
             warn!(%error, "cannot record the version of the files, so an edit while this peer is stopped may not apply");
         }
     }
@@ -85,6 +85,12 @@ impl History {
         }
     }
 
+    /// Whether `own` has just replaced other files on this peer, and not because a mount has vanished.
+    pub(super) fn is_edited(&self, own: &Version) -> bool {
+        self.settled.as_ref() != Some(&own.digest)
+            && self.base.as_ref().is_some_and(|(base, _)| base.mounts.is_subset(&own.mounts))
+    }
+
     /// `active` is the revision of the document, and 0 if there is none.
     pub(super) fn judge(&self, own: &Version, active: Revision, is_active_empty: bool) -> Verdict {
         let is_changed = self.settled.as_ref() != Some(&own.digest);
@@ -96,7 +102,7 @@ impl History {
         };
         if is_edit || active == Revision(0) {
             Verdict::Publish
-        } else if is_changed && self.is_candidate(own) {
+        } else if (is_changed && self.is_candidate(own)) || self.is_edited(own) {
             Verdict::AskPeers
         } else {
             Verdict::Ignore
@@ -153,6 +159,7 @@ mod tests {
         }
         let restarted = History { settled: Some("b".to_owned()), ..history };
         assert_eq!(restarted.judge(&version("b"), Revision(7), false), Ignore);
+        assert_eq!(restarted.judge(&version("a"), Revision(7), false), AskPeers, "an undone edit");
     }
 
     #[test]

@@ -148,6 +148,13 @@ impl<'a> Watcher<'a> {
             Verdict::AskPeers if self.files.cluster.linearizable().await.is_err() => {
                 return Some(Instant::now() + RETRY_DELAY);
             }
+            Verdict::AskPeers
+                if self.history.is_edited(&own.version)
+                    && self.files.is_on_all_voters(&own.version.digest) =>
+            {
+                return self.publish(own).await;
+            }
+            Verdict::AskPeers if !self.history.is_candidate(&own.version) => {}
             Verdict::AskPeers => match self
                 .files
                 .agreement(&own.version.digest, self.history.needs_all_voters(&own.version))
