@@ -145,7 +145,6 @@ impl ApiState {
         head: &RequestHead,
     ) -> Result<Response, Problem> {
         self.check_resolver(&operation.resolver)?;
-        self.await_records().await;
         let (key, store) = (format!("{:032x}", rand::random::<u128>()), &self.parts.store);
         let mut watch = store.watch();
         self.commit(Batch::of_record(operation.write(&key)), &store.inventory(), head).await?;
@@ -166,14 +165,6 @@ impl ApiState {
             !store.inventory().certificates().contains_key(key_of(&operation.resolver, id).as_str())
         });
         Ok(json_response(if body.done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
-    }
-
-    /// A new cluster reaches the feature level for records a moment after its first election.
-    pub(super) async fn await_records(&self) {
-        let mut watch = self.parts.store.watch();
-        let reached =
-            async { while !self.replica().has_records() && watch.changed().await.is_ok() {} };
-        drop(tokio::time::timeout(self.parts.timeout, reached).await);
     }
 
     pub(super) fn check_resolver(&self, name: &str) -> Result<(), Problem> {

@@ -78,10 +78,6 @@ impl ApiState {
 
 #[async_methods]
 impl Progress for ApiState {
-    async fn records_available(&self) {
-        self.await_records().await;
-    }
-
     async fn applied(&self, query: &Query, revision: Revision) -> WriteProgress {
         self.write_progress(query, revision).await
     }

@@ -114,7 +114,6 @@ impl ApiState {
             let detail = format!("the resolver `{resolver}` has no allow list");
             return Err(Problem::new(StatusCode::CONFLICT, detail).with("hint", json!(hint)));
         };
-        self.await_records().await;
         let (inventory, now) = (self.parts.store.inventory(), clock::now().as_secs());
         let is_ordered = asked.head.query.get("order") == Some("true");
         let mut routed = BTreeSet::new();

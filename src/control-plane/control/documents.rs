@@ -1,13 +1,14 @@
 //! The replicated documents, as the control loops read and write them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use pontoon_acme::inventory::Inventory;
 use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_cluster::{
     Applied, Cluster, Command, Document, Documents, Expected, PatchDocument, ProposeError,
-    PutDocument, Replica, Reply, Revision, Value,
+    PutDocument, Replica, Reply, Revision, Standing, Value,
 };
 use pontoon_provider::Entries;
 use tokio::sync::watch;
@@ -95,6 +96,21 @@ impl Store {
     /// Changes with each revision that is applied here.
     pub fn watch(&self) -> watch::Receiver<Revision> {
         self.replica.watch()
+    }
+
+    /// A new cluster begins at feature level 1, and reaches that of its members a moment after its first election. A write in
+    /// between would be told to finish an upgrade, or be stored in the form of an earlier release.
+    pub async fn await_first_level(&self, limit: Duration) {
+        let Some(cluster) = self.cluster() else { return };
+        let is_about_to_rise = || {
+            let is_member = *cluster.standing().borrow() == Standing::Member;
+            is_member
+                && cluster.level() == 1
+                && cluster.level_holds().iter().all(|(_, level)| *level > 1)
+        };
+        let mut applied = self.watch();
+        let risen = async { while is_about_to_rise() && applied.changed().await.is_ok() {} };
+        drop(tokio::time::timeout(limit, risen).await);
     }
 
     /// One provider's document, as applied here.

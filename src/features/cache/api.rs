@@ -104,7 +104,6 @@ async fn purge(caches: Arc<Caches>, call: Call) -> Outcome {
         );
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
-    call.progress.records_available().await;
     let revision = caches.purge(call.replica(), &purge).await.map_err(|error| match error {
         Error::Write(error) => error.into(),
         Error::Uncommitted { ref cause, ref missing } => uncommitted(&error, cause, missing),

@@ -94,8 +94,6 @@ async fn install(databases: Arc<Databases>, call: Call) -> Outcome {
                       or remove the option; nothing was changed";
         return Err(Problem::new(StatusCode::CONFLICT, detail));
     }
-    // A new cluster reaches its level together with records.
-    call.progress.records_available().await;
     let is_mixed = call.replica().cluster().is_some_and(|cluster| cluster.level() < GZIP_LEVEL);
     let check: fn(&Bytes) -> Checked = if is_mixed { check_for_earlier_peers } else { check_file };
     let (parts, origin) = call.context.artifacts.install(upload, check).await?;

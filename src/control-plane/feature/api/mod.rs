@@ -111,9 +111,6 @@ impl Route {
 /// Waits for the control plane on behalf of an endpoint, within the API's timeout.
 #[async_methods]
 pub trait Progress: Send + Sync {
-    /// Waits until a new cluster accepts records.
-    async fn records_available(&self);
-
     /// Waits until a write is active here, or with `wait=all` on all peers.
     async fn applied(&self, query: &Query, revision: Revision) -> WriteProgress;
 }

@@ -100,7 +100,6 @@ async fn apply<T: Serialize + Send + 'static>(
     call: Call,
     prepare: Prepare<T>,
 ) -> Outcome {
-    call.progress.records_available().await;
     let turn = CHANGING.lock().await;
     call.replica().linearizable().await?;
     let task = tokio::task::spawn_blocking(move || (prepare(&bans, &call), bans, call));
