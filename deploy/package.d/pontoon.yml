@@ -20,7 +20,6 @@ entryPoints:
 #https   letsencrypt:
 #https     acme:
 #https       email: "you@example.com"
-#https       keyType: EC256
 #https       tlsChallenge: {}
 
 # Routers and services. Changes apply without a restart.
