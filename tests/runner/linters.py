@@ -39,7 +39,7 @@ def tests() -> list[Test]:
     return [
         check("lint", "rustfmt", "cargo fmt --all --check"),
         check("lint", "rustfmt-simulation", "cargo fmt --check", SIMULATION),
-        check("lint", "clippy", "cargo clippy -q --workspace --all-targets -- -D warnings"),
+        Test("lint", "clippy", ["tests/lint", "clippy"], scheduling=Scheduling.BACKGROUND, lock="cargo"),
         *(check("lint", linter, f"tests/lint {linter}") for linter in SCRIPT_LINTERS),
         check("features", "no-default-features", "cargo check -q -p pontoon --no-default-features"),
         simulation_clippy(),
