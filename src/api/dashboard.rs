@@ -86,6 +86,7 @@ files! {
     "js/rollback.js"
     "js/save.js"
     "js/shell.js"
+    "js/site-health.js"
     "js/site.js"
     "js/text.js"
     "js/theme.js"

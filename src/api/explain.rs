@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::flow::{Addresses, Flow};
+use super::health::{Health, Router, Site};
 
 /// Most headers of a request that is asked about.
 const HEADERS_MAX: usize = 100;
@@ -44,6 +45,9 @@ pub(super) struct EntryPointExplanation {
     routing: Explanation,
     #[serde(skip_serializing_if = "Option::is_none")]
     flow: Option<Flow>,
+    /// The health of the host through this router. Absent where only files are read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<Site>,
 }
 
 /// Why a request cannot be explained.
@@ -132,30 +136,37 @@ impl SampleRequest {
         settings: &Settings,
         entry_point: Option<&str>,
     ) -> Result<Value, Error> {
-        self.explain_with(compiled, settings, entry_point, |_, _| None)
+        self.explain_with(compiled, settings, entry_point, |_, _| (None, None))
             .map(|explanation| json!(explanation))
     }
 
     /// The explanation of the request, with its way from the entry point to the servers.
     pub(super) fn explain_with_flow(
         &self,
-        compiled: &Compiled,
         settings: &Settings,
         entry_point: Option<&str>,
         addresses: &Addresses,
+        health: &Health<'_>,
     ) -> Result<RequestExplanation, Error> {
+        let compiled = health.compiled;
         self.explain_with(compiled, settings, entry_point, |explained, host| {
-            Flow::of_explained(compiled, addresses, explained, host)
+            let router = explained
+                .router
+                .as_ref()
+                .and_then(|it| Router::named(&compiled.report, &it.name).next());
+            let flow =
+                Flow::of_explained(compiled, addresses, explained, self.secure.then_some(host));
+            (flow, health.site(host.to_owned(), router.as_slice()))
         })
     }
 
-    /// `flow` is asked with the host of a request over TLS.
+    /// `details` is called with the host of the request.
     fn explain_with(
         &self,
         compiled: &Compiled,
         settings: &Settings,
         entry_point: Option<&str>,
-        flow: impl Fn(&Explanation, Option<&str>) -> Option<Flow>,
+        details: impl Fn(&Explanation, &str) -> (Option<Flow>, Option<Site>),
     ) -> Result<RequestExplanation, Error> {
         if let Some(name) = entry_point.filter(|name| !settings.entry_points.contains_key(*name)) {
             return Err(Error::EntryPoint(name.to_owned()));
@@ -167,11 +178,11 @@ impl SampleRequest {
         let port = self.uri.authority().map(|authority| authority.port_u16().unwrap_or(usual_port));
         let question =
             Question { target: target.noting(&late), secure: self.secure, port, entry_point };
-        let host = self.secure.then(|| question.target.host());
         let explanations = explain(compiled, settings, &question);
-        let entry_points = explanations
-            .into_iter()
-            .map(|routing| EntryPointExplanation { flow: flow(&routing, host), routing });
+        let entry_points = explanations.into_iter().map(|routing| {
+            let (flow, site) = details(&routing, question.target.host());
+            EntryPointExplanation { routing, flow, site }
+        });
         Ok(RequestExplanation {
             method: self.method.to_string(),
             url: self.uri.to_string(),

@@ -378,7 +378,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The services that a service of TCP or UDP is made of, as they are written there.
+    /// The services that a service is made of, as they are written there.
     pub(super) fn parts(self) -> Vec<&'a str> {
         match self.service_report() {
             Some(Service::Tcp(one)) => {
@@ -389,7 +389,8 @@ impl<'a> Item<'a> {
                 let parts = one.options.weighted.iter().flat_map(|one| &one.services);
                 parts.map(|part| part.name.as_str()).collect()
             }
-            Some(Service::Http(_)) | None => Vec::new(),
+            Some(Service::Http(one)) => one.object.options.children(),
+            None => Vec::new(),
         }
     }
 

@@ -19,6 +19,7 @@ pub mod explain;
 mod features;
 pub mod flow;
 mod guesses;
+mod health;
 mod history;
 mod idempotency;
 mod index;

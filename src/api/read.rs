@@ -8,6 +8,7 @@ use http::{StatusCode, header};
 use pontoon_cluster::{Documents, Revision};
 use pontoon_feature::api::problem::{FieldError, Problem};
 use pontoon_feature::api::{await_consistency, gathered_response};
+use pontoon_feature::problems::{ProblemSource as _, ReportedProblem};
 use pontoon_http::Response;
 use pontoon_json::set;
 use pontoon_peers::MissingPeers;
@@ -170,13 +171,14 @@ impl ApiState {
 
     /// Blocks.
     pub(super) async fn explain(self: Arc<Self>, head: RequestHead) -> Result<Response, Problem> {
+        let problems = self.parts.diagnosis.problems().await.unwrap_or_default();
         let inner = self.clone();
         let work = move || {
             // What is cached tells which URLs were visited.
             let may_read = head.caller == Caller::Owner
                 || inner.authorize(Callers::Readers, &head.headers, head.login.as_deref()).is_ok();
             inner
-                .routing(&head)
+                .routing(&head, &problems.listed)
                 .map(|(explained, request)| (explained, may_read.then_some(request)))
         };
         let (mut explained, request) =
@@ -189,7 +191,11 @@ impl ApiState {
     }
 
     /// The explanation of a request, and its head. Blocks.
-    fn routing(&self, head: &RequestHead) -> Result<(Value, http::request::Parts), Problem> {
+    fn routing(
+        &self,
+        head: &RequestHead,
+        problems: &[ReportedProblem],
+    ) -> Result<(Value, http::request::Parts), Problem> {
         let query = &head.query;
         let url = query.get("url").ok_or_else(|| Problem::bad_request("`url` is missing"))?;
         let method = query.get("method").unwrap_or("GET");
@@ -199,10 +205,10 @@ impl ApiState {
             .map_err(|error| Problem::bad_request(error.to_string()))?
             .with_model(query.get("model"));
         let explained = asked.explain_with_flow(
-            &now.compiled,
             &settings,
             query.get("entryPoint"),
             &self.parts.addresses,
+            &self.health(&now.compiled, problems),
         );
         let mut explained = explained.map_err(|error| Problem::bad_request(error.to_string()))?;
         explained.revision = Some(now.revision);

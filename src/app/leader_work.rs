@@ -29,7 +29,7 @@ pub(super) struct LeaderWork {
 pub(super) struct Prepared {
     work: Work,
     /// Why providers are left out.
-    pub(super) errors: Vec<String>,
+    pub(super) errors: Vec<sources::Unusable>,
 }
 
 fn duties(plane: &ControlPlane, resolvers: Arc<Resolvers>) -> Vec<Arc<dyn Duty>> {
@@ -78,13 +78,7 @@ impl LeaderWork {
         let file_path = options.file.as_ref().map(|file| {
             if file.directory.is_empty() { &file.filename } else { &file.directory }.into()
         });
-        Prepared {
-            work: Work { providers, file_path, timing, duties },
-            errors: errors
-                .iter()
-                .map(|error| format!("{error}: this provider is not used"))
-                .collect(),
-        }
+        Prepared { work: Work { providers, file_path, timing, duties }, errors }
     }
 
     pub(super) fn commit(&self, Prepared { work, errors }: Prepared) {
@@ -96,6 +90,7 @@ impl LeaderWork {
             let names = errors.is_empty().then(|| reported_names(&work.providers));
             cluster.report(|report| report.providers = names.unwrap_or_default());
         }
+        self.plane.diagnosis.set_unusable_providers(errors);
         self.active.send_replace(work);
     }
 

@@ -30,12 +30,15 @@ use pontoon_provider::{Provider, ProviderError};
 use pontoon_startup::Startup;
 use pontoon_startup::misplaced;
 
+/// The name of a provider that cannot be built, and the reason.
+pub(crate) type Unusable = (&'static str, String);
+
 /// The providers that are configured, and why some of them cannot be used.
-pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<ProviderError>) {
+pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<Unusable>) {
     let mut providers = Built::default();
     let options = &startup.providers;
-    providers.add(options.file.as_ref().map(|file| FileProvider::new(file, misplaced)));
-    providers.add(options.http.as_ref().map(HttpProvider::new));
+    providers.add("file", options.file.as_ref().map(|file| FileProvider::new(file, misplaced)));
+    providers.add("http", options.http.as_ref().map(HttpProvider::new));
     add_docker(startup, &mut providers);
     add_catalogs(startup, &mut providers);
     add_stores(startup, &mut providers);
@@ -62,43 +65,44 @@ pub(super) fn is_unchanged(kind: &str, old: &Startup, new: &Startup) -> bool {
 fn add_docker(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;
     let here = startup.cluster.as_ref().and_then(control::membership::cluster::host);
-    providers.add(options.docker.as_ref().map(|it| DockerProvider::new(it, here.as_deref())));
-    providers.add(options.swarm.as_ref().map(SwarmProvider::new));
+    providers
+        .add("docker", options.docker.as_ref().map(|it| DockerProvider::new(it, here.as_deref())));
+    providers.add("swarm", options.swarm.as_ref().map(SwarmProvider::new));
 }
 
 #[cfg(feature = "catalogs")]
 fn add_catalogs(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;
     for provider in options.consul_catalog.iter().flat_map(ConsulCatalogProvider::all) {
-        providers.add(Some(provider));
+        providers.add("consulcatalog", Some(provider));
     }
     for provider in options.nomad.iter().flat_map(NomadProvider::all) {
-        providers.add(Some(provider));
+        providers.add("nomad", Some(provider));
     }
-    providers.add(options.ecs.as_ref().map(EcsProvider::new));
+    providers.add("ecs", options.ecs.as_ref().map(EcsProvider::new));
 }
 
 #[cfg(feature = "stores")]
 fn add_stores(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;
     for provider in options.consul.iter().flat_map(KvProvider::of_consul) {
-        providers.add(Some(provider));
+        providers.add("consul", Some(provider));
     }
-    providers.add(options.etcd.as_ref().map(KvProvider::of_etcd));
-    providers.add(options.redis.as_ref().map(KvProvider::of_redis));
-    providers.add(options.zoo_keeper.as_ref().map(KvProvider::of_zookeeper));
+    providers.add("etcd", options.etcd.as_ref().map(KvProvider::of_etcd));
+    providers.add("redis", options.redis.as_ref().map(KvProvider::of_redis));
+    providers.add("zookeeper", options.zoo_keeper.as_ref().map(KvProvider::of_zookeeper));
 }
 
 #[cfg(feature = "kubernetes")]
 fn add_kubernetes(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;
-    providers.add(options.kubernetes_crd.as_ref().map(KubernetesProvider::new));
+    providers.add("kubernetescrd", options.kubernetes_crd.as_ref().map(KubernetesProvider::new));
     let ingress = options.kubernetes_ingress.as_ref().map(|it| Ingresses {
         options: it.clone(),
         rule_syntax: startup.core.as_ref().map_or("", |core| &core.default_rule_syntax).to_owned(),
     });
-    providers.add(ingress.as_ref().map(KubernetesProvider::new));
-    providers.add(options.knative.as_ref().map(KubernetesProvider::new));
+    providers.add("kubernetes", ingress.as_ref().map(KubernetesProvider::new));
+    providers.add("knative", options.knative.as_ref().map(KubernetesProvider::new));
     let gateway = options.kubernetes_gateway.as_ref();
     let gateway = gateway.map(|it| Gateways {
         options: it.clone(),
@@ -107,12 +111,12 @@ fn add_kubernetes(startup: &Startup, providers: &mut Built) {
         given: Default::default(),
         opened: pontoon_entrypoint::ports::check_available,
     });
-    providers.add(gateway.as_ref().map(KubernetesProvider::new));
+    providers.add("kubernetesgateway", gateway.as_ref().map(KubernetesProvider::new));
     let nginx = options.kubernetes_ingress_nginx.as_ref();
     let streams: Vec<EntryPoint> = ports(startup).into_iter().filter(|one| !one.udp).collect();
     let nginx =
         nginx.map(|it| NginxIngresses { options: it.clone(), entry_points: streams.clone() });
-    providers.add(nginx.as_ref().map(KubernetesProvider::new));
+    providers.add("kubernetesingressnginx", nginx.as_ref().map(KubernetesProvider::new));
 }
 
 #[cfg(not(feature = "docker"))]
@@ -158,14 +162,18 @@ fn ports(startup: &Startup) -> Vec<EntryPoint> {
 #[derive(Default)]
 struct Built {
     good: Vec<Arc<dyn Provider>>,
-    problems: Vec<ProviderError>,
+    problems: Vec<Unusable>,
 }
 
 impl Built {
-    fn add<P: Provider + 'static>(&mut self, built: Option<Result<P, ProviderError>>) {
+    fn add<P: Provider + 'static>(
+        &mut self,
+        name: &'static str,
+        built: Option<Result<P, ProviderError>>,
+    ) {
         match built {
             Some(Ok(provider)) => self.good.push(Arc::new(provider)),
-            Some(Err(problem)) => self.problems.push(problem),
+            Some(Err(problem)) => self.problems.push((name, problem.to_string())),
             None => {}
         }
     }
@@ -177,12 +185,15 @@ impl Built {
         feature = "stores",
         feature = "kubernetes"
     )))]
-    fn left_out(&mut self, feature: &str, names: &[&str], startup: &Startup) {
+    fn left_out(&mut self, feature: &str, names: &[&'static str], startup: &Startup) {
         let wanted = serde_json::to_value(&startup.providers).unwrap_or_default();
         for name in names.iter().filter(|name| wanted.get(name).is_some()) {
-            self.problems.push(ProviderError::Source(format!(
-                "providers.{name}: this binary was built without the cargo feature `{feature}`"
-            )));
+            self.problems.push((
+                name,
+                format!(
+                    "providers.{name}: this binary was built without the cargo feature `{feature}`"
+                ),
+            ));
         }
     }
 }

@@ -167,7 +167,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     let placed = |sentence| at_option(document, sentence);
     add(&mut findings.errors, loaded.unserved.iter().cloned());
     let (_, problems) = app::providers(startup);
-    let mut errors: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let mut errors: Vec<String> = problems.into_iter().map(|(_, error)| error).collect();
     errors.extend(app::startup_errors(startup));
     errors.extend(startup::ports(startup));
     errors.extend(startup::resolvers(startup));

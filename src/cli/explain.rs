@@ -11,7 +11,8 @@ use serde_json::Value;
 use super::call::Call;
 use super::check::{self, Installation};
 use super::client::{Api, escape, print};
-use super::output;
+use super::output::{self, member};
+use super::status;
 use crate::app;
 
 const EXAMPLES: &str = "Examples:
@@ -41,7 +42,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "NAME")]
     entry_point: Option<String>,
     /// Use this startup or dynamic configuration file instead of a running peer
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "configFile", alias = "configfile", value_name = "FILE")]
     config: Option<PathBuf>,
     #[arg(long)]
     json: bool,
@@ -150,6 +151,7 @@ fn told(one: &Value, with_internal: bool) -> Vec<String> {
     if one["service"].is_object() {
         add_service(&one["service"], 1, &mut lines);
     }
+    add_health(&one["site"], &mut lines);
     let others = one["others"].as_array().into_iter().flatten();
     for other in others.filter(|other| with_internal || !text(other, "name").ends_with("@internal"))
     {
@@ -165,6 +167,21 @@ fn told(one: &Value, with_internal: bool) -> Vec<String> {
         Some(number) => lines.push(format!("  and {number} more")),
     }
     lines
+}
+
+fn add_health(site: &Value, lines: &mut Vec<String>) {
+    if site["certificate"].is_object() {
+        lines.push(format!("  certificate: {}", status::certificate(site)));
+        lines.push(format!("  http://{}/ is {}", member(site, "host"), member(site, "http")));
+    }
+    for fault in status::list(&site["faults"]) {
+        lines.push(format!(
+            "  {}: {}",
+            member(fault, "state").to_uppercase(),
+            member(fault, "detail")
+        ));
+        lines.push(format!("    {}", member(fault, "hint")));
+    }
 }
 
 fn add_service(service: &Value, depth: usize, lines: &mut Vec<String>) {

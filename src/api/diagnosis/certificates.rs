@@ -13,6 +13,8 @@ use super::finding::{Finding, Findings, Severity};
 use crate::certificates::{fingerprint, instant, life, now, status};
 
 const DAY: i64 = 24 * 3600;
+pub(crate) const PREMATURE: &str = "certificate_premature";
+pub(crate) const CA_HINT: &str = "Check the CA's status, its URL and the leader's network.";
 
 /// Looks at what is served, and at what is on order.
 pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Findings) {
@@ -36,6 +38,9 @@ pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut
     let configured = newest.values().filter_map(|pair| Some((*pair, life(pair)?.0, None)));
     let stored = inventory.certificates().values().map(|it| (&it.pair, it.not_before, Some(it)));
     for (pair, start, stored) in configured.chain(stored) {
+        if stored.is_none() && start > time && is_preferred(pairs, pair, time) {
+            findings.push(premature(pair, start));
+        }
         let key = stored.map(|it| &it.key);
         let (failed, status) =
             (key.and_then(|key| failing.remove(key)), status(start, pair.not_after, time));
@@ -71,10 +76,28 @@ pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut
             let finding = Finding::new(Severity::Bad, "certificates", name, "certificate_missing");
             Finding {
                 since: failed_at(record),
+                hosts: record.names.clone(),
                 ..finding.with_text(title, detail, retry_hint(record))
             }
         });
     }
+}
+
+/// Of those with the same names, the first one is served until it expires.
+fn is_preferred(pairs: &[Arc<Pair>], pair: &Arc<Pair>, time: i64) -> bool {
+    let first = pairs.iter().find(|it| it.names == pair.names && it.not_after > time);
+    first.is_some_and(|first| Arc::ptr_eq(first, pair))
+}
+
+fn premature(pair: &Pair, start: i64) -> Finding {
+    let name = pair.names.first().map_or("", String::as_str);
+    let fingerprint = fingerprint(pair).unwrap_or_default();
+    let finding = Finding::new(Severity::Bad, "certificates", &fingerprint, PREMATURE);
+    Finding { hosts: pair.names.clone(), ..finding }.with_text(
+        format!("The certificate of {name} is not valid yet"),
+        format!("Clients reject it until {}.", instant(start)),
+        "Use the previous one until then, or correct this machine's clock.".to_owned(),
+    )
 }
 
 fn has_no_ca(inventory: &Inventory, resolver: &str, time: u64) -> bool {
@@ -87,11 +110,11 @@ fn failed_at(record: &Record) -> Option<i64> {
 }
 
 /// What to do about an order that fails.
-fn retry_hint(record: &Record) -> String {
+pub(crate) fn retry_hint(record: &Record) -> String {
     let next = i64::try_from(record.next_try).ok().filter(|time| *time > now());
     let next = next.map(|time| format!(" The next retry is at {}.", instant(time)));
     let advice = if record.failures == 0 {
-        "Check the CA's status, its URL and the leader's network."
+        CA_HINT
     } else {
         "Check that its names resolve to this cluster, and that the CA is reachable."
     };
@@ -132,5 +155,5 @@ fn served(
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();
     let finding = Finding::new(severity, "certificates", &fingerprint, "certificate_expiring");
-    Finding { since, ..finding.with_text(title, detail, hint) }
+    Finding { since, hosts: pair.names.clone(), ..finding.with_text(title, detail, hint) }
 }

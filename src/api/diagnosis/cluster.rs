@@ -137,7 +137,7 @@ impl Collector {
             reports.missing.insert(leader);
             return Vec::new();
         };
-        providers::inspect(&errors)
+        providers::inspect(&self.inspector.plane.store, &errors)
             .into_iter()
             .map(|it| Finding { peers: vec![leader.clone()], ..it })
             .collect()

@@ -18,8 +18,8 @@ use crate::items::Kind;
 pub(crate) use pontoon_feature::Severity;
 
 /// For each kind and severity, so that a flood of one kind hides no other.
-const LISTED_MAX: usize = 200;
-const SITES_MAX: usize = 5;
+pub(super) const LISTED_MAX: usize = 200;
+pub(super) const SITES_MAX: usize = 5;
 /// Keeps the report of a peer small.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -39,6 +39,8 @@ pub(crate) struct Finding {
     pub(super) name: String,
     /// The server of a service that it is about.
     pub(super) server: Option<String>,
+    /// The hosts that it affects, if they do not follow from its object.
+    pub(super) hosts: Vec<String>,
     /// Replaces `name` in the identity.
     pub(super) identity: Option<String>,
     /// The peers that see it; empty for this one.
@@ -67,6 +69,7 @@ impl Finding {
             of: None,
             name: name.to_owned(),
             server: None,
+            hosts: Vec::new(),
             identity: None,
             peers: Vec::new(),
             title: String::new(),
@@ -103,6 +106,9 @@ impl Finding {
 
     /// The host names of its router, or of the first routers that use its object.
     fn sites(&self, compiled: &Compiled) -> Vec<String> {
+        if !self.hosts.is_empty() {
+            return self.hosts.iter().take(SITES_MAX).cloned().collect();
+        }
         let (report, name) = (&compiled.report, self.name.as_str());
         let (protocol, tcp) = (self.of.map_or("http", Kind::protocol), &report.streams.tcp);
         let users = match (protocol, self.kind) {
@@ -117,7 +123,7 @@ impl Finding {
             routers.extend(users.keys().take(SITES_MAX).map(|router| &**router));
         }
         let hosts = routers.into_iter().filter_map(|router| match protocol {
-            "http" => compiled.way(router).map(|way| way.hosts),
+            "http" => Some(compiled.hosts(router)),
             "tcp" => tcp.routers.get(router).map(|it| it.server_names()),
             _ => None,
         });
@@ -177,6 +183,12 @@ impl Findings {
 
     pub(super) fn push(&mut self, finding: Finding) {
         self.add(finding.severity, finding.what, || finding);
+    }
+
+    /// `other` has only kinds that this one lacks.
+    pub(super) fn append(&mut self, other: Self) {
+        self.listed.extend(other.listed);
+        self.counts.extend(other.counts);
     }
 
     pub(super) fn omitted(&self) -> impl Iterator<Item = (Severity, String, usize)> {

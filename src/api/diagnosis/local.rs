@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::finding::{Finding, Findings, Onsets};
 use super::{
     certificates, engines, features, objects, peers, process, providers, resolvers, servers, sets,
+    sites,
 };
 use crate::ControlPlane;
 use crate::parts::DeferredSettings;
@@ -88,6 +89,7 @@ struct State {
     sampled: Option<Instant>,
     /// The problems of objects depend only on the plan.
     of_plan: (Weak<Report>, Findings),
+    sites: sites::Cache,
 }
 
 impl Inspector {
@@ -114,7 +116,8 @@ impl Inspector {
             state.of_plan = (Arc::downgrade(&compiled.report), found);
         }
         let mut configuration = state.of_plan.1.clone();
-        resolvers::inspect(&plane.store.inventory(), &mut configuration);
+        configuration.append(state.sites.inspect(plane, compiled));
+        resolvers::inspect(plane, &mut configuration);
         certificates::inspect(
             &compiled.listed_certificates,
             &plane.store.inventory(),
@@ -146,7 +149,8 @@ impl Inspector {
             }
             all.extend(peers::inspect(&status, state.revisions[0]));
         }
-        all.extend(providers::inspect(&source_errors::now()));
+        all.extend(providers::inspect(&plane.store, &source_errors::now()));
+        all.extend(providers::unusable(plane));
         all.extend(engines::inspect(plane));
         all.extend(peers::of_backups(plane));
         all.extend(process::inspect(plane));

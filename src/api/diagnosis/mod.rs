@@ -18,11 +18,13 @@ mod requests;
 mod resolvers;
 mod servers;
 mod sets;
+mod sites;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use http::HeaderValue;
+use parking_lot::Mutex;
 use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
 use pontoon_feature::api::gathered_response;
@@ -37,7 +39,11 @@ use super::parts::{ApiState, DeferredSettings, RequestHead, interrupted};
 use cluster::Collector;
 use local::Sources;
 
+pub(super) use certificates::{CA_HINT, PREMATURE, retry_hint};
+pub(super) use objects::advice;
 pub(super) use requests::KINDS as REQUEST_KINDS;
+pub(super) use resolvers::RESOLVER_HINT;
+pub(super) use servers::fails;
 
 const PAGE_SIZE_MAX: usize = 200;
 pub(super) const CACHE_TTL: Duration = Duration::from_millis(700);
@@ -46,6 +52,7 @@ pub(super) const CACHE_TTL: Duration = Duration::from_millis(700);
 #[derive(Clone, Default)]
 pub struct Diagnosis {
     sources: Sources,
+    unusable_providers: Arc<Mutex<Vec<(&'static str, String)>>>,
     /// Its task owns it, because it holds the control plane, which holds this handle.
     collector: Arc<OnceLock<Weak<Collector>>>,
 }
@@ -54,6 +61,11 @@ impl Diagnosis {
     /// Adds the problems of a part that is not a feature. `source` may block.
     pub fn add_source(&self, source: impl Fn() -> Vec<Diagnostic> + Send + Sync + 'static) {
         self.sources.lock().push(Box::new(source));
+    }
+
+    /// The providers that are configured but could not be built, each with its error.
+    pub fn set_unusable_providers(&self, errors: Vec<(&'static str, String)>) {
+        *self.unusable_providers.lock() = errors;
     }
 
     pub fn start(&self, plane: &ControlPlane, settings: DeferredSettings, tasks: &Group) {

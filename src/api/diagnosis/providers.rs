@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_control::documents::Store;
 use pontoon_provider::source_errors::{Retained, Trouble};
 
 use super::finding::{Finding, Severity, place_in};
+use crate::ControlPlane;
 use crate::certificates::instant;
 
 pub(super) const SOURCE_ERROR: &str = "provider_error";
 
-pub(super) fn inspect(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
+pub(super) fn inspect(store: &Store, troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
     let each = |(provider, trouble): (&String, &Trouble)| {
         let since = i64::try_from(trouble.since).ok();
         let new = |what| Finding::new(Severity::Warn, "providers", provider, what);
+        let (severity, effect) = effect(store, provider);
         if trouble.texts.is_empty() && trouble.retained.is_none() {
             let title = format!("The provider {provider} has not published a configuration yet");
-            let detail =
-                "Nothing is served from it, or its previous configuration stays active.".to_owned();
+            let detail = format!("Until it does, {effect}.");
             let hint =
                 "If this persists, check that its source responds and is not empty.".to_owned();
             return vec![Finding {
@@ -25,14 +27,44 @@ pub(super) fn inspect(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
             }];
         }
         let each = trouble.texts.iter().map(|text| {
-            let title = format!("The provider {provider} cannot use all of its source");
-            let hint = "Fix it. Until then, the last valid configuration stays active.".to_owned();
+            let part = if severity == Severity::Bad { "" } else { "all of " };
+            let title = format!("The provider {provider} cannot use {part}its source");
+            let remedy = if provider == "file" {
+                "Correct the file, or its path and permissions"
+            } else {
+                "Correct the source, or the provider's endpoint and credentials"
+            };
+            let hint = format!("{remedy}. Until then, {effect}.");
             let finding = new(SOURCE_ERROR).with_text(title, text.clone(), hint);
-            Finding { since, source: place_in(text), ..finding }
+            Finding { severity, since, source: place_in(text), ..finding }
         });
         each.chain(trouble.retained.map(|it| retention(provider, it))).collect()
     };
     troubles.iter().flat_map(each).collect()
+}
+
+/// Providers that never run, and so cannot report anything themselves.
+pub(super) fn unusable(plane: &ControlPlane) -> Vec<Finding> {
+    let errors = plane.diagnosis.unusable_providers.lock().clone();
+    let findings = errors.into_iter().map(|(provider, error)| {
+        let (severity, effect) = effect(&plane.store, provider);
+        Finding::new(severity, "providers", provider, "provider_unusable").with_text(
+            format!("The provider {provider} cannot start"),
+            error,
+            format!("Correct its options in the startup configuration, and reload or restart. Until then, {effect}."),
+        )
+    });
+    findings.collect()
+}
+
+/// What the failure of a provider means for visitors.
+fn effect(store: &Store, provider: &str) -> (Severity, &'static str) {
+    let document = store.document(provider).unwrap_or_default();
+    if document.entries.keys().all(|key| pontoon_cluster::is_internal(key)) {
+        (Severity::Bad, "none of its sites is served")
+    } else {
+        (Severity::Warn, "the last valid configuration stays active")
+    }
 }
 
 fn retention(provider: &str, Retained { routers, objects, until }: Retained) -> Finding {

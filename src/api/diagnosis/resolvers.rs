@@ -1,23 +1,35 @@
 //! CAs that take no orders, and resolvers that cannot place any.
 
-use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::place_of;
 use pontoon_acme::status::{self, Fault, Incident};
 use pontoon_base::clock;
 
-use super::finding::{Finding, Findings, Severity};
+use super::finding::{Finding, Findings, SITES_MAX, Severity};
+use crate::ControlPlane;
 use crate::certificates::instant;
 
-pub(super) fn inspect(inventory: &Inventory, findings: &mut Findings) {
+pub(crate) const RESOLVER_HINT: &str =
+    "Correct this, and restart the proxy. In a cluster, begin with the leader.";
+
+pub(super) fn inspect(plane: &ControlPlane, findings: &mut Findings) {
+    let (inventory, startup) =
+        (&*plane.store.inventory(), plane.features.context.startup.borrow().clone());
     let now = clock::now().as_secs();
     for (resolver, status) in status::impaired(inventory, now) {
         let has_fallback = status.new_names_from == 0;
         for incident in &status.incidents {
-            findings.push(unavailable(resolver, incident, has_fallback));
+            let waiting = inventory.unsettled().filter(|(key, _)| {
+                place_of(key).0 == *resolver && !inventory.certificates().contains_key(*key)
+            });
+            let hosts = waiting.flat_map(|(_, record)| record.names).take(SITES_MAX).collect();
+            findings.push(Finding { hosts, ..unavailable(resolver, incident, has_fallback) });
         }
+        let options = startup.certificates_resolvers.get(resolver).and_then(|it| it.acme.as_ref());
+        let is_on_demand = options.is_none_or(|it| it.on_demand.is_some());
+        let which = if is_on_demand { "on-demand" } else { "or renew" };
         let blocked =
             |severity, detail: String, hint: &str| {
-                let title = format!("The resolver {resolver} cannot order on-demand certificates");
+                let title = format!("The resolver {resolver} cannot order {which} certificates");
                 Finding::new(severity, "certificatesResolvers", resolver, "orders_blocked")
                     .with_text(title, detail, hint.to_owned())
             };
@@ -27,11 +39,9 @@ pub(super) fn inspect(inventory: &Inventory, findings: &mut Findings) {
         };
         if !status.error.is_empty() {
             let detail = format!("It does not work on the leader: {}", status.error);
-            findings.push(blocked(
-                Severity::Bad,
-                detail,
-                "Correct this on the leader, and restart it.",
-            ));
+            // Each configured site that lacks its certificate has a problem of its own.
+            let severity = if is_on_demand { Severity::Bad } else { Severity::Warn };
+            findings.push(blocked(severity, detail, RESOLVER_HINT));
         } else if status.quota_from > now && inventory.unsettled().any(|(key, _)| is_waiting(key)) {
             let next = instant(status.quota_from.cast_signed());
             let detail = format!(

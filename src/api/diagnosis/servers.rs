@@ -48,7 +48,7 @@ fn by_address(status: ServerStatus) -> Vec<ServerStatus> {
 }
 
 /// What an operator has taken down may fail.
-fn fails(status: &ServerStatus) -> bool {
+pub(crate) fn fails(status: &ServerStatus) -> bool {
     !status.healthy && status.state != State::Down
 }
 

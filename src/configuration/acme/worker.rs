@@ -103,7 +103,7 @@ impl Worker {
     }
 
     /// Works until `stop`; what is on its way then is left to the next leader.
-    /// `broken` has the errors of the on-demand resolvers that could not be built.
+    /// `broken` has the errors of the resolvers that could not be built.
     pub async fn run(&self, broken: BTreeMap<String, String>, stop: CancellationToken) {
         stop.run_until_cancelled(self.work(broken)).await;
     }

@@ -10,9 +10,10 @@ use super::peers::{ALL, Peers, json};
 use crate::support::running::eventually;
 
 /// Method, path and status.
-const ENDPOINTS: [(&str, &str, u16); 19] = [
+const ENDPOINTS: [(&str, &str, u16); 20] = [
     ("GET", "/api/requests", 200),
     ("GET", "/api/problems", 200),
+    ("GET", "/api/sites", 200),
     ("GET", "/api/summary", 200),
     ("GET", "/api/servers", 200),
     ("GET", "/api/servers?service=app@cluster", 200),

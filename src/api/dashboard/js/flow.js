@@ -1,7 +1,7 @@
 // The way of a request, drawn: entry point, router, middlewares, service, and what each server gets of it.
 import {DRAWN, h, s} from './element.js';
 import {isFailing} from './failing.js';
-import {icon, serverState} from './icons.js';
+import {badge, icon, serverState} from './icons.js';
 import {howOf, kindAt, partsOf, serversOf} from './objects.js';
 import {days, isolate, link, name, shortName, plural, qualified, rate, rule} from './text.js';
 
@@ -9,9 +9,10 @@ const SHOWN = 8;
 const stop = (title, ...content) => h('li', {class: 'stop'}, h('p', {class: 'label'}, title), content);
 export const bare = url => url.replace(/^\w+:\/\//, '');
 
-const entry = ({entryPoint, certificate}, more) => stop('Entry point', h('b', {}, isolate(entryPoint.name)), h('p', {}, isolate(entryPoint.address ?? '')),
+const entry = ({entryPoint, certificate}, more, served) => stop('Entry point', h('b', {}, isolate(entryPoint.name)), h('p', {}, isolate(entryPoint.address ?? '')),
   more > 0 && h('p', {}, `and ${more} more`),
-  certificate?.notAfter && h('p', {}, h('a', {href: `#/certificates?search=${encodeURIComponent(certificate.names[0])}`}, 'TLS'), `, ${plural(Math.round(days(certificate.notAfter)), 'day')} left`));
+  served && served.state !== 'valid' ? h('p', {}, badge('warn', `TLS, ${served.state === 'none' ? 'no' : served.state} certificate`))
+    : certificate?.notAfter && h('p', {}, h('a', {href: `#/certificates?search=${encodeURIComponent(certificate.names[0])}`}, 'TLS'), served && `, ${plural(Math.round(days(served.notAfter)), 'day')} left`));
 
 const passes = ({middlewares}, at) => middlewares.length > 0 && stop('Middlewares', h('ol', {}, middlewares.map(one =>
   h('li', {}, link(kindAt(at, 'middlewares'), one.name, {}, isolate(one.name.split('@')[0])), one.type && h('small', {}, one.type)))));
@@ -59,15 +60,15 @@ export const flowOf = (router, service) => ({entryPoint: {name: (router.using ??
 /**
  * @param {{entryPoint: object, certificate?: object, middlewares: object[], service: object}} flow
  * @param {{protocol: string}} at
- * @param {{rates?: Record<string, import('./api.js').Series>, service?: object, through?: object[]}} [more] Rates by server; the service's options, for those that are made of others;
- *   routers that stand above this one.
+ * @param {{rates?: Record<string, import('./api.js').Series>, service?: object, through?: object[], site?: object}} [more] Rates by server; the service's options, for those that are made of others;
+ *   routers that stand above this one; the health of its host.
  */
-export const flowView = (flow, router, at, {rates, service, through = []} = {}) => {
+export const flowView = (flow, router, at, {rates, service, through = [], site} = {}) => {
   const provider = router.name.split('@').at(-1);
   const {service: end} = flow;
   const parts = service ? partsOf(service) : (end?.services ?? []).map(one => ({name: one.name, share: 1 / end.services.length, text: ''}));
   return h('ol', {class: 'flow', 'aria-label': 'Request path'},
-    entry(flow, (router.using?.length ?? 1) - 1),
+    entry(flow, (router.using?.length ?? 1) - 1, site?.certificate),
     through.map(one => stop('Parent router', h('p', {}, link(kindAt(at, 'routers'), one.name)), h('p', {}, rule(one.rule)))),
     stop('Router', h('p', {}, router.rule ? rule(router.rule) : 'everything'), h('p', {}, `priority ${router.priorityStr ?? router.priority ?? 0}`)), passes(flow, at),
     !end ? stop('Routers', h('p', {}, 'its child routers')) : stop('Service', end.type === 'internal' ? h('b', {}, name(end.name))

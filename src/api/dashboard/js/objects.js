@@ -3,6 +3,7 @@ import {get, path} from './api.js';
 import {h} from './element.js';
 import {isFailing} from './failing.js';
 import {badge, icon, objectState, serverState} from './icons.js';
+import {siteIcon} from './site-health.js';
 import {isolate, link, name, number, providerOf, qualified} from './text.js';
 
 /** What became of an object; all else is its options. */
@@ -23,8 +24,9 @@ export const serviceState = service => {
   return !states.some(one => one === 'ok' || one === 'drain') ? 'bad' : states.includes('bad') ? 'warn' : objectState(service);
 };
 
-/** The mark of a router or middleware. */
-export const stateIcon = (object, at, kind) => at.protocol === 'http' && isFailing(kind, object.name) ? icon('bad', 'its requests fail') : icon(objectState(object), object.status);
+/** The mark of a middleware, or of a router with the worst of its sites. */
+export const stateIcon = (object, at, kind, site) => site?.faults.length ? siteIcon(site)
+  : at.protocol === 'http' && isFailing(kind, object.name) ? icon('bad', 'its requests fail') : icon(objectState(object), object.status);
 
 const shares = services => {
   const sum = services.reduce((all, one) => all + (one.weight ?? 1), 0) || 1;

@@ -4,7 +4,7 @@ mod answers;
 pub(crate) mod index;
 mod shelf;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,9 +58,9 @@ pub struct Resolvers {
     outages: Arc<Outages>,
     /// Present if one has `onDemand`.
     pub(crate) gate: Arc<ArcSwapOption<Gate>>,
-    /// Whose files cannot be read or made. Without a cluster they order nothing: it would be lost, and ordered again and
+    /// Whose files cannot be read or made, and why. Without a cluster they order nothing: it would be lost, and ordered again and
     /// again.
-    unreadable: Mutex<BTreeSet<String>>,
+    unreadable: Mutex<BTreeMap<String, String>>,
 }
 
 impl Resolvers {
@@ -131,8 +131,9 @@ impl Resolvers {
         if self.store.cluster().is_none() {
             let unreadable = self.unreadable().clone();
             let mut unread = options.clone();
-            unread
-                .retain(|name, it| unreadable.contains(name) || !has_same_file(&active, name, it));
+            unread.retain(|name, it| {
+                unreadable.contains_key(name) || !has_same_file(&active, name, it)
+            });
             self.load(&self.shelf(), &unread).await;
             if *self.unreadable() != unreadable {
                 self.options.send_modify(|_| {});
@@ -172,7 +173,7 @@ impl Resolvers {
                     Ok(Ok(stored)) => stored,
                     Ok(Err(error)) => {
                         error!(%error, resolver = name, "cannot read the stored certificates");
-                        self.unreadable().insert(name.clone());
+                        self.unreadable().insert(name.clone(), error.to_string());
                         continue;
                     }
                     Err(_panicked) => continue,
@@ -189,7 +190,7 @@ impl Resolvers {
         }
     }
 
-    fn unreadable(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn unreadable(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
         self.unreadable.lock()
     }
 
@@ -239,7 +240,8 @@ impl Resolvers {
     ) -> BTreeMap<PathBuf, BTreeMap<String, Stored>> {
         let mut files: BTreeMap<PathBuf, BTreeMap<String, Stored>> = BTreeMap::new();
         let unreadable = self.unreadable().clone();
-        for (name, options) in resolvers.iter().filter(|(name, _)| !unreadable.contains(*name)) {
+        for (name, options) in resolvers.iter().filter(|(name, _)| !unreadable.contains_key(*name))
+        {
             let account = inventory.state().account(name, &options.ca_server).cloned();
             let mut stored = Stored { account, ..Stored::default() };
             for certificate in inventory.of_resolver(name) {
@@ -368,8 +370,11 @@ impl Resolvers {
         let (mut resolvers, mut broken) = (Vec::new(), BTreeMap::new());
         let alone = self.store.cluster().is_none();
         for (name, options) in configured {
-            if alone && self.unreadable().contains(name) {
-                broken.insert(name.clone(), "its `storage` cannot be read or created".to_owned());
+            if alone && let Some(error) = self.unreadable().get(name) {
+                broken.insert(
+                    name.clone(),
+                    format!("its `storage` cannot be read or created: {error}"),
+                );
                 continue;
             }
             let built = Resolver::new(name, options, &book);
@@ -382,7 +387,6 @@ impl Resolvers {
                 }
             }
         }
-        broken.retain(|name, _| configured.get(name).is_some_and(|it| it.on_demand.is_some()));
         Worker::new(resolvers, book, self.counts.clone(), self.outages.clone())
             .run(broken, stop)
             .await;

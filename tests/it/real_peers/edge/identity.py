@@ -201,6 +201,7 @@ class Api(Case):
             headers = {**bearer(credential), "Host": f"{host}.test"}
             found = [self.get(f"/api/{it}", headers=headers).status for it in ["tokens/self", "rawdata", "problems"]]
             self.assertEqual(found, expected, host)
+            self.assertEqual(self.get("/api/sites", headers=headers).status, expected[-1], host)
         provider.claims, user = {"groups": "former-staff"}, User(self, provider)
         user.log_in()
         self.assertIn(b"no role: the condition Contains(`groups`, `staff`) is false", user.get("/api/logins").body)

@@ -135,6 +135,7 @@ def call_newer_endpoints(peer):
         peer.get(f"/api/{path}")
     for path in ["bans?page=0", "explain?url=http://pages.test/", "traffic?of=router&name=a@file"]:
         peer.get(f"/api/{path}")
+    peer.get("/api/sites")
     peer.get("/ready/fit")
     peer.get("/api/ai/cache/shadow")
     for method, path in [("PUT", "ban-lists/a"), ("POST", "bans/import"), ("POST", "bans/lift")]:

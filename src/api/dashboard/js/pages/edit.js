@@ -3,7 +3,7 @@ import {get, holdsToken, orElse, path, Refusal, send, tagOf} from '../api.js';
 import {EXACT, h} from '../element.js';
 import {badge} from '../icons.js';
 import {save, stored} from '../save.js';
-import {entryPointFor, hostOf, redirect, serverUrl} from '../site.js';
+import {companions, entryPointFor, entryPointsOf, hostOf, inheritedTls, loadEntryPoints, ruleFor, serverUrl} from '../site.js';
 import {isolate} from '../text.js';
 import {everywhere, withToken} from '../token.js';
 import {outcome, putButton, trial} from '../trial.js';
@@ -11,14 +11,6 @@ import {refresh, toast} from '../ui.js';
 
 const words = text => text.split(/[\s,]+/).filter(Boolean);
 const own = name => name.replace(/@cluster$/, '');
-
-/** For a URL that nobody takes, its host is there already. Without a usual entry point, none is named: that means all. */
-const empty = (url, entryPoints) => {
-  const {hostname, protocol} = URL.parse(url ?? '') ?? {};
-  const secure = protocol === 'https:';
-  const usual = [entryPointFor(entryPoints, secure)].filter(Boolean);
-  return {rule: hostname ? `Host(\`${hostname}\`)` : '', entryPoints: usual.map(one => one.name), tls: secure ? {} : undefined};
-};
 
 /** What is in the form, and what it began with. */
 let draft = null;
@@ -31,33 +23,50 @@ export const title = at => at.name ? `Edit ${at.name}` : 'New router';
 
 const begin = async at => {
   if (at.name && !holdsToken()) throw new Refusal({status: 401});
-  entryPoints = (await orElse(get('entrypoints', {per_page: 1000}), [])).filter(one => !one.address.endsWith('/udp'));
+  entryPoints = await loadEntryPoints();
   resolvers = (await orElse(get('resolvers'), [])).map(one => one.name);
   began = at.name ? await stored(`http/routers/${path(own(at.name))}`) : {body: null, tag: '*'};
   if (at.name && !began.body) throw new Refusal({status: 404, detail: `${at.name} no longer exists.`});
-  const {rule = '', service = '', middlewares = [], priority = '', tls, ...more} = began.body ?? empty(at.query.get('url'), entryPoints);
+  const {rule = '', service = '', middlewares = [], priority = '', tls, ...more} = began.body ?? {};
+  const active = tls ?? inheritedTls(more.entryPoints ?? [], entryPoints);
+  const hosts = [...rule.matchAll(/Host\(`([^`]+)`\)/g)].map(match => match[1]);
+  // A rule with more than hosts has no field for the domain.
   draft = {name: own(at.name), rule, service, middlewares: middlewares.join(' '), entryPoints: (more.entryPoints ?? []).join(' '), priority: String(priority),
-    tls: Boolean(tls), certResolver: (at.name ? tls?.certResolver : resolvers[0]) ?? '', domain: ''};
-  if (!at.name) setDomain(at.query.get('url') ?? '');
+    tls: Boolean(active), certResolver: active?.certResolver ?? '', domain: rule === ruleFor(hosts) ? hosts.join(', ') : null};
+  if (!at.name) {
+    const url = at.query.get('url') ?? '';
+    setDomain(url.startsWith('/') ? '' : url);
+    setTls(draft.tls || url.startsWith('https:') || Boolean(entryPointFor(entryPoints, false)?.http?.redirections));
+  }
   about = location.hash;
   tries.forget();
 };
 
 /** The name and the rule follow the domain, until somebody changes them. */
 const setDomain = text => {
-  const derived = domain => [hostOf(domain).replace(/^\*\./, '').replaceAll('.', '-'), hostOf(domain) && `Host(\`${hostOf(domain)}\`)`];
+  const derived = domain => {
+    const hosts = words(domain).map(hostOf);
+    return [began.body ? draft.name : (hosts[0] ?? '').replace(/^\*\./, '').replaceAll('.', '-'), ruleFor(hosts)];
+  };
   const [before, after] = [draft.domain, text].map(derived);
-  ['name', 'rule'].forEach((name, at) => { if (draft[name] === before[at]) draft[name] = after[at]; });
+  ['name', 'rule'].forEach((name, at) => { if ([before[at], began.body?.[name]].includes(draft[name])) draft[name] = after[at]; });
   draft.domain = text;
 };
-/** So do the entry points follow HTTPS. */
+/** HTTPS exchanges the usual entry points, and names none where the default is right. It brings a resolver along. */
 const setTls = secure => {
-  const [before, after] = [!secure, secure].map(one => entryPointFor(entryPoints, one)?.name ?? '');
-  if (draft.entryPoints === before) draft.entryPoints = after;
+  const [before, after] = [!secure, secure].map(one => entryPointFor(entryPoints, one)?.name);
+  const named = words(draft.entryPoints);
+  if (after && (!named.length || named.includes(before))) {
+    const wanted = [...new Set([...named.filter(name => name !== before), after])].join(' ');
+    draft.entryPoints = wanted === entryPoints.filter(one => one.asDefault).map(one => one.name).join(' ') ? '' : wanted;
+  }
   draft.tls = secure;
+  if (!began.body?.tls) draft.certResolver = inherited()?.certResolver || resolvers[0] || '';
 };
-/** A new site with HTTPS also redirects plain HTTP. */
-const redirection = () => !began.body && draft.tls ? redirect(draft.name || 'new', draft.rule, entryPoints) : undefined;
+const inherited = () => inheritedTls(words(draft.entryPoints), entryPoints);
+/** A router's `tls` replaces all of its entry point's, so it has one only if it differs, and then repeats the rest. */
+const tlsOptions = written => !written && inherited() && (inherited().certResolver ?? '') === draft.certResolver ? undefined
+  : {...written ?? inherited(), certResolver: draft.certResolver || undefined};
 
 /** Addresses of servers in the place of a service make a service of the same name. */
 const servers = () => words(draft.service).some(serverUrl) ? words(draft.service).map(word => ({url: serverUrl(word) ?? word})) : null;
@@ -65,7 +74,7 @@ const servers = () => words(draft.service).some(serverUrl) ? words(draft.service
 const router = () => {
   const {tls, ...rest} = began.body ?? {};
   const made = {...rest, rule: draft.rule, service: servers() ? draft.name : draft.service.trim(), entryPoints: words(draft.entryPoints), middlewares: words(draft.middlewares),
-    priority: Number(draft.priority) || undefined, tls: draft.tls ? {...tls, certResolver: draft.certResolver || undefined} : undefined};
+    priority: Number(draft.priority) || undefined, tls: draft.tls ? tlsOptions(tls) : undefined};
   return Object.fromEntries(Object.entries(made).filter(([, value]) => value !== undefined && value.length !== 0));
 };
 
@@ -73,13 +82,16 @@ const place = () => `http/routers/${path(draft.name || 'new')}`;
 /** The merge patch (RFC 7396) that makes `after` of `before`: what is gone is taken out by `null`, at any depth. */
 const patch = (before, after) => [before, after].every(value => value?.constructor === Object)
   ? Object.fromEntries(Object.keys({...before, ...after}).map(key => [key, patch(before[key], after[key]) ?? null])) : after;
-/** A router with its service and its redirect is one change: all or none. */
-const isSeveral = () => servers() || redirection();
-const merge = () => ({http: {
-  routers: {[draft.name || 'new']: patch(began.body, router()), ...redirection()?.routers},
-  middlewares: redirection()?.middlewares,
-  services: servers() ? {[draft.name || 'new']: {loadBalancer: {servers: servers()}}} : undefined}});
-const write = (query, tag) => isSeveral() ? send('PATCH', 'config', merge(), query, tag === '*' ? undefined : tag) : send('PUT', `config/${place()}`, router(), query, tag);
+/** A router with its service and its redirect is one change. The document's tag guards it, if the router still has `tag`. */
+const write = async (query, tag) => {
+  const name = draft.name || 'new';
+  const document = query.dryRun ? undefined : await tagOf('config');
+  const now = await stored(place());
+  if (tag && now.tag !== tag) throw new Refusal({status: 412});
+  const others = {...await companions(name, now.body, router(), entryPoints), ...servers() && {services: {[name]: {loadBalancer: {servers: servers()}}}}};
+  if (!Object.keys(others).length) return send('PUT', `config/${place()}`, router(), query, tag);
+  return send('PATCH', 'config', {http: {...others, routers: {...others.routers, [name]: patch(now.body, router())}}}, query, document);
+};
 
 const tries = trial(query => write(query, began.body ? undefined : '*'));
 
@@ -108,17 +120,10 @@ const resolverField = () => h('div', {class: 'field'}, h('label', {for: 'certRes
   h('select', {id: 'certResolver', onchange: take('certResolver', one => one.value)}, [...new Set([...resolvers, draft.certResolver, ''])].map(name =>
     h('option', {value: name, selected: name === draft.certResolver}, name ? `Obtain one from ${name}` : 'Use an existing one'))));
 
-/** The document's own tag guards both objects; it is only taken where the router is still the one that the form began with. */
-const both = async tag => {
-  const document = await tagOf('config');
-  const now = await stored(place());
-  if (now.tag !== tag) throw new Refusal({status: 412});
-  return write({wait: 'all'}, document);
-};
 const put = event => {
   event.preventDefault();
   withToken(async () => {
-    const done = await save(place(), began, router(), isSeveral() ? both : tag => write({wait: 'all'}, tag));
+    const done = await save(place(), began, router(), tag => write({wait: 'all'}, tag));
     if (!done) return;
     about = null;
     if (done === 'theirs') return void refresh();
@@ -131,7 +136,7 @@ export const view = (tried, at) => {
   const errors = tried?.errors ?? [];
   return [h('h1', {}, isolate(title(at))), h('div', {class: 'halves edit'},
     h('form', {onsubmit: put},
-      !at.name && field('domain', 'Domain', 'The name that visitors type: shop.example', errors),
+      draft.domain !== null && field('domain', 'Domain', 'The names that visitors type: shop.example, www.shop.example', errors),
       field('service', 'Server', 'Its address, as 10.0.0.5:8080; several URLs; or the name of a service, with @provider unless it belongs to the cluster.', errors),
       h('div', {class: 'field'}, h('label', {class: 'check'}, h('input', {type: 'checkbox', checked: draft.tls, onchange: take('tls', one => one.checked)}), ' HTTPS'),
         draft.tls && !at.name && h('p', {class: 'hint'}, httpsHint())),
@@ -139,7 +144,7 @@ export const view = (tried, at) => {
       h('h2', {}, 'Details'),
       field('name', 'Name', 'It becomes NAME@cluster.', errors, {readonly: Boolean(at.name), required: true, pattern: '[^@]+'}),
       field('rule', 'Rule', 'Traefik’s rules: Host(`shop.example`) && PathPrefix(`/cart`)', errors),
-      field('entryPoints', 'Entry points', `Empty means all. Available: ${entryPoints.map(one => one.name).join(' ')}`, errors),
+      field('entryPoints', 'Entry points', `Empty means ${entryPointsOf([], entryPoints).map(one => one.name).join(' ')}. Available: ${entryPoints.map(one => one.name).join(' ')}`, errors),
       field('middlewares', 'Middlewares', 'Optional; run in this order.', errors),
       field('priority', 'Priority', 'Higher is tried first; by default, the length of the rule.', errors, {inputmode: 'numeric', pattern: '-?[0-9]*'}),
       putButton(tried, draft.name, at.summary)),

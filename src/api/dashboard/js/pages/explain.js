@@ -5,6 +5,7 @@ import {badge, icon} from '../icons.js';
 import {isolate, link, number, rule} from '../text.js';
 import {flowView} from '../flow.js';
 import {maintenanceNotice} from '../maintenance.js';
+import {siteIcon, siteNotices} from '../site-health.js';
 
 export const title = () => 'Test a URL';
 /** The form stays when the URL is refused. */
@@ -44,10 +45,11 @@ const flowOf = one => one.flow ?? {entryPoint: {name: one.entryPoint}, middlewar
 const cached = one => (one.middlewares ?? []).flatMap(({name, cache = []}) =>
   cache.map(({peer, state}) => h('p', {class: 'hint'}, link('middlewares', name), ' at ', isolate(peer), ': ', isolate(state))));
 const answer = (one, url) => h('section', {class: 'answer'},
-  h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
+  h('h2', {}, one.router ? [one.site?.faults.length ? siteIcon(one.site) : icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
     : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
   one.maintenance && maintenanceNotice(one.maintenance),
-  one.disabled ? h('p', {}, badge('bad', isolate(`It is disabled, and responds with 503: ${one.disabled}`))) : one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
+  one.site && !one.disabled && siteNotices([one.site], ['is in maintenance']),
+  one.disabled ? h('p', {}, badge('bad', isolate(`It is disabled, and responds with 503: ${one.disabled}`))) : one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through, site: one.site})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), cached(one), others(one));
 
 /** The dashboard and its like take any host: nobody who asks for a site of their own means them. An entry point's redirection is for all sites. */

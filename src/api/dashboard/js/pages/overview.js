@@ -14,7 +14,7 @@ import {entry} from './problems.js';
 export const title = () => 'Overview';
 
 export const load = async ({summary}) => {
-  if (summary.counts.routers === 0) return {empty: true};
+  if (summary.counts.routers === 0) return {empty: true, wrong: summary.problems?.bad && await orElse(page('problems', {per_page: 5}), null)};
   const [all, wrong, busiest] = await Promise.all([traffic('all', ['all'], 240), orElse(page('problems', {per_page: 5}), null),
     page('http/routers', {provider: '!internal', sortBy: 'rate', direction: 'desc', per_page: 8})]);
   return {all: all.all, wrong, busiest: busiest.body, rates: await traffic('router', busiest.body.map(one => one.name))};
@@ -35,7 +35,7 @@ const advice = ({level, remedy}) => remedy && h('p', {class: `notice ${level}`},
 export const view = ({empty, all, wrong, busiest, rates}, at) => {
   const {summary} = at;
   const wanted = advice(verdict(summary));
-  if (empty) return [wanted, ...first.view(at)].filter(Boolean);
+  if (empty) return [wanted, wrong && list(wrong), ...first.view(at)].filter(Boolean);
   return [h('h1', {class: 'unseen'}, 'Overview'), wanted, all && figures(all, summary.traffic), ...peerList(summary),
     h('div', {class: 'halves'},
       h('section', {}, h('h2', {}, h('a', {href: '#/problems'}, 'Problems')), worst(wrong)),

@@ -1,11 +1,26 @@
 // What is wrong, worst first, each with its place and what to do.
-import {get} from '../api.js';
+import {get, page, passing} from '../api.js';
 import {h} from '../element.js';
 import {icon} from '../icons.js';
+import {siteNotices} from '../site-health.js';
 import {ago, isolate, sentence} from '../text.js';
+import {refresh} from '../ui.js';
 
 export const title = () => 'Problems';
-export const load = () => get('problems', {per_page: 200});
+
+/** Notes cost the peer a pass over all sites, so they are read again only after a change, and at most this often, in ms. */
+const NOTES_INTERVAL = 5000;
+let notes = {body: [], total: 0, time: 0};
+export const load = ({summary: {revision}}) => {
+  if (notes.revision !== revision && Date.now() - notes.time > NOTES_INTERVAL) {
+    notes.time = Date.now();
+    page('sites', {state: 'note', per_page: 50}).then(found => {
+      notes = {...notes, ...found, revision};
+      return refresh();
+    }).catch(passing);
+  }
+  return get('problems', {per_page: 200});
+};
 
 /** Things that have a page; others have a place in a file. */
 const PAGES = ['routers', 'services', 'middlewares', 'certificates'];
@@ -29,6 +44,7 @@ export const view = problems => [
   h('h1', {}, 'Problems'),
   problems.length ? [part('Stops requests', problems.filter(one => one.severity === 'bad')),
     part('Needs attention', problems.filter(one => one.severity === 'warn'))].filter(Boolean)
-    : h('div', {class: 'empty large'}, icon('well', ''), h('h2', {}, 'Nothing is wrong'),
+    : !notes.total && h('div', {class: 'empty large'}, icon('well', ''), h('h2', {}, 'Nothing is wrong'),
       h('p', {}, 'Problems that need attention appear here.')),
-].flat();
+  notes.total > 0 && h('section', {class: 'part'}, h('h2', {}, 'Sites with notes', h('span', {class: 'count'}, notes.total)), siteNotices(notes.body)),
+].flat().filter(Boolean);

@@ -7,19 +7,20 @@ import {name, qualified, written} from '../text.js';
 import {flowOf, flowView} from '../flow.js';
 import {icon} from '../icons.js';
 import {maintenanceNotice, maintenanceSwitch} from '../maintenance.js';
-import {remove} from '../remove.js';
+import {remove, removeSite} from '../remove.js';
+import {siteNotices, sitesOf} from '../site-health.js';
 
 export const title = at => at.name;
 
 export const load = async at => {
-  const router = await object(at, 'routers');
+  const [router, sites] = await Promise.all([object(at, 'routers'), sitesOf([at.name], at)]);
   // Of services that are made of others, only their own options tell how much each gets.
   const service = router.service && (!router.flow || router.flow.service?.services)
     ? await orElse(get(`${at.protocol}/services/${path(qualified(router.service, router.provider))}`), null) : undefined;
   const flow = router.flow ?? flowOf(router, service);
-  if (at.protocol !== 'http') return {router, flow, service, rates: {}};
+  if (at.protocol !== 'http') return {router, sites, flow, service, rates: {}};
   const [all, rates] = await Promise.all([traffic('router', [router.name], 120), traffic('server', (flow.service?.servers ?? []).map(one => one.url).slice(0, 8), 30, flow.service?.name)]);
-  return {router, flow, service, rates, series: all[router.name]};
+  return {router, sites, flow, service, rates, series: all[router.name]};
 };
 
 /** The address that a browser would open, where the rule has one host. */
@@ -29,13 +30,14 @@ const open = ({rule = '', tls}) => {
   return host && !more && h('a', {class: 'button', href: `http${tls ? 's' : ''}://${host}${encodeURI(start)}`, rel: 'noreferrer', target: '_blank'}, 'Open in a tab');
 };
 
-export const view = ({router, flow, service, rates, series}, at) => [
-  h('div', {class: 'tools'}, h('h1', {}, flow.maintenance ? icon('warn', 'in maintenance') : stateIcon(router, at, 'routers'), ' ', name(router.name)),
-    at.protocol === 'http' && open(router), writable(router, at, 'routers', remove),
+export const view = ({router, sites, flow, service, rates, series}, at) => [
+  h('div', {class: 'tools'}, h('h1', {}, flow.maintenance ? icon('warn', 'in maintenance') : stateIcon(router, at, 'routers', sites[0]), ' ', name(router.name)),
+    at.protocol === 'http' && open(router), writable({...router, name: flow.origin ?? router.name}, at, 'routers', at.protocol === 'http' ? removeSite : remove),
     at.protocol === 'http' && router.provider !== 'internal' && maintenanceSwitch(flow.origin ?? router.name, flow.maintenance)),
   flow.maintenance && maintenanceNotice(router.name),
   faults(router, 'If it has a guard, it rejects its requests. Otherwise they go to the next matching router, or get 404.'),
-  flowView(flow, router, at, {rates, service}),
+  siteNotices(sites, [...router.error ?? [], 'is in maintenance']),
+  flowView(flow, router, at, {rates, service, site: sites[0]}),
   series && figures(series),
   h('div', {class: 'halves'},
     h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(router)))),

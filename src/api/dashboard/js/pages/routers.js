@@ -4,9 +4,18 @@ import {h} from '../element.js';
 import {listPage} from '../list-page.js';
 import {kindAt, stateIcon} from '../objects.js';
 import {TRAFFIC_COLUMNS} from '../columns.js';
+import {sitesOf} from '../site-health.js';
 import {isolate, link, shortName, rule} from '../text.js';
 
-const first = at => router => [stateIcon(router, at, 'routers'), link(kindAt(at, 'routers'), router.name, {title: router.name})];
+/** Of the rows in view, worst first. */
+let sites = [];
+const extra = async (names, at) => {
+  const [rates, found] = await Promise.all([at.protocol === 'http' ? traffic('router', names) : {}, sitesOf(names, at)]);
+  sites = found;
+  return rates;
+};
+
+const first = at => router => [stateIcon(router, at, 'routers', sites.find(one => one.router === router.name)), link(kindAt(at, 'routers'), router.name, {title: router.name})];
 const asks = router => router.error ? h('span', {class: 'badge bad'}, isolate(router.error[0])) : router.rule ? rule(router.rule) : `everything on ${(router.using ?? []).join(', ')}`;
 
 export const {title, load, view, open} = listPage({
@@ -19,5 +28,5 @@ export const {title, load, view, open} = listPage({
     {title: 'Service', sort: 'service', kind: 'to', cell: router => shortName(router.service ?? '', router.provider)},
     ...TRAFFIC_COLUMNS,
   ],
-  extra: (names, {protocol}) => protocol === 'http' ? traffic('router', names) : {},
+  extra,
 });

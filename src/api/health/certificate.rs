@@ -1,0 +1,161 @@
+//! The certificate that a handshake gets, and why it is not the right one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use pontoon_acme::state::{Record, place_of};
+use pontoon_acme::status::impaired;
+use pontoon_compile::hosts::Handshake;
+use pontoon_tls::Pair;
+
+use super::router::Termination;
+use super::site::{Certificate, Fault, State};
+use super::{CERTIFICATE_OVERDUE, Health, TLS_FAILING, with_wildcard};
+use crate::certificates::{fingerprint, instant};
+use crate::diagnosis::{CA_HINT, PREMATURE, RESOLVER_HINT, retry_hint};
+
+const NAME_A_RESOLVER: &str = "Name a resolver in the router's `tls.certResolver`, or add a certificate to `tls.certificates`. \
+    A router with a `tls` of its own does not inherit the entry point's resolver.";
+
+/// The resolver and the record of each unsettled order, by its names.
+pub(super) type Orders = HashMap<String, Arc<(String, Record)>>;
+
+impl Health<'_> {
+    pub(super) fn certificate(
+        &self,
+        host: &str,
+        tls: &Termination<'_>,
+    ) -> (Certificate, Option<Fault>) {
+        let (state, fault) = match &tls.handshake {
+            Handshake::Serves(pair) if pair.covers(host) => {
+                let (state, fault) = self.validity(host, pair);
+                return (Certificate { state, not_after: Some(instant(pair.not_after)) }, fault);
+            }
+            Handshake::Serves(_) => {
+                let detail = "Visitors get the default certificate, which browsers reject.";
+                let note = Fault::new(State::Note, detail, NAME_A_RESOLVER);
+                ("default", self.why_missing(host, tls).unwrap_or(note))
+            }
+            Handshake::UnknownName => {
+                let detail = "It has no certificate, so `sniStrict` rejects its handshakes.";
+                (
+                    "none",
+                    self.why_missing(host, tls).unwrap_or_else(|| failing(detail, NAME_A_RESOLVER)),
+                )
+            }
+            Handshake::Closed => {
+                let detail =
+                    "Its TLS options are missing, invalid or in conflict, so handshakes fail.";
+                ("none", failing(detail, "Correct the `tls.options` of the routers for this host."))
+            }
+        };
+        (Certificate { state, not_after: None }, Some(fault))
+    }
+
+    fn validity(&self, host: &str, pair: &Arc<Pair>) -> (&'static str, Option<Fault>) {
+        const REPLACE: &str = "Replace it. If a resolver has issued it, `pontoon certificate list` shows why it is not renewed.";
+        let stored = self.inventory.covering(host).find(|it| Arc::ptr_eq(&it.pair, pair));
+        if pair.not_after <= self.now {
+            ("expired", Some(Fault::new(State::Bad, "Its certificate has expired.", REPLACE)))
+        } else if stored.is_some_and(|it| it.is_revoked()) {
+            ("revoked", Some(Fault::new(State::Bad, "Its certificate is revoked.", REPLACE)))
+        } else if stored.is_some_and(|it| it.is_staging()) {
+            let detail = "Its certificate is from a staging CA, which browsers reject.";
+            let hint = "Set the resolver's `caServer` to a production CA.";
+            ("staging", Some(Fault::new(State::Note, detail, hint)))
+        } else {
+            let reported = self.reported.get(&("", "certificates"));
+            let reported = reported.and_then(|all| all.get(fingerprint(pair)?.as_str())?.first());
+            let is_early = reported.is_some_and(|problem| problem.kind == PREMATURE);
+            (
+                if is_early { "premature" } else { "valid" },
+                reported.map(|problem| super::fault_of(problem)),
+            )
+        }
+    }
+
+    /// `None` if no resolver is meant to issue a certificate for `host`.
+    fn why_missing(&self, host: &str, tls: &Termination<'_>) -> Option<Fault> {
+        if let Some(order) = with_wildcard(host).find_map(|name| self.orders().get(&name)) {
+            return Some(self.order_fault(&order.0, Some(&order.1)));
+        }
+        let has_resolver = !tls.resolver.is_empty();
+        // Another router, or the default store, may request the certificate.
+        let resolver = if has_resolver && !tls.has_domains && !host.starts_with("**.") {
+            Some(tls.resolver)
+        } else {
+            with_wildcard(host).find_map(|name| self.wanted().get(&name)).map(String::as_str)
+        };
+        let resolvers = &self.startup.certificates_resolvers;
+        if let Some(name) = resolver {
+            if resolvers.get(name).is_some_and(|it| it.acme.is_some()) {
+                return Some(self.order_fault(name, None));
+            }
+            let detail =
+                format!("It has no certificate, because there is no ACME resolver `{name}`.");
+            return Some(failing(
+                &detail,
+                "Correct `tls.certResolver`, or add the resolver to `certificatesResolvers`.",
+            ));
+        }
+        if resolvers.values().filter_map(|it| it.acme.as_ref()).any(|it| it.on_demand.is_some()) {
+            let detail = "It has no certificate until a visitor's handshake orders one.";
+            return Some(Fault::new(State::Note, detail, "Check that `onDemand` allows the name."));
+        }
+        has_resolver.then(|| {
+            let detail = "It has no certificate, because `tls.domains` does not cover it.";
+            failing(detail, "Add the host to `tls.domains` of its router or entry point.")
+        })
+    }
+
+    fn order_fault(&self, resolver: &str, record: Option<&Record>) -> Fault {
+        let because =
+            |cause: &str| format!("The resolver {resolver} cannot obtain its certificate: {cause}");
+        let mut statuses = impaired(&self.inventory, self.now.cast_unsigned());
+        let status = statuses.find(|(name, _)| *name == resolver).map(|(_, status)| status);
+        if let Some(status) = status.filter(|it| !it.error.is_empty()) {
+            failing(&because(&status.error), RESOLVER_HINT)
+        } else if let Some(record) = record.filter(|it| it.is_failing()) {
+            Fault::new(State::Bad, because(&record.last_error), retry_hint(record))
+        } else if let Some(incident) =
+            status.filter(|it| it.new_names_from > 0).and_then(|it| it.incidents.first())
+        {
+            Fault::new(State::Bad, because(&incident.error), CA_HINT)
+        } else {
+            let detail = format!("The resolver {resolver} has not obtained its certificate yet.");
+            let hint = "`pontoon certificate list` and the leader's log show the order.";
+            Fault::new(State::Pending, detail, hint).raising(CERTIFICATE_OVERDUE)
+        }
+    }
+
+    fn orders(&self) -> &Orders {
+        self.orders.get_or_init(|| {
+            let mut orders = Orders::new();
+            for (key, record) in self.inventory.unsettled().filter(|(_, it)| !it.departed) {
+                let order = Arc::new((place_of(key).0, record));
+                for name in &order.1.names {
+                    // A name is ordered again without the others that have made its order fail.
+                    if orders.get(name).is_none_or(|known| known.1.is_failing()) {
+                        orders.insert(name.clone(), order.clone());
+                    }
+                }
+            }
+            orders
+        })
+    }
+
+    fn wanted(&self) -> &HashMap<String, String> {
+        self.wanted.get_or_init(|| {
+            let mut resolvers = HashMap::new();
+            for wanted in self.compiled.wanted() {
+                resolvers
+                    .extend(wanted.names.into_iter().map(|name| (name, wanted.resolver.clone())));
+            }
+            resolvers
+        })
+    }
+}
+
+fn failing(detail: &str, hint: &'static str) -> Fault {
+    Fault::new(State::Bad, detail.to_owned(), hint).raising(TLS_FAILING)
+}
