@@ -380,7 +380,7 @@ class Dashboard(WithCa):
         self.tab.shows("The history keeps it")
         self.picture("remove")
         self.tab.press("Remove")
-        self.tab.shows("is removed")
+        self.tab.wait_for("the history", lambda: self.tab.run("document.querySelector('h1').innerText") == "History")
 
     def move_and_remove(self, unknown):
         """`unknown` is the status of plain HTTP for a host without a router."""
@@ -427,12 +427,18 @@ class Dashboard(WithCa):
         services = {"a": APP, "b": APP, "split": {"weighted": {"services": [{"name": "b"}]}}}
         users = {"a": "a", "b": "b", "c": "a", "d": "split"}
         self.put({"routers": {it: router(it, service=users[it], tls={}) for it in users}, "services": services})
-        for page in ("problems", "routers", "explain?url=https://a.test/", "routers/a@cluster", "routers/b@cluster"):
-            self.tab.go("about:blank")
-            self.tab.go(f"http://{self.peers[0].api}/dashboard/#/{page}{'&' if '?' in page else '?'}token={self.token}")
+        for page, words in [
+            ("problems", "Sites with notes"),
+            ("routers", "New router"),
+            ("explain?url=https://a.test/", "matches this URL"),
+            ("routers/a@cluster", "Active configuration"),
+            ("routers/b@cluster", "Active configuration"),
+        ]:
+            self.tab.run(f"location.hash = '#/{page}'")
+            self.tab.shows(words)
             self.tab.wait_for("a note", lambda: self.tab.run("!!document.querySelector('[aria-label=\"has a note\"]')"))
             self.assertNotIn("days left", self.tab.text())
-            self.picture(page[:7] + page[-1].strip("/"))
+            self.picture(words)
             if "@" in page:
                 self.remove()
         self.assertEqual([sorted(it) for it in self.stored().values()], [["c", "d"], sorted(services)])
