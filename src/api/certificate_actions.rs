@@ -185,8 +185,10 @@ impl ApiState {
         let now = self.parts.readiness.view.load();
         let found = certificates::find(inventory, &now.compiled.listed_certificates, name)
             .ok_or_else(|| {
-                Problem::not_found(format!("no certificate is named `{name}`"))
-                    .with("hint", json!("GET /api/certificates lists their names"))
+                Problem::not_found(format!("no certificate is named `{name}`")).with(
+                    "hint",
+                    json!("`pontoon certificate list` or GET /api/certificates lists their names"),
+                )
             })?;
         found.resolver.zip(found.id).ok_or_else(|| {
             let detail = format!("the certificate `{name}` does not come from a resolver");

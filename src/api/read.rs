@@ -8,7 +8,7 @@ use http::{StatusCode, header};
 use pontoon_cluster::{Documents, Revision};
 use pontoon_feature::api::problem::{FieldError, Problem};
 use pontoon_feature::api::{await_consistency, gathered_response};
-use pontoon_feature::problems::{ProblemSource as _, ReportedProblem};
+use pontoon_feature::problems::{ClusterProblems, ProblemSource as _};
 use pontoon_http::Response;
 use pontoon_json::set;
 use pontoon_peers::MissingPeers;
@@ -178,7 +178,7 @@ impl ApiState {
             let may_read = head.caller == Caller::Owner
                 || inner.authorize(Callers::Readers, &head.headers, head.login.as_deref()).is_ok();
             inner
-                .routing(&head, &problems.listed)
+                .routing(&head, &problems)
                 .map(|(explained, request)| (explained, may_read.then_some(request)))
         };
         let (mut explained, request) =
@@ -194,7 +194,7 @@ impl ApiState {
     fn routing(
         &self,
         head: &RequestHead,
-        problems: &[ReportedProblem],
+        problems: &ClusterProblems,
     ) -> Result<(Value, http::request::Parts), Problem> {
         let query = &head.query;
         let url = query.get("url").ok_or_else(|| Problem::bad_request("`url` is missing"))?;

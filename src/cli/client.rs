@@ -140,7 +140,9 @@ impl Api {
         let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
         match kind {
             Some(ErrorKind::ConnectionRefused) => {
-                anyhow::anyhow!("{told}\n  Is a peer running here?\n{API_WANTED}")
+                anyhow::anyhow!(
+                    "{told}\n  Is a peer running here? For the package, see `systemctl status pontoon`.\n{API_WANTED}"
+                )
             }
             Some(ErrorKind::TimedOut | ErrorKind::HostUnreachable) => {
                 anyhow::anyhow!("{told}\n{API_WANTED}")

@@ -41,7 +41,7 @@ use local::Sources;
 
 pub(super) use certificates::{CA_HINT, PREMATURE, retry_hint};
 pub(super) use objects::advice;
-pub(super) use requests::KINDS as REQUEST_KINDS;
+pub(super) use requests::{KINDS as REQUEST_KINDS, has_begun_to_fail};
 pub(super) use resolvers::RESOLVER_HINT;
 pub(super) use servers::fails;
 

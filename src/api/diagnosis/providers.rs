@@ -63,7 +63,7 @@ fn effect(store: &Store, provider: &str) -> (Severity, &'static str) {
     if document.entries.keys().all(|key| pontoon_cluster::is_internal(key)) {
         (Severity::Bad, "none of its sites is served")
     } else {
-        (Severity::Warn, "the last valid configuration stays active")
+        (Severity::Warn, "the last valid configuration stays active for whatever cannot be read")
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_control::monitoring::failing::{Culprit, Report, sum_streaks};
+use pontoon_feature::problems::ClusterProblems;
 use pontoon_http::FailureKind;
 use pontoon_middleware::maintenance;
 
@@ -47,6 +48,15 @@ pub(super) fn inspect(
     }
     add_findings(&culprits, reports, objects, findings);
     undecided
+}
+
+/// Whether the last requests of an HTTP router have failed, but too few for a problem.
+pub(crate) fn has_begun_to_fail(problems: &ClusterProblems, router: &str) -> bool {
+    let kind = Kind::HttpRouter;
+    let id = || {
+        Finding { of: Some(kind), ..Finding::new(Severity::Bad, kind.plural(), router, SITE) }.id()
+    };
+    !problems.undecided.is_empty() && problems.undecided.contains(&id())
 }
 
 fn add_findings(
@@ -150,7 +160,7 @@ fn remedy(kind: FailureKind) -> &'static str {
             "Check the spelling of the server's name, and the name servers of this machine."
         }
         FailureKind::ConnectionRefused => {
-            "Nothing listens there. Check the port, and that the server runs."
+            "Nothing listens there. Check the port, and that the server runs. A loopback address means each peer's own machine."
         }
         FailureKind::ConnectFailed | FailureKind::ConnectTimeout => {
             "Check the server's address, and the network and firewalls on the way to it."

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pontoon_acme::inventory::Inventory;
 use pontoon_base::waits;
 use pontoon_compile::Compiled;
+use pontoon_feature::problems::ClusterProblems;
 use pontoon_startup::Startup;
 use tokio::time::Instant;
 
@@ -36,7 +37,8 @@ impl Cache {
         let old = &self.inputs;
         let is_same = old.0.ptr_eq(&inputs.0) && old.1.ptr_eq(&inputs.1) && old.2.ptr_eq(&inputs.2);
         if !is_same || self.made.is_none_or(|at| at.elapsed() >= RESULT_TTL) {
-            let findings = inspect(compiled, &Health::new(compiled, inventory, startup, &[]));
+            let none = ClusterProblems::default();
+            let findings = inspect(compiled, &Health::new(compiled, inventory, startup, &none));
             *self = Self { inputs, made: Some(Instant::now()), findings };
         }
         self.findings.clone()

@@ -15,7 +15,7 @@ use crate::certificates::{fingerprint, instant};
 use crate::diagnosis::{CA_HINT, PREMATURE, RESOLVER_HINT, retry_hint};
 
 const NAME_A_RESOLVER: &str = "Name a resolver in the router's `tls.certResolver`, or add a certificate to `tls.certificates`. \
-    A router with a `tls` of its own does not inherit the entry point's resolver.";
+    A router with a `tls` of its own does not inherit the entry point's resolver, so remove an empty `tls: {}`.";
 
 /// The resolver and the record of each unsettled order, by its names.
 pub(super) type Orders = HashMap<String, Arc<(String, Record)>>;

@@ -19,7 +19,7 @@ use pontoon_config::reason::Reason;
 use pontoon_feature::Severity;
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{blocking, page_of, with_missing_peers};
-use pontoon_feature::problems::{ProblemSource as _, ReportedProblem};
+use pontoon_feature::problems::{ClusterProblems, ProblemSource as _, ReportedProblem};
 use pontoon_http::Response;
 use pontoon_startup::Startup;
 
@@ -28,7 +28,7 @@ pub(crate) use self::site::{Fault, Site, State};
 
 use self::router::ANY_HOST;
 use self::site::{Certificate, Servers};
-use crate::diagnosis::{REQUEST_KINDS, advice};
+use crate::diagnosis::{REQUEST_KINDS, advice, has_begun_to_fail};
 use crate::items::Kind;
 use crate::parts::{ApiState, RequestHead, interrupted};
 
@@ -47,6 +47,7 @@ pub(crate) struct Health<'a> {
     inventory: Arc<Inventory>,
     startup: Arc<Startup>,
     now: i64,
+    problems: &'a ClusterProblems,
     reported: Reported<'a>,
     orders: OnceCell<certificate::Orders>,
     /// The resolver that each name is requested from.
@@ -61,10 +62,10 @@ impl<'a> Health<'a> {
         compiled: &'a Compiled,
         inventory: Arc<Inventory>,
         startup: Arc<Startup>,
-        problems: &'a [ReportedProblem],
+        problems: &'a ClusterProblems,
     ) -> Self {
         let mut reported = Reported::new();
-        for problem in problems {
+        for problem in &problems.listed {
             let (kind, object) = (problem.kind.as_str(), &problem.object);
             if REQUEST_KINDS.contains(&kind)
                 || kind == "object_unusable"
@@ -76,7 +77,7 @@ impl<'a> Health<'a> {
         }
         let (orders, wanted, reachable) = Default::default();
         let now = crate::certificates::now();
-        Self { compiled, inventory, startup, now, reported, orders, wanted, reachable }
+        Self { compiled, inventory, startup, now, problems, reported, orders, wanted, reachable }
     }
 
     /// What visitors of `host` get through `routers`, of which the first is the main one. `None` without any.
@@ -88,6 +89,11 @@ impl<'a> Health<'a> {
             certificate = certificate.or(served);
             faults.extend(fault.into_iter().chain(self.router_fault(router)));
             faults.extend(self.problems_of(router.kind, router.item.name).map(fault_of));
+            if router.kind == Kind::HttpRouter && has_begun_to_fail(self.problems, router.item.name)
+            {
+                let hint = "`pontoon tail --status 5xx` shows why.";
+                faults.push(Fault::new(State::Note, "Its last request has failed.", hint));
+            }
             let own = self.servers(router, &mut faults);
             servers.get_or_insert(own);
         }
@@ -140,13 +146,14 @@ impl<'a> Health<'a> {
 
     /// Much cheaper than [`Self::sites`], which monitoring would otherwise pay for with each `pontoon problems`.
     fn has_notes(&self) -> bool {
-        Router::all(&self.compiled.report).any(|router| {
-            let hosts = router.hosts(self.compiled);
-            hosts
-                .iter()
-                .filter_map(|host| self.entrance(host, router).1)
-                .any(|it| it.state == State::Note)
-        })
+        !self.problems.undecided.is_empty()
+            || Router::all(&self.compiled.report).any(|router| {
+                let hosts = router.hosts(self.compiled);
+                hosts
+                    .iter()
+                    .filter_map(|host| self.entrance(host, router).1)
+                    .any(|it| it.state == State::Note)
+            })
     }
 
     /// Each host of each of these routers, as if it had no other router.
@@ -170,7 +177,7 @@ impl<'a> Health<'a> {
             Status::Enabled => {
                 let (name, is_on) = self.compiled.maintenance(item.name)?;
                 return (is_on && kind == Kind::HttpRouter).then(|| {
-                    let hint = "`pontoon maintenance off ROUTER` ends it.";
+                    let hint = format!("`pontoon maintenance off {name}` ends it.");
                     Fault::new(State::Warn, format!("{name} is in maintenance."), hint)
                 });
             }
@@ -217,7 +224,7 @@ impl ApiState {
     pub(super) fn health<'a>(
         &self,
         compiled: &'a Compiled,
-        problems: &'a [ReportedProblem],
+        problems: &'a ClusterProblems,
     ) -> Health<'a> {
         let startup = self.parts.features.context.startup.borrow().clone();
         Health::new(compiled, self.parts.store.inventory(), startup, problems)
@@ -232,8 +239,7 @@ impl ApiState {
         let problems = self.parts.diagnosis.problems().await.ok_or_else(interrupted)?;
         blocking(move || {
             let compiled = self.parts.readiness.view.load().compiled.clone();
-            let (health, routers) =
-                (self.health(&compiled, &problems.listed), head.query.all("router"));
+            let (health, routers) = (self.health(&compiled, &problems), head.query.all("router"));
             let mut sites = if !routers.is_empty() {
                 health.sites_of(routers)
             } else if state != Some(State::Note) || health.has_notes() {

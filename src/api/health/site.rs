@@ -41,7 +41,7 @@ pub(crate) enum State {
     Warn,
     /// Its certificate is being ordered.
     Pending,
-    /// Browsers may reject its certificate, but that can be intended.
+    /// Browsers may reject its certificate, which can be intended, or too few requests have failed for a problem.
     Note,
     Ok,
 }

@@ -96,19 +96,7 @@ impl Installation {
                 "`--service` and `--env-file` need a Compose file"
             );
         } else {
-            let mut projects: Vec<_> = projects
-                .into_iter()
-                .map(|it| compose::File { path: it.name.into(), text: it.text })
-                .collect();
-            // A directory lists `compose.override.yml` before `compose.yml`.
-            if files.iter().any(|path| path.is_dir()) {
-                projects.sort_by_key(|it| {
-                    (
-                        it.path.parent().map(Path::to_owned),
-                        !FILE_NAMES.iter().any(|name| it.path.ends_with(name)),
-                    )
-                });
-            }
+            let projects = compose_files(projects, &files);
             let compose = Compose::enter(&projects, arguments, &mut self.findings)?;
             self.paths.extend(compose.paths.iter().map(|path| identity(path)));
             self.compose = Some(compose);
@@ -351,4 +339,22 @@ fn default_project(env_files: &[PathBuf]) -> Vec<PathBuf> {
     );
     let file = compose::Reader::default_file(env_files, &cli::environment());
     file.filter(|_| is_unconfigured).into_iter().collect()
+}
+
+/// In the order in which they are merged. `named` are the paths on the command line.
+fn compose_files(inputs: Vec<Input>, named: &[PathBuf]) -> Vec<compose::File> {
+    let mut files: Vec<_> = inputs
+        .into_iter()
+        .map(|it| compose::File { path: it.name.into(), text: it.text })
+        .collect();
+    // A directory lists `compose.override.yml` before `compose.yml`.
+    if named.iter().any(|path| path.is_dir()) {
+        files.sort_by_key(|it| {
+            (
+                it.path.parent().map(Path::to_owned),
+                !FILE_NAMES.iter().any(|name| it.path.ends_with(name)),
+            )
+        });
+    }
+    files
 }

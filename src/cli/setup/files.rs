@@ -13,12 +13,11 @@ use pontoon_startup::{Cluster, Startup};
 use serde_json::{Map, Value};
 
 use super::section;
+use crate::cli::local::{SERVICE_USER, service_user};
 use crate::cli::{output, read_bounded};
 
 const SYSTEM_DIRECTORY: &str = "/etc/pontoon";
 const SYSTEM_DATA: &str = "/var/lib/pontoon";
-/// The user of the systemd unit.
-const USER: &str = "pontoon";
 
 /// Options of both commands.
 #[derive(Args)]
@@ -130,13 +129,6 @@ fn existing(directory: &Path) -> anyhow::Result<Option<Existing>> {
     Ok(Some(Existing { path, text, format, startup }))
 }
 
-fn service_user() -> Option<(u32, u32)> {
-    let users = fs::read_to_string("/etc/passwd").ok()?;
-    let line = users.lines().find(|line| line.split(':').next() == Some(USER))?;
-    let mut ids = line.split(':').skip(2).map(str::parse);
-    Some((ids.next()?.ok()?, ids.next()?.ok()?))
-}
-
 impl Place {
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
@@ -213,7 +205,7 @@ impl Place {
     fn hand_over(&self, path: &Path) -> anyhow::Result<()> {
         let Some((user, group)) = self.owner else { return Ok(()) };
         chown(path, Some(user), Some(group))
-            .with_context(|| format!("giving {} to the user {USER}", path.display()))
+            .with_context(|| format!("giving {} to the user {SERVICE_USER}", path.display()))
     }
 
     /// The command that starts the peer whose startup configuration is at `path`.

@@ -22,7 +22,7 @@ use crate::{Bans, audit, index, published, risks};
 
 const ADDRESSES_MAX: usize = 10_000;
 const DEFAULT_DURATION: Duration = Duration::from_hours(24);
-const NOT_ENFORCED: &str = "no router has a `ban` middleware, so bans have no effect: add `ban: {}` to an entry point or a router";
+const NOT_ENFORCED: &str = "no router has a `ban` middleware, so bans have no effect: define a middleware with `ban: {}`, and list it in the `middlewares` of an entry point or a router";
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -56,13 +56,11 @@ pub async fn start(
             mode, "the cluster secret is world-readable or world-writable: `chmod o= FILE`"
         );
     }
-    Ok(match inheritance {
-        Some(inheritance) => Cluster::take_over(translated, inheritance).await?,
-        None => {
-            convert(options, &translated)?;
-            Cluster::start(translated).await?
-        }
-    })
+    if let Some(inheritance) = inheritance {
+        return Ok(Cluster::take_over(translated, inheritance).await?);
+    }
+    convert(options, &translated)?;
+    Ok(Cluster::start(translated).await?)
 }
 
 /// Completes `pontoon cluster init` or `pontoon join` on a former single node, unless its old configuration is back.

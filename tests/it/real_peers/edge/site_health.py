@@ -111,6 +111,8 @@ class Sites(Health):
             "down": {"loadBalancer": {"servers": [{"url": f"http://ann:hunter2@{CLOSED}"}]}},
         }
         self.write({"routers": routers, "services": services})
+        self.assertEqual(self.get(headers={"Host": "down.test"}).status, 502)
+        eventually(lambda: "NOTE: down.test\n  detail  Its last request has failed." in self.cli("status").stdout)
         eventually(lambda: self.get(headers={"Host": "down.test"}) and self.sites()["down.test"]["state"] == "bad")
         self.assertNotIn("hunter2", request(self.peers[0].api, "/api/sites").body.decode())
         first, *lines = [" ".join(line.split()) for line in self.cli("status").stdout.splitlines()]

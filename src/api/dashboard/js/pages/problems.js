@@ -12,7 +12,9 @@ export const title = () => 'Problems';
 const NOTES_INTERVAL = 5000;
 let notes = {body: [], total: 0, time: 0};
 export const load = ({summary: {revision}}) => {
-  if (notes.revision !== revision && Date.now() - notes.time > NOTES_INTERVAL) {
+  // A note about failed requests ends without a new revision. A long list is too expensive to poll.
+  const isShort = notes.total > 0 && notes.total === notes.body.length;
+  if ((notes.revision !== revision || isShort) && Date.now() - notes.time > NOTES_INTERVAL) {
     notes.time = Date.now();
     page('sites', {state: 'note', per_page: 50}).then(found => {
       notes = {...notes, ...found, revision};
