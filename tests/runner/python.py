@@ -57,6 +57,7 @@ WITH_PROGRAMS = {
     "edge::customers::": Requirements(),  # pebble
     "edge::first_site::Compose::": Requirements("root", "--net", stage="release"),
     "edge::first_site::": Requirements("root", "--net"),
+    "edge::first_write::": Requirements(),  # strace
     "edge::full_disk::": Requirements("root", "--mount"),
     "edge::site_health::Certificates::": Requirements(),  # pebble, openssl, faketime
     "edge::site_health::Dashboard::": Requirements(),  # chromium, pebble

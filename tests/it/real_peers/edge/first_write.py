@@ -1,11 +1,12 @@
 """A script founds a cluster, and writes as soon as it is ready."""
 
 import shutil
-import time
 import unittest
+from unittest import mock
 
 import harness
 
+SLOW_SYNCS = "strace -Df -o /dev/null -e trace=/sync -e inject=/sync:delay_enter=60ms"
 WRITES = [
     ("PUT", "sets/shop", {"http": {"middlewares": {"shop": {"compress": {}}}}}),
     ("POST", "tokens", {"name": "team", "role": "write", "limits": {"sets": ["shop"], "hosts": ["shop.test"]}}),
@@ -18,14 +19,16 @@ class NewCluster(harness.Case):
 
     def test_no_kind_of_write_is_told_to_finish_an_upgrade(self):
         (peer,) = self.peers
-        for write in WRITES * 2:
+        # A slow disk keeps the cluster at its first level until even an unoptimized peer is ready.
+        slowed = self.root / "slowed"
+        slowed.write_text(f'#!/bin/sh\nexec {SLOW_SYNCS} "{harness.PROGRAM}" "$@"\n')
+        slowed.chmod(0o755)
+        self.enterContext(mock.patch.object(harness, "PROGRAM", str(slowed)))
+        for write in WRITES:
             peer.kill()
             shutil.rmtree(peer.home / "data")
             self.start(peer)
-            # A pause between the polls would miss the moment.
-            deadline = time.monotonic() + 60
-            while self.api("GET", "ready").status != 200:
-                self.assertLess(time.monotonic(), deadline)
+            harness.eventually(lambda: self.api("GET", "ready").status == 200)
             response = self.api(*write)
             self.assertLess(response.status, 300, response.raw)
 
