@@ -76,6 +76,8 @@ WITH_PROGRAMS = {
     "edge::validation::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "providers::authority::": Requirements(),  # pebble
     "providers::ingress_order::": Requirements(),  # nginx
+    "providers::twins::": Requirements("root", "--mount"),
+    "providers::docker_upgrade::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
 }
 
