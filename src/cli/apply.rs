@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::value;
+use pontoon_dynamic::references;
 use pontoon_sets::watch::{WatchReport, WatchState};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -122,9 +123,7 @@ impl Arguments {
         );
         let (mut document, objects) =
             (serde_json::to_value(&files.configuration)?, files.configuration.entries());
-        for (section, content) in document.as_object_mut().into_iter().flatten() {
-            localize(section, "", content, &objects);
-        }
+        localize(&mut document, &objects);
         Ok(document)
     }
 
@@ -164,32 +163,39 @@ impl Arguments {
 }
 
 /// In these files, `NAME@file` means their own object if they have one, and that becomes `NAME@cluster`.
-fn localize(section: &str, option: &str, value: &mut Value, objects: &BTreeMap<String, Vec<u8>>) {
-    match value {
-        Value::Object(members) => {
-            for (name, member) in members {
-                localize(section, name, member, objects);
+fn localize(document: &mut Value, own: &BTreeMap<String, Vec<u8>>) {
+    for (section, kinds) in members(document) {
+        for (kind, objects) in members(kinds) {
+            for (_, object) in members(objects) {
+                references::rewrite(&format!("{section}/{kind}"), object, |it| {
+                    let name = it.name.strip_suffix("@file")?;
+                    own.contains_key(&entry_key(it.kind, name)).then(|| format!("{name}@cluster"))
+                });
             }
         }
-        Value::Array(items) => {
-            for item in items {
-                localize(section, option, item, objects);
+    }
+}
+
+fn members(value: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
+    value.as_object_mut().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_reference_to_an_own_object_is_localized() {
+        for names in [["a@file", "a@cluster"], ["b@file"; 2], ["a@http"; 2], ["a"; 2]] {
+            let [written, expected] = names.map(references::examples);
+            for ((kind, object, target), (_, expected, _)) in written.zip(expected) {
+                let (section, kind) = kind.split_once('/').unwrap();
+                let mut document = json!({section: {kind: {"user": object}}});
+                localize(&mut document, &[(entry_key(target, "a"), Vec::new())].into());
+                assert_eq!(document[section][kind]["user"], expected);
             }
         }
-        Value::String(text) => {
-            let Some(name) = text.strip_suffix("@file") else { return };
-            let kind = match option {
-                "service" | "fallback" | "name" => format!("{section}/services"),
-                "middlewares" => format!("{section}/middlewares"),
-                "parentRefs" => format!("{section}/routers"),
-                "serversTransport" => format!("{section}/serversTransports"),
-                "options" => "tls/options".to_owned(),
-                _ => return,
-            };
-            if objects.contains_key(&entry_key(&kind, name)) {
-                *text = format!("{name}@cluster");
-            }
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }

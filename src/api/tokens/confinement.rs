@@ -4,20 +4,18 @@
 //! objects. They stay within it, because its objects refer only to each other. Priorities therefore need no rule.
 
 mod object;
-mod references;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
 use pontoon_cluster::PEOPLE;
+use pontoon_dynamic::references::{self, Reference, kind_of};
 use pontoon_feature::api::problem::FieldError;
 use serde_json::Value;
 
 use super::TokenLimits;
 use crate::document::{name_of, path_of};
-pub(crate) use references::Reference;
-use references::references;
 
 #[derive(Debug, thiserror::Error)]
 enum Violation {
@@ -51,10 +49,6 @@ pub(crate) struct Confinement<'a> {
     objects: BTreeMap<&'a str, Value>,
 }
 
-fn kind_of(key: &str) -> &str {
-    key.rsplit_once('/').map_or("", |(kind, _)| kind)
-}
-
 fn error(key: &str, violation: &Violation) -> FieldError {
     FieldError::new(path_of(key), violation.to_string())
 }
@@ -72,15 +66,16 @@ impl<'a> Confinement<'a> {
     pub(crate) fn inside(&self) -> Vec<FieldError> {
         let check = |(key, object): (&&str, &Value)| {
             let kind = kind_of(key);
-            let result = object::check(self.limits, kind, &name_of(key), object)
-                .and_then(|()| references(kind, object).iter().try_for_each(|it| self.allow(it)));
+            let result = object::check(self.limits, kind, &name_of(key), object).and_then(|()| {
+                references::read(kind, object).iter().try_for_each(|it| self.allow(it))
+            });
             Some(error(key, &result.err()?))
         };
         self.objects.iter().filter_map(check).collect()
     }
 
     fn allow(&self, reference: &Reference<'_>) -> Result<(), Violation> {
-        if reference.key(PEOPLE).is_some_and(|key| self.objects.contains_key(&*key)) {
+        if reference.key(PEOPLE, PEOPLE).is_some_and(|key| self.objects.contains_key(&*key)) {
             return Ok(());
         }
         match (reference.kind, reference.name) {
@@ -100,8 +95,9 @@ impl<'a> Confinement<'a> {
         let may_refer = provider == PEOPLE || String::from_utf8_lossy(bytes).contains(PEOPLE);
         let object: Value = may_refer.then(|| serde_json::from_slice(bytes).ok())??;
         let (kind, user) = (kind_of(key), format!("`{}@{provider}`", path_of(key)));
-        let found =
-            references(kind, &object).iter().find_map(|it| self.referenced(it, provider, &user))?;
+        let found = references::read(kind, &object)
+            .iter()
+            .find_map(|it| self.referenced(it, provider, &user))?;
         let routes_own_hosts =
             kind.ends_with("/routers") && object::router(self.limits, kind, &object).is_ok();
         (!routes_own_hosts).then_some(found)
@@ -113,7 +109,8 @@ impl<'a> Confinement<'a> {
         provider: &str,
         user: &str,
     ) -> Option<FieldError> {
-        let key = reference.key(provider).filter(|key| self.objects.contains_key(&**key))?;
+        let key =
+            reference.key(PEOPLE, provider).filter(|key| self.objects.contains_key(&**key))?;
         Some(error(&key, &Violation::Referenced(user.to_owned())))
     }
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use pontoon_cluster::{PEOPLE, is_internal};
 use pontoon_config::entry_key::entry_key;
+use pontoon_dynamic::references::Reference;
 use pontoon_feature::api::problem::{FieldError, Problem};
 use serde_json::json;
 
 use crate::document::{Difference, Stored, path_of};
 use crate::parts::{ApiState, RequestHead};
-use crate::tokens::confinement::{Confinement, Reference};
+use crate::tokens::confinement::Confinement;
 use crate::tokens::{Requirement, TokenLimits};
 
 const ERRORS_MAX: usize = 100;

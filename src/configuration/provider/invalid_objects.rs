@@ -7,11 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::percent_decode_str;
-use pontoon_dynamic::{Configuration, mistake};
+use pontoon_dynamic::{Configuration, mistake, references};
 use serde_json::Value;
-
-/// Certificates have no names: nobody names them.
-const NAMELESS: &str = "tls/certificates/";
 
 /// The entries to publish, and what became of objects with mistakes and of those that name them.
 pub(super) struct Settled {
@@ -39,14 +36,9 @@ pub(super) fn settle(
     }
     let mut seen: BTreeSet<String> = open.iter().map(|(key, _)| key.clone()).collect();
     while let Some((needed, mistaken)) = open.pop() {
-        let name = name_of(&needed);
-        let names = [format!("{name}@{provider}"), name];
-        let users = entries.iter().filter(|(key, bytes)| {
-            !key.starts_with(NAMELESS)
-                && !seen.contains(*key)
-                && serde_json::from_slice(bytes)
-                    .is_ok_and(|object| needs(key, &object, &needed, &names))
-        });
+        let users = entries
+            .iter()
+            .filter(|(key, bytes)| !seen.contains(*key) && needs(key, bytes, &needed, provider));
         for key in users.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             let known = entries.get(&key).cloned().unwrap_or_default();
             if before(&key).is_none_or(|before| before != known) {
@@ -74,38 +66,11 @@ fn with_mistake(object: &[u8], mistake: &str) -> Vec<u8> {
     object.to_string().into_bytes()
 }
 
-/// Whether the object at `key` names the one at the key `needed`, which has these `names`. Objects of different kinds are often
-/// called alike, so a name counts only in the members that refer to that kind.
-fn needs(key: &str, object: &Value, needed: &str, names: &[String]) -> bool {
-    let section = key.split_once('/').map_or("", |(section, _)| section);
-    let mut members = object.as_object().into_iter().flatten();
-    members.any(|(member, value)| {
-        let place = match member.as_str() {
-            "tls" => ["tls", "options"],
-            "parentRefs" => [section, "routers"],
-            "middlewares" | "chain" | "plugin" => [section, "middlewares"],
-            "loadBalancer" | "ai" => [section, "serversTransports"],
-            "service"
-            | "weighted"
-            | "highestRandomWeight"
-            | "mirroring"
-            | "failover"
-            | "errors"
-            | "tap" => [section, "services"],
-            _ => return false,
-        };
-        needed.split('/').take(2).eq(place) && has_text(value, names)
-    })
-}
-
-/// True if one of `names` stands anywhere in `value`.
-fn has_text(value: &Value, names: &[String]) -> bool {
-    match value {
-        Value::String(text) => names.contains(text),
-        Value::Array(items) => items.iter().any(|item| has_text(item, names)),
-        Value::Object(members) => members.values().any(|member| has_text(member, names)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => false,
-    }
+/// Whether the object at `key` names the one at the key `needed`. Both belong to `provider`.
+fn needs(key: &str, object: &[u8], needed: &str, provider: &str) -> bool {
+    let object: Value = serde_json::from_slice(object).unwrap_or_default();
+    let named = references::read(references::kind_of(key), &object);
+    named.iter().any(|it| it.key(provider, provider).as_deref() == Some(needed))
 }
 
 fn name_of(key: &str) -> String {
@@ -115,8 +80,7 @@ fn name_of(key: &str) -> String {
 
 /// `http.routers.NAME` of `http/routers/NAME`.
 pub(super) fn shown(key: &str) -> String {
-    let kind = key.rsplit_once('/').map_or("", |(kind, _)| kind);
-    format!("{}.{}", kind.replace('/', "."), name_of(key))
+    format!("{}.{}", references::kind_of(key).replace('/', "."), name_of(key))
 }
 
 #[cfg(test)]
@@ -135,6 +99,17 @@ mod tests {
             "http: {{routers: {{a: {{rule: x, middlewares: [auth@file]}}, b: {{rule: y}}{more}}}, \
              middlewares: {{auth: {{basicAuth: {{{auth}: ['ann:x']}}}}, all: {{chain: {{middlewares: [auth]}}}}}}}}"
         ))
+    }
+
+    #[test]
+    fn every_reference_within_the_provider_is_a_need() {
+        for (name, expected) in [("a", true), ("a@file", true), ("a@http", false), ("b", false)] {
+            for (kind, object, target) in references::examples(name) {
+                let (key, needed) = (format!("{kind}/user"), format!("{target}/a"));
+                let object = object.to_string();
+                assert_eq!(needs(&key, object.as_bytes(), &needed, "file"), expected, "{object}");
+            }
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 mod decode;
 mod entries;
 mod files;
+pub mod references;
 mod refused;
 
 pub use entries::{Object, mistake};

@@ -24,7 +24,8 @@ pub(super) const MIDDLEWARES: &str = "addPrefix basicAuth buffering chain circui
 /// Other plugins share state between hosts, read files or run code.
 const PLUGINS: &str = "cache httpCache jwt";
 /// These use the peer's own identity, or the relay.
-const PRIVILEGED_OPTIONS: [&str; 3] = ["spiffe", "tls.spiffe", "loadBalancer.servers.*.owner"];
+const PRIVILEGED_OPTIONS: [&str; 4] =
+    ["spiffe", "tls.spiffe", "loadBalancer.servers.*.owner", "forwardAuth.owner"];
 
 pub(super) fn check(
     limits: &TokenLimits,

@@ -6,7 +6,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
-use super::references::REFERENCES;
 use super::*;
 
 fn limits() -> TokenLimits {
@@ -83,6 +82,8 @@ fn objects_that_reach_beyond_their_hosts_are_rejected() {
         ("http/services/a", json!({"files": {"root": "/"}})),
         ("http/services/a", json!({"loadBalancer": {"servers": [{"url": "unix:/run/a"}]}})),
         ("http/middlewares/a", json!({"forwardAuth": {"address": "unix:///run/a"}})),
+        ("http/middlewares/a", json!({"forwardAuth": {"owner": {}}})),
+        ("http/services/a", json!({"loadBalancer": {"servers": [{"owner": {}}]}})),
         ("http/middlewares/a", json!({"ban": {}})),
         ("http/middlewares/a", json!({"plugin": {"fail2ban": {}}})),
         ("http/middlewares/a", json!({"plugin": {"cache": {"PurgeSourceRange": ["::1"]}}})),
@@ -115,23 +116,15 @@ fn every_name_of_a_certificate_counts() {
 #[test]
 fn no_reference_crosses_the_border_of_a_set() {
     let limits = limits();
-    for (kind, path, target) in REFERENCES {
-        let naming = |name: &str| {
-            let wrap = |inner: Value, step: &str| {
-                if step == "*" { json!([inner]) } else { json!({step: inner}) }
-            };
-            path.rsplit('.').fold(json!(name), wrap)
-        };
-        let (own, other) = (format!("{target}/own"), format!("{kind}/other"));
-        let set = Confinement { limits: &limits, objects: [(&*own, json!({}))].into() };
-        for (name, is_own) in
-            [("own", true), ("own@cluster", true), ("own@file", false), ("b", false)]
-        {
-            let object = naming(name);
-            assert_eq!(set.allow(&references(kind, &object)[0]).is_ok(), is_own, "{path} {name}");
+    for (name, is_own) in [("own", true), ("own@cluster", true), ("own@file", false), ("b", false)]
+    {
+        for (kind, object, target) in references::examples(name) {
+            let (own, other) = (format!("{target}/own"), format!("{kind}/other"));
+            let set = Confinement { limits: &limits, objects: [(&*own, json!({}))].into() };
+            assert_eq!(set.allow(&references::read(kind, &object)[0]).is_ok(), is_own, "{object}");
             let enters = |provider| set.outside(provider, &other, object.to_string().as_bytes());
-            assert_eq!(enters(PEOPLE).is_some(), is_own, "{path} {name}");
-            assert_eq!(enters("file").is_some(), name == "own@cluster", "{path} {name}");
+            assert_eq!(enters(PEOPLE).is_some(), is_own, "{object}");
+            assert_eq!(enters("file").is_some(), name == "own@cluster", "{object}");
         }
     }
 }
@@ -145,39 +138,15 @@ fn a_router_cannot_have_the_name_of_a_copy() {
     }
 }
 
-fn collect_paths(root: &Value, schema: &Value, path: &str, paths: &mut Vec<String>) {
-    let target = schema["$ref"].as_str().and_then(|it| root.pointer(it.strip_prefix('#')?));
-    for same in crate::selection::select(schema, "anyOf.*").into_iter().chain(target) {
-        collect_paths(root, same, path, paths);
-    }
-    for item in ["items", "additionalProperties"].iter().filter_map(|it| schema.get(it)) {
-        collect_paths(root, item, &format!("{path}.*"), paths);
-    }
-    for (name, member) in schema["properties"].as_object().into_iter().flatten() {
-        paths.push(format!("{path}.{name}"));
-        collect_paths(root, member, &format!("{path}.{name}"), paths);
-    }
-}
-
 #[test]
-fn every_kind_and_reference_of_the_schema_has_been_reviewed() {
-    let (root, mut paths) = (json!(schemars::schema_for!(pontoon_dynamic::Configuration)), vec![]);
-    collect_paths(&root, &root, "", &mut paths);
+fn every_kind_of_the_schema_has_been_reviewed() {
+    let root = json!(schemars::schema_for!(pontoon_dynamic::Configuration));
     let kinds = format!("{} {} ai files ban", object::SERVICES, object::MIDDLEWARES);
-    let mut references = 0;
-    for (kind, path) in paths.iter().filter_map(|path| path.strip_prefix('.')?.split_once(".*.")) {
-        let kind = kind.replace('.', "/");
-        if ["http/services", "http/middlewares"].contains(&&*kind) && !path.contains('.') {
-            assert!(kinds.split(' ').any(|it| it == path), "decide whether to allow `{path}`");
-        }
-        let name = path.rsplit('.').next().unwrap().to_lowercase();
-        let words = ["service", "middleware", "router", "transport", "options", "refs", "mirrors"];
-        let is_reference = words.iter().any(|it| name.ends_with(it) || name == format!("{it}s"));
-        if is_reference && !kind.starts_with("udp") {
-            references += 1;
-            let is_listed = REFERENCES.iter().any(|it| it.0 == kind && it.1.starts_with(path));
-            assert!(is_listed, "add `{path}` of {kind} to REFERENCES");
+    for objects in ["services", "middlewares"] {
+        let target = &root["$defs"]["Http"]["properties"][objects]["additionalProperties"]["$ref"];
+        let schema = root.pointer(target.as_str().unwrap().trim_start_matches('#')).unwrap();
+        for kind in schema["properties"].as_object().unwrap().keys() {
+            assert!(kinds.split(' ').any(|it| it == kind), "decide whether to allow `{kind}`");
         }
     }
-    assert!(references > 20, "{references}");
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pontoon_dynamic::references;
 use pontoon_router::{Outline, Syntax};
 use pontoon_service::balancer::TURNS_MAX;
 use serde::Serialize;
@@ -111,35 +112,14 @@ impl Object for pontoon_tcp::options::Router {
 
 impl Object for pontoon_service::Options {
     fn estimate(&self, provider: &str, _: &Estimator<'_>) -> Estimate {
-        // Exhaustive, so that a new kind of service cannot be forgotten.
-        let Self {
-            load_balancer,
-            highest_random_weight,
-            weighted,
-            mirroring,
-            failover,
-            ai: _,
-            respond: _,
-            files: _,
-            middlewares,
-        } = self;
-        let servers = load_balancer.iter().flat_map(|it| &it.servers);
-        let weighted = weighted.iter().flat_map(|it| &it.services);
-        let members =
-            balancer(servers.map(|it| it.weight).chain(weighted.clone().map(|it| it.weight)));
-        let children = weighted.chain(highest_random_weight.iter().flat_map(|it| &it.services));
-        let services = children
-            .map(|it| &it.name)
-            .chain(mirroring.iter().map(|it| &it.service))
-            .chain(mirroring.iter().flat_map(|it| &it.mirrors).map(|it| &it.name))
-            .chain(failover.iter().flat_map(|it| [&it.service, &it.fallback]));
-        let references = services
-            .map(|name| Id::named(SERVICES, name, provider))
-            .chain(middlewares.iter().map(|name| Id::named(MIDDLEWARES, name, provider)));
+        let json = serde_json::to_value(self).unwrap_or_default();
+        let servers = self.load_balancer.iter().flat_map(|it| &it.servers).map(|it| it.weight);
+        let children = self.weighted.iter().flat_map(|it| &it.services).map(|it| it.weight);
+        let members = balancer(servers.chain(children));
         Estimate {
             bytes: plain(self) + members,
-            uses: middlewares.iter().map(|name| (qualify(name, provider).into(), 1)).collect(),
-            node: Node::new(references, 0),
+            uses: self.middlewares.iter().map(|name| (qualify(name, provider).into(), 1)).collect(),
+            node: Node::new(nested(SERVICES, &json, provider), 0),
         }
     }
 }
@@ -151,8 +131,9 @@ macro_rules! stream_services {
                 let Self { load_balancer, weighted } = self;
                 let servers = load_balancer.iter().flat_map(|it| &it.servers).map(|_| None);
                 let children = weighted.iter().flat_map(|it| &it.services);
-                let members = balancer(servers.chain(children.clone().map(|it| it.weight)));
-                let node = Node::new(children.map(|it| Id::named($kind, &it.name, provider)), 0);
+                let members = balancer(servers.chain(children.map(|it| it.weight)));
+                let json = serde_json::to_value(self).unwrap_or_default();
+                let node = Node::new(nested($kind, &json, provider), 0);
                 Estimate { bytes: plain(self) + members, uses: Vec::new(), node }
             }
         }
@@ -181,16 +162,8 @@ impl Object for pontoon_middleware::Options {
             None if self.is_per_user() => LIMITER_BYTES + options - OBJECT_BYTES,
             None => 0,
         };
-        let services = self
-            .errors
-            .iter()
-            .map(|it| &it.service)
-            .chain(self.tap.iter().flat_map(|it| &it.request).map(|it| &it.service))
-            .chain(self.tap.iter().flat_map(|it| &it.response).map(|it| &it.service));
-        let parts = self.chain.iter().flat_map(|it| &it.middlewares);
-        let references = services
-            .map(|name| Id::named(SERVICES, name, provider))
-            .chain(parts.map(|name| Id::named(MIDDLEWARES, name, provider)));
+        // A ban only observes the middlewares that it names.
+        let references = nested(MIDDLEWARES, &json, provider).filter(|_| self.ban.is_none());
         Estimate {
             bytes: MIDDLEWARE_BYTES + options + compiled + u64::from(is_firewall) * FIREWALL_BYTES,
             uses: Vec::new(),
@@ -225,6 +198,14 @@ fixed_size! {
     pontoon_tcp::options::Middleware => 0;
     pontoon_udp::options::Router => 0;
     pontoon_tls::options::StoreOptions => 0;
+}
+
+/// The services and middlewares that an object names. A transport adds no level.
+fn nested(kind: &str, object: &Value, provider: &str) -> impl Iterator<Item = Id> {
+    references::read(kind, object)
+        .into_iter()
+        .filter(|it| !it.kind.ends_with("/serversTransports"))
+        .map(move |it| Id::named(it.kind, it.name, provider))
 }
 
 fn plain(options: &impl Serialize) -> u64 {

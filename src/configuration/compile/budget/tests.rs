@@ -137,6 +137,24 @@ fn references() -> Vec<(&'static str, Value, Option<Value>)> {
 }
 
 #[test]
+fn the_graph_has_every_reference_that_nests() {
+    for (kind, object, target) in pontoon_dynamic::references::examples("next@other") {
+        let nests = !kind.ends_with("/routers")
+            && !target.ends_with("/serversTransports")
+            && object.get("ban").is_none();
+        let mut configuration = json!({});
+        put(&mut configuration, &format!("{kind}/a"), object);
+        let graph = Ledger::default().updated(&sources(&configuration), &settings()).graph;
+        let next = Id::of(target, "next", "other");
+        assert_eq!(
+            graph.values().any(|it| it.references.contains(&next)),
+            nests,
+            "{configuration}"
+        );
+    }
+}
+
+#[test]
 fn each_kind_of_reference_counts_for_depth_and_fan_out() {
     for (kind, object, middleware) in references() {
         for (levels, is_cycle, limit) in
