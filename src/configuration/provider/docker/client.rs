@@ -1,6 +1,7 @@
 //! Asks a Docker engine: reads only, so that a proxy before its socket need not allow more.
 //!
-//! Paths name no version of the API: the engine answers with its own, and what is read here has been the same in all.
+//! Paths begin with a negotiated version of the API. A filter may admit only those, or only paths without a version, so a
+//! refused request is repeated in the other form, and the form that works is kept.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,8 +9,9 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_base::waits::capped;
 use pontoon_config::value::{ClientTls, FileOrContent, Secret};
@@ -28,6 +30,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A list of some ten thousand containers.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 const EVENT_BYTES_MAX: usize = 1 << 20;
+/// The newest version of the API whose responses are known here: 1.52, of Docker 29.
+const MINOR_VERSION_MAX: u16 = 52;
+/// How long an unanswered ping delays a connection, which then begins without a version.
+const PING_WAIT: Duration = Duration::from_millis(500);
+
+/// `NN` in `/v1.NN/`; `None` for paths without a version.
+type Version = Option<u16>;
 
 /// Why the engine did not say what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +74,7 @@ pub struct Client {
     engine: outbound::Client,
     timeout: Duration,
     authorization: Option<HeaderValue>,
+    version: Mutex<Version>,
 }
 
 impl Client {
@@ -80,26 +90,67 @@ impl Client {
         let engine =
             server(&endpoint, tls.as_ref()).map_err(|error| format!("endpoint: {error}"))?;
         let authorization = (!username.is_empty()).then(|| basic_auth(username, password.expose()));
-        Ok(Self { engine, timeout: timeout.unwrap_or(capped(TIMEOUT)), authorization })
+        Ok(Self {
+            engine,
+            timeout: timeout.unwrap_or(capped(TIMEOUT)),
+            authorization,
+            version: Mutex::default(),
+        })
     }
 
-    pub(super) fn url(&self) -> &str {
-        self.engine.server().url()
-    }
-
-    fn request(&self, path: &str, filters: &Filters<'_>) -> Request<Bytes> {
-        let mut target = path.to_owned();
+    fn request(&self, version: Version, path: &str, filters: &Filters<'_>) -> Request<Bytes> {
+        let mut target = version.map_or_else(|| path.to_owned(), |it| format!("/v1.{it}{path}"));
         if !filters.is_empty() {
             let filters = serde_json::to_string(filters).expect("texts become JSON");
             let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
-            target = format!("{path}?filters={filters}");
+            target = format!("{target}?filters={filters}");
         }
-        let mut request = Request::new(Bytes::new());
+        let mut request = self.engine.request(Method::GET, HeaderMap::new(), Bytes::new());
         *request.uri_mut() = target.parse().expect("ids and what is percent-encoded are a path");
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
         request
+    }
+
+    /// Pings as Docker's clients do. Some filters admit only `/version`, where even an error names the engine's version.
+    async fn negotiate(&self, wait: Duration) -> Version {
+        // A filter that responds to HEAD with a body must not spoil a pooled connection.
+        let engine = outbound::Client::from(self.engine.server().unpooled());
+        for (method, version, path) in [
+            (Method::HEAD, None, "/_ping"),
+            (Method::GET, None, "/_ping"),
+            (Method::GET, Some(MINOR_VERSION_MAX), "/version"),
+        ] {
+            let mut request = self.request(version, path, &Filters::new());
+            *request.method_mut() = method;
+            let response = engine.open(request, wait).await.ok()?;
+            let version = common_version(response.headers());
+            if version.is_some() || response.status().is_success() {
+                return version;
+            }
+        }
+        None
+    }
+
+    /// Repeats a refused request in the other form. If that fails too, the first error counts.
+    async fn in_either_form<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        first: Version,
+        send: impl Fn(Version) -> F,
+    ) -> Result<(T, Version), Error> {
+        let error = match send(first).await {
+            Err(error) if may_depend_on(first, &error) => error,
+            result => return result.map(|response| (response, first)),
+        };
+        let other = match first {
+            Some(_) => None,
+            None => Box::pin(self.negotiate(self.timeout)).await,
+        };
+        if other == first {
+            return Err(error);
+        }
+        send(other).await.map(|response| (response, other)).map_err(|_second| error)
     }
 
     /// What the engine has at `path`, as far as `filters` let it pass.
@@ -108,7 +159,22 @@ impl Client {
         path: &str,
         filters: &Filters<'_>,
     ) -> Result<T, Error> {
-        let request = self.request(path, filters);
+        let first = *self.version.lock();
+        let send = |version| self.get_once::<T>(version, path, filters);
+        let (response, version) = self.in_either_form(first, send).await?;
+        if version != first {
+            *self.version.lock() = version;
+        }
+        Ok(response)
+    }
+
+    async fn get_once<T: DeserializeOwned>(
+        &self,
+        version: Version,
+        path: &str,
+        filters: &Filters<'_>,
+    ) -> Result<T, Error> {
+        let request = self.request(version, path, filters);
         let answer = self.engine.fetch(request, self.timeout, ANSWER_BYTES_MAX).await;
         let answer = answer.inspect_err(|_| self.engine.discard_connections())?;
         if !answer.status().is_success() {
@@ -125,21 +191,55 @@ impl Client {
         &self,
         watch: impl Future<Output = Result<(), Error>>,
     ) -> Result<(), Error> {
-        let silence = heartbeat::failure(&self.engine, self.request("/_ping", &Filters::new()));
+        let ping = self.request(None, "/_ping", &Filters::new());
+        let silence = heartbeat::failure(&self.engine, ping);
         tokio::select! {
             result = watch => result,
             error = silence => Err(error.into()),
         }
     }
 
-    /// What happens from now on.
+    /// What happens from now on. Each call negotiates again, since the engine may have been replaced.
     pub(crate) async fn events(&self, filters: &Filters<'_>) -> Result<Events, Error> {
+        let first = self.negotiate(self.timeout.min(PING_WAIT)).await;
+        let send = |version| self.open_events(version, filters);
+        let (events, version) = self.in_either_form(first, send).await?;
+        *self.version.lock() = version;
+        Ok(events)
+    }
+
+    async fn open_events(&self, version: Version, filters: &Filters<'_>) -> Result<Events, Error> {
         let path = "/events";
-        let answer = self.engine.open(self.request(path, filters), self.timeout).await?;
+        let answer = self.engine.open(self.request(version, path, filters), self.timeout).await?;
         if !answer.status().is_success() {
             return Err(refused(path, answer.status(), b""));
         }
         Ok(Events { body: answer.into_body(), read: BytesMut::new() })
+    }
+}
+
+/// The newest version that both sides know, from any response of the engine.
+fn common_version(headers: &HeaderMap) -> Version {
+    // Podman accepts any version, and lists the health of containers only from 1.52, which is more than it announces.
+    if headers.contains_key("libpod-api-version") {
+        return Some(MINOR_VERSION_MAX);
+    }
+    let minor = headers.get("api-version")?.to_str().ok()?.strip_prefix("1.")?.parse().ok()?;
+    Some(MINOR_VERSION_MAX.min(minor))
+}
+
+/// Whether a request with this version may succeed in the other form.
+fn may_depend_on(version: Version, error: &Error) -> bool {
+    match error {
+        // For an inspection, this is the regular response about a removed container.
+        Error::Status { status: StatusCode::NOT_FOUND, path, .. } => {
+            version.is_some() && !path.ends_with("/json")
+        }
+        Error::Status { status, .. } => version.is_some() || status.is_client_error(),
+        Error::Answer { .. } | Error::Fetch { source: FetchError::Broken { .. } } => {
+            version.is_some()
+        }
+        Error::Fetch { .. } | Error::Events(_) => false,
     }
 }
 
@@ -334,8 +434,8 @@ mod tests {
     fn requests_carry_filters_and_credentials() {
         let password = Secret::from("b".to_owned());
         let client = Client::new("tcp://h:1", None, "a", &password, None).unwrap();
-        let request = client.request("/x", &[("id", vec!["1"])].into());
-        assert_eq!(request.uri(), "/x?filters=%7B%22id%22%3A%5B%221%22%5D%7D");
+        let request = client.request(Some(41), "/x", &[("id", vec!["1"])].into());
+        assert_eq!(request.uri(), "/v1.41/x?filters=%7B%22id%22%3A%5B%221%22%5D%7D");
         assert_eq!(request.headers()[AUTHORIZATION], "Basic YTpi");
     }
 
