@@ -14,6 +14,7 @@ pub(super) fn unknown_owners(cluster: &Cluster, objects: &Desired) -> Vec<String
         let object: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let peers = cluster.status().peers;
         let unknown = texts(&object, "loadBalancer.servers.*.owner.peers.*")
+            .chain(texts(&object, "forwardAuth.owner.peers.*"))
             .find(|name| !peers.iter().any(|peer| peer.name == *name));
         warnings.extend(unknown.map(|name| {
             format!(

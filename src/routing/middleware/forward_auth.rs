@@ -32,6 +32,7 @@ use pontoon_http::{Body, Failure, FailureKind, ProxyError, Request, Response, Te
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::{RequestHead, Span};
 use pontoon_options::options;
+use pontoon_upstream::peer::{Owner, Path};
 use pontoon_upstream::{FetchError, Server, Transport};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -59,6 +60,8 @@ pub struct ForwardAuth {
     /// URL of the authentication server, with `http` or `https`. Credentials in it are sent if the client sends none.
     #[schemars(transform = Mark::Url)]
     pub address: String,
+    /// The machine on which the address has its meaning; other peers relay through it. Default: none. Pontoon extension.
+    pub owner: Option<Owner>,
     /// TLS settings for the authentication server.
     pub tls: Option<ClientTls>,
     /// If true, keeps the client's `X-Forwarded-*` headers; if false, removes them first; if unset, overwrites only For, Proto,
@@ -113,10 +116,13 @@ impl Build for ForwardAuth {
         self.check(context);
         context.declare_headers(Effect::SetsHeader, &self.auth_response_headers);
         if self.variables && self.address.contains('$') {
+            if self.owner.is_some() {
+                return Err(BuildError::option("owner", "needs an address without variables"));
+            }
             return Ok(Arc::new(Elsewhere::new(self, context.name)?));
         }
         let gate = self.gate(context.name)?;
-        match Authenticator::new(&self.address, self.transport()?) {
+        match Authenticator::new(&self.address, self.transport()?, self.path().as_ref()) {
             Ok(authenticator) => Ok(Arc::new(Here { gate, authenticator })),
             Err(error @ BuildError::Option { option: ADDRESS, .. }) => {
                 context.warn(format!("all requests are rejected: {error}"));
@@ -140,6 +146,11 @@ impl Middleware for Closed {
 }
 
 impl ForwardAuth {
+    /// How this peer reaches a server with an owner. The owner relays to it even if none of its own routers uses the middleware.
+    pub fn path(&self) -> Option<Path> {
+        authenticator::path(&self.address, self.owner.as_ref()?)
+    }
+
     /// Warns about options that protect less than they appear to.
     fn check(&self, context: &BuildContext<'_>) {
         for (option, names, effect) in [
@@ -278,7 +289,7 @@ impl Gate {
         mut request: Request,
         next: Next<'_>,
     ) -> Result<Response, ProxyError> {
-        let Authenticator { client, shown, base } = authenticator;
+        let Authenticator { sender, shown, base, .. } = authenticator;
         let body = match self.body_bytes_max {
             None => Bytes::new(),
             Some(limit) => match keep_body(&mut request, limit).await? {
@@ -287,8 +298,8 @@ impl Gate {
             },
         };
         let mut question = self.question(authenticator, &request, body);
-        let span = span(client.server(), &request, &mut question);
-        let fetched = client.fetch(question, TIMEOUT, self.answer_bytes_max).await;
+        let span = span(sender.server(), &request, &mut question);
+        let fetched = sender.fetch(question, TIMEOUT, self.answer_bytes_max).await;
         if let Some(mut span) = span {
             match &fetched {
                 Ok(answer) => {

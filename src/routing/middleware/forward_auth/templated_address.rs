@@ -35,7 +35,7 @@ impl Elsewhere {
 #[async_methods]
 impl Middleware for Elsewhere {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        match Authenticator::new(&self.address.expand(&request), self.transport.clone()) {
+        match Authenticator::new(&self.address.expand(&request), self.transport.clone(), None) {
             Ok(authenticator) => self.gate.ask(&authenticator, request, next).await,
             Err(error) => Closed { reason: error.to_string() }.handle(request, next).await,
         }
