@@ -140,6 +140,7 @@ impl Inspector {
     fn inspect_parts(&self, state: &mut State) -> Vec<Finding> {
         let plane = &self.plane;
         let of_cluster = plane.peer_problems.iter().flat_map(|problems| problems.current());
+        let of_cluster = of_cluster.filter(|problem| !peers::is_own_failure(plane, problem));
         let mut all: Vec<_> = of_cluster.map(peers::of_problem).collect();
         if let Some(cluster) = plane.store.cluster() {
             let status = cluster.status();

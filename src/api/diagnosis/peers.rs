@@ -59,6 +59,13 @@ fn peer_finding(peer: &PeerStatus, severity: Severity, what: &'static str) -> Fi
     Finding::new(severity, "peers", &peer.name, what)
 }
 
+/// A peer that no longer follows the log knows of no leader, which says nothing about the cluster. `peer_failed` covers it.
+pub(super) fn is_own_failure(plane: &ControlPlane, problem: &PeerProblem) -> bool {
+    let has_failed = |peer: &PeerStatus| peer.name == problem.peer && peer.trouble.is_some();
+    problem.kind == Kind::NoLeader
+        && plane.store.cluster().is_some_and(|it| it.status().peers.iter().any(has_failed))
+}
+
 /// A problem that the log and the metrics have too.
 pub(super) fn of_problem(problem: PeerProblem) -> Finding {
     let PeerProblem { kind, peer, title, detail, hint } = problem;

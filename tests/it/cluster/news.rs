@@ -102,6 +102,14 @@ async fn a_peer_without_room_says_so_and_catches_up_when_there_is_some() {
     wait_for_trouble(&peers, 0, 2, Some("no updates until there is free space")).await;
     let shown = text(&peers.cli(1, &["cluster", "status"]).await);
     assert!(shown.contains("edge-3: it receives no updates until there is free space"), "{shown}");
+    let own_view = || async { peers.status(2).await["leader"].is_null().then_some(()) };
+    eventually("the failed peer knows no leader", own_view).await;
+    // Longer than the grace period of `no_leader`.
+    for _ in 0..10 {
+        let problems = peers.call(0, "GET", "/api/problems").await.text();
+        assert!(!problems.contains("The cluster has no leader"), "{problems}");
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    }
     limit(&peers, "unlimited");
     peers.wait_proxied(2, "/later").await;
     wait_ready(&peers, 2).await;
