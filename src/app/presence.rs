@@ -1,6 +1,6 @@
 //! Wires fitness, the DNS responder and the floating addresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -10,8 +10,8 @@ use pontoon_control::documents::Store;
 use pontoon_control::leadership::handover::{Ability, Dependencies};
 use pontoon_control::tls::acme::txt_records;
 use pontoon_presence::helper::Helper;
-use pontoon_presence::{Impairment, Inputs, Presence, Service, TxtSource, Upstreams};
-use pontoon_relay::{Reach, Relay};
+use pontoon_presence::{Inputs, Presence, Service, TxtSource, Upstreams};
+use pontoon_relay::Relay;
 use pontoon_startup::Startup;
 
 /// Must run before a second thread starts; see [`Helper::spawn`].
@@ -45,17 +45,12 @@ struct RelayedUpstreams;
 
 #[async_methods]
 impl Upstreams for RelayedUpstreams {
-    fn impaired(&self) -> BTreeMap<String, Impairment> {
-        let impaired = Relay::current().map(|relay| relay.impaired()).unwrap_or_default();
-        let convert = |reach| match reach {
-            Reach::Relayed => Impairment::Relayed,
-            Reach::Unreachable => Impairment::Unreachable,
-        };
-        impaired.into_iter().map(|(service, reach)| (service, convert(reach))).collect()
+    fn impaired(&self) -> BTreeSet<String> {
+        Relay::current().map(|relay| relay.impaired()).unwrap_or_default()
     }
 
-    fn service_count(&self) -> usize {
-        Relay::current().map_or(0, |relay| relay.service_count())
+    fn services(&self) -> Arc<BTreeMap<String, bool>> {
+        Relay::current().map(|relay| relay.services()).unwrap_or_default()
     }
 
     async fn reaches(&self, service: &str) -> bool {

@@ -39,5 +39,12 @@ fn set_plan(relay: &Relay, compiled: &Compiled) {
         .services
         .keys()
         .filter_map(|name| Some(("udp", streams.udp.service(name)?.paths()?)));
-    relay.set_plan(http.chain(tcp).chain(udp).collect());
+    let authenticators = report.middlewares.iter().filter_map(|(name, it)| {
+        it.options.forward_auth.as_ref()?.path().map(|path| (name.clone(), path))
+    });
+    let serverless = report.services.iter().filter(|(_, it)| {
+        it.built.is_some() && it.object.options.needs_no_servers() && !it.object.used_by.is_empty()
+    });
+    let serverless: Vec<&str> = serverless.map(|(name, _)| &**name).collect();
+    relay.set_plan(http.chain(tcp).chain(udp).collect(), authenticators.collect(), &serverless);
 }

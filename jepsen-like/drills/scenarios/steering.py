@@ -52,7 +52,12 @@ def private_link_down(world: World, victim: Host) -> None:
 
 @drill(setup=on_segment)
 def no_route_to_servers(world: World, victim: Host) -> None:
-    survive(world, victim, victim.cut_from(UPSTREAM))
+    """The victim relays, so it keeps its share of the visitors."""
+    steering = Steering(world, ON_SEGMENT)
+    with steering.impairing(victim), victim.cut_from(UPSTREAM):
+        steering.measure()
+        steering.wait_spread()
+    steering.require_exclusive()
 
 
 @drill(setup=on_segment)
@@ -158,7 +163,7 @@ def upgrade_keeps_floating_addresses(world: World, victim: Host) -> None:
 
 @drill(setup=previous_on_segment)
 def mixed_releases_share_addresses(world: World, victim: Host) -> None:
-    """Peers that know no fitness take the address of one that is unfit, and give theirs to one that is fit."""
+    """Peers of the previous release take the address of one that is unfit, and give theirs to one that is fit."""
     steering = Steering(world, ON_SEGMENT)
     *upgraded, old = world.starting_with(victim)
     for host in upgraded:

@@ -1,22 +1,23 @@
 //! Relays a service through another peer while this one reaches none of its servers.
 //!
 //! A connection that fails or stalls opens a case. The case makes its own connection attempts until the direct path works again,
-//! so it needs neither health checks nor further traffic.
+//! or until neither requests nor health checks need the service.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
+use pontoon_base::waits;
 use pontoon_upstream::descriptors;
 use pontoon_upstream::peer::{Detour, Network as _, Path, Peer, Protocol, ServerKey};
 use rand::seq::SliceRandom as _;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{info, warn};
 
 use crate::Relay;
@@ -32,7 +33,8 @@ const RELAYED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const STAGGER: Duration = Duration::from_millis(25);
 /// How long a connection attempt that has failed waits for the first round.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
-const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a case outlives the last request that needed it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers that a round tries, except for the first direct one, which tries all.
 const SAMPLE: usize = 8;
 /// Other peers are probed in this many rounds, and then in one of so many.
@@ -42,14 +44,6 @@ const RETURN_ROUNDS: u32 = 2;
 
 /// Concurrent probes of all cases.
 static PROBES: Semaphore = Semaphore::const_new(128);
-
-/// What is left of a service that this peer does not reach in the ordinary way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
-    /// It reaches servers only by the fallback through another peer.
-    Relayed,
-    Unreachable,
-}
 
 /// By the key of the service.
 #[derive(Default)]
@@ -63,7 +57,8 @@ struct Case {
     detours: Vec<Detour>,
     /// Those of the service when the verdict was last applied.
     servers: HashSet<ServerKey>,
-    restart: Arc<Notify>,
+    /// Ends its rounds.
+    _running: Option<DropGuard>,
 }
 
 #[derive(Clone, Default)]
@@ -90,28 +85,22 @@ impl Case {
         self.servers = paths.iter().map(|path| path.server().clone()).collect();
         self.detours = paths.iter().filter_map(|path| path.detour(self.verdict.via()?)).collect();
     }
-
-    /// Starts over if an unreachable service has a new server, which a peer may reach. A first round is never interrupted, so
-    /// frequent changes cannot prevent a verdict.
-    fn follow(&mut self, service: Option<&Service>) {
-        let previous = std::mem::take(&mut self.servers);
-        self.apply(service);
-        if matches!(self.verdict, Verdict::Unreachable)
-            && self.decided.is_cancelled()
-            && !self.servers.is_subset(&previous)
-        {
-            self.decided = CancellationToken::new();
-            self.restart.notify_one();
-        }
-    }
 }
 
 impl Cases {
-    /// Extends the detours to the servers of a new plan.
+    /// Extends the detours to the servers of a new plan, and forgets that a service was unreachable if it has a new server.
     pub(crate) fn follow(&self, plan: &Index) {
-        for (key, case) in &mut *self.0.lock() {
-            case.follow(plan.get(key));
-        }
+        self.0.lock().retain(|key, case| {
+            let previous = std::mem::take(&mut case.servers);
+            case.apply(plan.get(key));
+            !matches!(case.verdict, Verdict::Unreachable) || case.servers.is_subset(&previous)
+        });
+    }
+
+    pub(crate) fn unreachable(&self) -> Vec<String> {
+        let cases = self.0.lock();
+        let lost = cases.iter().filter(|(_, case)| matches!(case.verdict, Verdict::Unreachable));
+        lost.map(|(key, _)| key.clone()).collect()
     }
 
     /// The services with a detour, and the peer that each goes through.
@@ -125,47 +114,6 @@ impl Cases {
 }
 
 impl Relay {
-    /// The services with known trouble, by keys such as `http/web@file`.
-    pub fn impaired(&self) -> BTreeMap<String, Reach> {
-        let mut all = BTreeMap::new();
-        for (key, case) in &*self.0.cases.0.lock() {
-            let reach = match case.verdict {
-                Verdict::Direct => continue,
-                Verdict::Via(_) => Reach::Relayed,
-                Verdict::Unreachable => Reach::Unreachable,
-            };
-            all.insert(key.clone(), reach);
-        }
-        for service in self.plan().watched().iter().filter(|service| service.paths.is_down()) {
-            all.insert(service.key(), Reach::Unreachable);
-        }
-        all
-    }
-
-    /// The number of load balancers in the plan.
-    pub fn service_count(&self) -> usize {
-        self.plan().all().len()
-    }
-
-    /// Measures whether this peer reaches a service without the fallback: by its health check, or else by connecting.
-    pub fn reaches(&self, key: &str) -> BoxFuture<'static, bool> {
-        let Some(service) = self.plan().get(key).cloned() else { return Box::pin(async { false }) };
-        let mut probes = service.paths.probes();
-        if !service.paths.is_probed() {
-            for path in service.paths.servers().into_iter().filter_map(|server| server.path) {
-                let owner = path.via().filter(|_| path.has_owner());
-                probes.push(async move { connect(&path, owner).await.is_ok() }.boxed());
-            }
-        }
-        probes.shuffle(&mut rand::rng());
-        probes.truncate(4 * SAMPLE);
-        let (relay, key) = (self.clone(), key.to_owned());
-        Box::pin(async move {
-            let passed = timeout(MEASUREMENT_TIMEOUT, first_success(probes)).await;
-            matches!(passed, Ok(Some(_))) && !relay.0.cases.detours().contains_key(&key)
-        })
-    }
-
     /// See [`pontoon_upstream::peer::Network::investigate`].
     pub(crate) fn open_cases(&self, path: &Path) -> BoxFuture<'static, ()> {
         if self.0.members.is_empty() {
@@ -179,9 +127,13 @@ impl Relay {
             }
             let mut cases = self.0.cases.0.lock();
             let case = cases.entry(service.key()).or_insert_with_key(|key| {
-                let case = Case::default();
-                self.0.tasks.spawn(self.clone().run_case(key.clone(), case.restart.clone()));
-                case
+                let stop = CancellationToken::new();
+                let rounds =
+                    stop.clone().run_until_cancelled_owned(self.clone().run_case(key.clone()));
+                self.0.tasks.spawn(async move {
+                    rounds.await;
+                });
+                Case { _running: Some(stop.drop_guard()), ..Case::default() }
             });
             if self.0.allows_fallback && path.allows_detour() && paths.iter().all(Path::is_failing)
             {
@@ -191,20 +143,9 @@ impl Relay {
         Box::pin(async move { drop(timeout(VERDICT_TIMEOUT, join_all(verdicts)).await) })
     }
 
-    async fn run_case(self, key: String, restart: Arc<Notify>) {
-        loop {
-            tokio::select! {
-                biased;
-                () = restart.notified() => {}
-                () = self.run_rounds(&key) => break,
-            }
-        }
-        self.0.cases.0.lock().remove(&key);
-    }
-
-    /// Returns when the direct path works, or the service is gone.
-    async fn run_rounds(&self, key: &str) {
-        let current_paths = || self.plan().get(key).map(doubtful_paths).unwrap_or_default();
+    /// Ends when the direct path works, or the service is gone or idle.
+    async fn run_case(self, key: String) {
+        let current_paths = || self.plan().get(&key).map(doubtful_paths).unwrap_or_default();
         let (mut verdict, mut successes) = (Verdict::Direct, 0);
         for round in 0..=u32::MAX {
             let (mut paths, is_new) = (current_paths(), matches!(verdict, Verdict::Direct));
@@ -235,16 +176,23 @@ impl Relay {
                     .await
                     .map_or(Verdict::Unreachable, Verdict::Via);
             }
-            self.record(key, &verdict);
+            self.record(&key, &verdict);
             // A closed case lingers too, which limits the probes of a service with one bad server.
             sleep(INTERVAL).await;
             let paths = current_paths();
-            if matches!(verdict, Verdict::Direct)
-                && (paths.is_empty() || !paths.iter().all(Path::is_failing))
-            {
+            let is_solved =
+                matches!(verdict, Verdict::Direct) && !paths.iter().all(Path::is_failing);
+            // A health check needs its detour however long its interval is.
+            let is_needed =
+                paths.iter().any(|it| it.was_needed_within(waits::capped(IDLE_TIMEOUT)))
+                    || (verdict.via().is_some()
+                        && self.plan().get(&key).is_some_and(|it| it.paths.is_probed()));
+            if is_solved || !is_needed {
                 break;
             }
         }
+        self.record(&key, &Verdict::Direct);
+        self.0.cases.0.lock().remove(&key);
     }
 
     /// A peer that reaches one of `paths`, preferably the `current` one.
@@ -301,7 +249,7 @@ fn doubtful_paths(service: &Service) -> Vec<Path> {
     let mut paths = Vec::new();
     for server in service.paths.servers().into_iter().filter(|server| server.is_enabled) {
         match server.path {
-            Some(path) if !path.has_owner() && !path.resolves_locally() => paths.push(path),
+            Some(path) if !path.has_owner() && !path.is_host_local() => paths.push(path),
             Some(_) | None if server.is_working => return Vec::new(),
             Some(_) | None => {}
         }
@@ -328,7 +276,7 @@ fn probe(path: Path, via: Option<Arc<Peer>>) -> BoxFuture<'static, bool> {
     })
 }
 
-async fn connect(path: &Path, via: Option<Arc<Peer>>) -> std::io::Result<()> {
+pub(crate) async fn connect(path: &Path, via: Option<Arc<Peer>>) -> std::io::Result<()> {
     let server = path.server();
     match (via, server.protocol) {
         (Some(peer), _) => path.connect_via(peer, server.port, None).await.map(drop),
@@ -338,7 +286,7 @@ async fn connect(path: &Path, via: Option<Arc<Peer>>) -> std::io::Result<()> {
 }
 
 /// Runs the probes concurrently, and returns the index of the first that passes.
-async fn first_success(probes: Vec<BoxFuture<'static, bool>>) -> Option<usize> {
+pub(crate) async fn first_success(probes: Vec<BoxFuture<'static, bool>>) -> Option<usize> {
     let (mut running, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
     for (index, probe) in probes.into_iter().enumerate() {
         running.push(async move {

@@ -1,6 +1,6 @@
 //! The load balancers of the active plan, and the destinations that other peers may reach through this one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use pontoon_service::endpoints::Paths;
@@ -10,9 +10,14 @@ use pontoon_upstream::peer::{Destination, Path, ServerKey};
 #[derive(Default)]
 pub(crate) struct Index {
     services: Vec<Service>,
+    /// The servers of `forwardAuth` that have an owner, each with the name of its middleware.
+    authenticators: Vec<(Arc<str>, Path)>,
+    /// The keys of the services that respond without a load balancer.
+    pub(crate) serverless: BTreeSet<String>,
     /// Most plans never need them.
     tables: OnceLock<Tables>,
     watched: OnceLock<Vec<Service>>,
+    measurable: OnceLock<Arc<BTreeMap<String, bool>>>,
 }
 
 #[derive(Clone)]
@@ -26,29 +31,51 @@ struct Tables {
     by_key: HashMap<String, Service>,
     by_path: HashMap<usize, Vec<Service>>,
     /// By server and port.
-    offered: HashMap<(ServerKey, u16), (Path, Service)>,
+    offered: HashMap<(ServerKey, u16), (Path, User)>,
 }
 
+/// The key of the service or middleware that has a server.
+#[derive(Clone)]
+pub(crate) struct User(String);
+
 impl Service {
+    fn has_owner(&self) -> bool {
+        self.paths.servers().into_iter().filter_map(|it| it.path).any(|path| path.has_owner())
+    }
+
     /// `http/web@file`
     pub(crate) fn key(&self) -> String {
         format!("{}/{}", self.protocol, self.paths.service())
     }
+}
 
+impl User {
     /// Its share of the descriptors for other peers' connections, so that a hung service leaves some to the rest.
     pub(crate) fn account(&self) -> Account {
-        Account::of_service(&format!("relay/{}", self.key()))
+        Account::of_service(&format!("relay/{}", self.0))
     }
 }
 
 impl Index {
-    pub(crate) fn new(services: Vec<(&'static str, Arc<dyn Paths>)>) -> Self {
+    pub(crate) fn new(
+        services: Vec<(&'static str, Arc<dyn Paths>)>,
+        authenticators: Vec<(Arc<str>, Path)>,
+        serverless: &[&str],
+    ) -> Self {
         let services = services.into_iter().map(|(protocol, paths)| Service { protocol, paths });
-        Self { services: services.collect(), ..Self::default() }
+        let serverless = serverless.iter().map(|name| format!("http/{name}")).collect();
+        Self { services: services.collect(), serverless, authenticators, ..Self::default() }
     }
 
-    pub(crate) fn all(&self) -> &[Service] {
-        &self.services
+    /// See [`crate::Relay::services`]. Only a health check shows whether a UDP server works.
+    pub(crate) fn measurable(&self) -> Arc<BTreeMap<String, bool>> {
+        let list = || {
+            let balancers =
+                self.services.iter().filter(|it| it.protocol != "udp" || it.paths.is_probed());
+            let others = self.serverless.iter().map(|key| (key.clone(), false));
+            Arc::new(balancers.map(|it| (it.key(), it.has_owner())).chain(others).collect())
+        };
+        self.measurable.get_or_init(list).clone()
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Service> {
@@ -59,28 +86,24 @@ impl Index {
         self.tables().by_path.get(&path.id()).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Those that can be down without any traffic: they have health checks, or servers of other peers.
+    /// Those that can be down without a case of the fallback: they have health checks, or servers with an owner.
     pub(crate) fn watched(&self) -> &[Service] {
-        let is_watched = |service: &&Service| {
-            service.paths.is_probed()
-                || service
-                    .paths
-                    .servers()
-                    .into_iter()
-                    .filter_map(|it| it.path)
-                    .any(|path| !path.remote_owners().is_empty())
-        };
+        let is_watched = |service: &&Service| service.paths.is_probed() || service.has_owner();
         self.watched.get_or_init(|| self.services.iter().filter(is_watched).cloned().collect())
     }
 
     /// `None` unless this peer connects to it itself, which also limits the relay to one hop.
-    pub(crate) fn offered(&self, destination: &Destination) -> Option<&(Path, Service)> {
+    pub(crate) fn offered(&self, destination: &Destination) -> Option<&(Path, User)> {
         self.tables().offered.get(&(destination.server.clone(), destination.port))
     }
 
     fn tables(&self) -> &Tables {
         self.tables.get_or_init(|| {
             let mut tables = Tables::default();
+            for (name, path) in self.authenticators.iter().filter(|(_, path)| path.is_local()) {
+                let (server, user) = (path.server(), User(format!("middleware/{name}")));
+                tables.offered.insert((server.clone(), server.port), (path.clone(), user));
+            }
             self.services.iter().for_each(|service| tables.add(service));
             tables
         })
@@ -96,7 +119,7 @@ impl Tables {
             if path.is_local() || path.allows_detour() {
                 for port in server.probe_port.into_iter().chain([path.server().port]) {
                     self.offered
-                        .insert((path.server().clone(), port), (path.clone(), service.clone()));
+                        .insert((path.server().clone(), port), (path.clone(), User(service.key())));
                 }
             }
         }

@@ -7,6 +7,7 @@ mod fallback;
 mod index;
 mod link;
 mod members;
+mod reach;
 mod serve;
 mod status;
 mod wire;
@@ -32,8 +33,6 @@ use index::Index;
 use link::Link;
 use members::Members;
 use serve::Inbound;
-
-pub use fallback::Reach;
 
 /// How often the members are read, and connections are checked for stalls.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
@@ -88,8 +87,15 @@ impl Relay {
     }
 
     /// Sets the load balancers of the active plan, each with its protocol: `http`, `tcp` or `udp`.
-    pub fn set_plan(&self, services: Vec<(&'static str, Arc<dyn Paths>)>) {
-        let plan = Arc::new(Index::new(services));
+    /// `authenticators` are the servers of its `forwardAuth` middlewares that have an owner.
+    /// `serverless` are the HTTP services that respond without a load balancer.
+    pub fn set_plan(
+        &self,
+        services: Vec<(&'static str, Arc<dyn Paths>)>,
+        authenticators: Vec<(Arc<str>, Path)>,
+        serverless: &[&str],
+    ) {
+        let plan = Arc::new(Index::new(services, authenticators, serverless));
         self.0.plan.send_replace(Some(plan.clone()));
         self.0.cases.follow(&plan);
     }

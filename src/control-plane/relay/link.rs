@@ -37,7 +37,7 @@ const RECENT_DATA: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Concurrent handshakes; the peer port allows twice as many to one address.
 const HANDSHAKES_MAX: usize = 32;
-/// Connections that have finished their handshake in advance.
+/// Connections that have finished their handshake in advance. Only a new connection replaces those that have expired.
 const SPARES: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -176,8 +176,9 @@ impl Link {
     }
 
     fn take_spare(self: &Arc<Self>) -> Option<PeerStream> {
-        let mut stream = self.spares.lock().pop()?.stream;
+        let stream = self.spares.lock().pop().map(|spare| spare.stream);
         self.add_spares();
+        let mut stream = stream?;
         // A socket wakes the runtime that has registered it, so this one registers a duplicate.
         let tcp = stream.get_mut().0;
         *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
@@ -196,7 +197,7 @@ impl Link {
         }
     }
 
-    async fn keep_connected(self: &Arc<Self>) {
+    async fn keep_connected(&self) {
         loop {
             let started = Instant::now();
             match timeout(TIMEOUT, Box::pin(self.open(None, &self.request(None)))).await {
@@ -220,11 +221,10 @@ impl Link {
         }
     }
 
-    async fn exchange_heartbeats(self: &Arc<Self>, stream: &mut PeerStream) -> io::Result<()> {
+    async fn exchange_heartbeats(&self, stream: &mut PeerStream) -> io::Result<()> {
         while self.relay.0.members.get(self.peer.name()).is_some() {
             self.mark_alive();
             self.spares.lock().retain(|spare| spare.opened.elapsed() < wire::IDLE_TIMEOUT / 2);
-            self.add_spares();
             // Anything but an echo means that the process is ending.
             if timeout(TICK, stream.read_u8()).await.is_ok() {
                 break;

@@ -235,6 +235,7 @@ impl Relay {
         }
         let offered = self.find_in_plan(NEXT_PLAN_WAIT, |plan| plan.offered(destination).cloned());
         let (path, service) = offered.await.ok_or(Refusal::NotInPlan)?;
+        path.verify_unambiguous().await?;
         let account = service.account();
         let descriptors = [account.try_acquire()?, account.try_acquire()?];
         let server = match destination.server.protocol {

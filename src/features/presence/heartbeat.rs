@@ -1,5 +1,5 @@
 //! Heartbeats over the peer transport. A request carries the sender's report; the response carries the receiver's, and its
-//! promises for the sender's claims. A peer of an older release responds only if it has public or floating addresses.
+//! promises for the sender's claims.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Role, level};
+use pontoon_cluster::{Cluster, Role};
 use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -77,11 +77,6 @@ impl Heartbeats {
         let mut state = self.shared.state.lock();
         state.peers.own.fitness.drained = drained;
         state.peers.reaches_majority = status.reaches_majority();
-        let older = status.peers.iter().filter(|peer| peer.level < level::DRAINED_PEERS);
-        state.peers.older_ready = older
-            .filter(|peer| peer.reachable && peer.ready)
-            .map(|peer| peer.name.clone())
-            .collect();
         state.peers.set_members(&others);
         state.peers.own.voters = voters.map(|peer| peer.name.clone()).collect();
         if std::mem::replace(&mut state.peers.own.ready, ready) != ready {

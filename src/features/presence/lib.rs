@@ -31,7 +31,7 @@ use tracing::{info, warn};
 
 pub use dns::TxtSource;
 pub use feature::Steering;
-pub use fitness::upstreams::{Impairment, Upstreams};
+pub use fitness::upstreams::Upstreams;
 pub use handover::Upgrading;
 
 use fitness::monitor::Monitor;
@@ -61,7 +61,8 @@ pub enum Error {
     Name(String),
     #[error(
         "cluster.floatingAddresses: needs CAP_NET_ADMIN and CAP_NET_RAW: install \
-         deploy/systemd/floating-addresses.conf, or add both capabilities to the container"
+         deploy/systemd/floating-addresses.conf, or add both capabilities to the container and \
+         run it as root: set `user: \"0\"`"
     )]
     Unprivileged,
     #[error("cluster.floatingAddresses: cannot change the capabilities of the process")]

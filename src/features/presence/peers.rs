@@ -39,10 +39,8 @@ pub(crate) struct Report {
 pub(crate) struct Peers {
     pub(crate) name: String,
     pub(crate) own: Report,
-    /// Raft's view, which includes peers of older releases that send no heartbeats.
+    /// Raft's view, which includes members that this process has never heard.
     pub(crate) reaches_majority: bool,
-    /// The members of older releases that are ready, by their reports to Raft.
-    pub(crate) older_ready: BTreeSet<String>,
     /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
     pub(crate) silence_max: Duration,
     /// The fitness that was sent last, and the first sequence that had it.
@@ -62,7 +60,6 @@ impl Peers {
             name,
             own,
             reaches_majority: true,
-            older_ready: BTreeSet::new(),
             silence_max: SILENCE_MAX,
             sent_fitness: None,
             others: BTreeMap::new(),

@@ -242,10 +242,12 @@ impl Server {
         self.target().path.as_ref()
     }
 
-    /// The peer that relays its connections.
+    /// The peer that relays the current request.
     #[inline]
     fn via(&self) -> Option<Arc<str>> {
-        self.path()?.with_via(|peer| core_local::name(peer.name()))
+        let path = self.path()?;
+        path.renew_detour();
+        path.with_via(|peer| core_local::name(peer.name()))
     }
 
     /// This server at one address of its name, with a separate pool. `Host` and SNI stay the same.

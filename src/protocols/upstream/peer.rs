@@ -4,6 +4,7 @@
 //! Everything above the connection, such as pools, TLS and the PROXY header, is equal for both kinds.
 
 pub mod frames;
+pub mod locality;
 mod path;
 pub mod sockets;
 

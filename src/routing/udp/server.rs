@@ -156,6 +156,7 @@ impl Server {
     pub async fn open_tunnel(&self, address: SocketAddr) -> io::Result<Option<Box<Tunnel>>> {
         let Some(path) = self.endpoint.upstream.path() else { return Ok(None) };
         let Some(peer) = path.via() else { return path.verify().await.map(|()| None) };
+        path.renew_detour();
         Ok(Some(Box::new(Box::pin(Tunnel::open(path, peer, address)).await?)))
     }
 

@@ -393,6 +393,111 @@ def fallback(program, directory):
     assert {fetch("a", host, "/source") for host in ["new", "pooled", "off"]} == {ADDRESSES["a"]}
 
 
+def at(address, **options):
+    return {"loadBalancer": {"servers": [{"url": f"http://{address}"}], **options}}
+
+
+def configure(directory, old, new):
+    for peer in PEERS:
+        startup = directory / f"{peer}.yml"
+        startup.write_text(startup.read_text().replace(old, new))
+
+
+def serve_docker(_machine, connection):
+    """An engine with one container, on a bridge outside Docker's default pools."""
+    labels = {"traefik.http.services.box.loadbalancer.server.port": "9000"}
+    networks = {"Networks": {"apps": {"NetworkID": "1", "IPAddress": "10.88.0.2"}}}
+    container = {"Id": "1", "Names": ["/box"], "State": "running", "Labels": labels, "NetworkSettings": networks}
+    resources = {
+        "/containers/json": [container],
+        "/containers/1/json": {**container, "Name": "box", "State": {"Status": "running"}, "Config": container},
+        "/networks": [{"Name": "apps", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "10.88.0.0/16"}]}}],
+    }
+    with connection, connection.makefile("rb") as lines:
+        while start := lines.readline().decode():
+            http.client.parse_headers(lines)
+            body = json.dumps(next((found for path, found in resources.items() if path in start), {}))
+            connection.sendall(f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+
+
+def host_local(program, directory):
+    """Only b has a program at these addresses."""
+    local, ordinary = ["172.17.0.1", "10.88.0.1", "host.docker.internal", "home"], ["172.31.4.1", "db"]
+    lab = prepare(program, directory, {host.replace(".", "-"): at(f"{host}:9005") for host in local + ordinary})
+    docker = f"docker: {{endpoint: 'tcp://{SHARED[0]}:2375', watch: false, runsOn: eachPeer}}"
+    configure(directory, "providers: {", f"providers: {{{docker}, ")
+    listen("shared", 2375, serve_docker)
+    listen("b", 9005, serve_http)
+    for address in ["172.17.0.1", "10.88.0.1", "172.31.4.1"]:
+        run(f"ip -n b address add {address}/32 dev lo")
+    Path("hosts").write_text("172.31.4.1 host.docker.internal db\n10.88.0.1 home\n")
+    run("mount --bind hosts /etc/hosts")
+    start(lab)
+    wait("the container", lambda: all("box@docker" in api(peer, "/api/http/services") for peer in PEERS))
+    for host in ordinary + local:
+        seen = [fetch(peer, host.replace(".", "-")) for peer in "ba"]
+        assert seen == ["b", 502 if host in local else "b"], (host, seen)
+
+
+def wait_quiet(lab):
+    """Waits until no peer opens a connection for longer than the pause between two probes."""
+
+    def opened():
+        tables = [Path(f"/proc/{process.pid}/net/snmp").read_text() for process in lab.processes.values()]
+        return [re.findall(r"(?m)^Tcp:.*", table)[1].split()[5] for table in tables]
+
+    def is_quiet():
+        before = opened()
+        time.sleep(3)
+        return opened() == before
+
+    wait("no more connections", is_quiet)
+
+
+def idle(program, directory):
+    os.environ["PONTOON_TEST_WAIT_SECONDS_MAX"] = "4"
+    services = {"stopped": at(f"{SHARED[1]}:9006"), "relayed": shared(SHARED[0])}
+    lab = start(prepare(program, directory, {**services, "off": shared(SHARED[0], relayFallback=False)}))
+    run(f"ip -n a route add unreachable {SHARED[0]}")
+    assert [fetch("a", "stopped"), fetch("a", "off")] == [502, 502]
+    # Requests on a pooled connection keep the detour.
+    for _ in range(30):
+        assert fetch("a", "relayed") == "shared"
+        time.sleep(0.2)
+    assert "relaying has ended" not in lab.log("a")
+    wait_quiet(lab)
+    assert metric("a", "pontoon_relay_fallback_services") == 0
+    assert fetch("a", "relayed") == "shared"
+
+
+def fitness(program, directory):
+    def stay_fit():
+        for _ in range(10):
+            assert (seen := [api(peer, "/ready/fit") for peer in PEERS]) == ["fit\n"] * 3, seen
+
+    def wait_for(grade):
+        wait(grade, lambda: fetch("a", "shop") and api("a", "/ready/fit") == f"{grade}\n")
+
+    tool = at("127.0.0.1:9005", healthCheck={"path": "/", "interval": "1s", "timeout": "10s"})
+    services = {"tool": tool, "shop": shared(SHARED[0], relayFallback=False)}
+    # Nobody uses the TCP service, so only a measurement shows its state.
+    tcp = {"loadBalancer": {"servers": [{"address": f"{SHARED[0]}:9001"}], "serversTransport": "plain"}}
+    lab = prepare(program, directory, services, tcp)
+    configure(directory, "cluster:\n", "cluster:\n  fitness: {interval: 250ms}\n")
+    listen("b", 9005, serve_http)
+    lab.start(*PEERS)
+    lab.wait_ready()
+    wait("the tool on b alone", lambda: [fetch(peer, "tool") for peer in PEERS] == [503, "b", 503])
+    wait("fit peers", lambda: {api(peer, "/ready/fit") for peer in PEERS} == {"fit\n"})
+    stay_fit()
+    run(f"ip -n a route add unreachable {SHARED[0]}")
+    wait_for("degraded (upstreams)")
+    # A service that is relayed is served.
+    assert over_tcp("a") == b"shared"
+    wait_for("fit")
+    stay_fit()
+
+
 def main():
     isolate()
     program, name = sys.argv[1:]
@@ -402,7 +507,8 @@ def main():
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         os.chdir(directory)
         try:
-            {one.__name__: one for one in [protocols, lost_hosts, fallback]}[name](program, Path(directory))
+            scenarios = [protocols, lost_hosts, fallback, host_local, idle, fitness]
+            {one.__name__: one for one in scenarios}[name](program, Path(directory))
         except BaseException:
             for log in sorted(Path(directory).glob("*.log")):
                 print(log.name, *log.read_text().splitlines()[-25:], sep="\n", file=sys.stderr)

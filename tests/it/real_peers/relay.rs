@@ -26,3 +26,18 @@ async fn no_request_fails_when_an_owner_is_unplugged_frozen_killed_or_stopped() 
 async fn a_peer_without_a_route_relays_until_it_has_one_again() {
     scenario("fallback").await;
 }
+
+#[tokio::test]
+async fn the_fallback_never_tries_a_host_local_address_on_another_peer() {
+    scenario("host_local").await;
+}
+
+#[tokio::test]
+async fn probes_and_detours_end_without_requests() {
+    scenario("idle").await;
+}
+
+#[tokio::test]
+async fn upstreams_make_a_peer_unfit_only_if_it_serves_nothing() {
+    scenario("fitness").await;
+}

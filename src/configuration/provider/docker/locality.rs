@@ -6,15 +6,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use pontoon_upstream::peer::locality::{DOCKER_POOL, is_host_local, set_engine_subnets};
 use serde::Deserialize;
 
 use super::check::Claim;
 use super::client::null_is_default;
 use super::container::{Container, Mode};
-
-/// Names that each host, or each engine, resolves for itself.
-const LOCAL_DOMAINS: [&str; 5] =
-    [".localhost", ".localdomain", ".docker.internal", ".containers.internal", ".dns.podman"];
 
 /// An entry of `GET /networks`.
 #[derive(Debug, Default, PartialEq, Deserialize)]
@@ -50,11 +47,19 @@ impl Network {
             _plugin => matches!(self.scope.as_str(), "global" | "swarm"),
         }
     }
+}
 
-    fn contains(&self, address: IpAddr) -> bool {
-        let mut subnets = self.ipam.config.iter().filter_map(|it| it.subnet.parse::<IpNet>().ok());
-        subnets.any(|subnet| subnet.contains(&address))
+/// Makes the fallback relay agree with this provider on what is host-local.
+pub(super) fn share_with_relay(networks: &[Network]) {
+    set_engine_subnets(local_subnets(networks));
+}
+
+fn local_subnets(networks: &[Network]) -> Vec<IpNet> {
+    if networks.is_empty() {
+        return vec![DOCKER_POOL];
     }
+    let pools = networks.iter().filter(|it| !it.spans_hosts()).flat_map(|it| &it.ipam.config);
+    pools.filter_map(|pool| pool.subnet.parse().ok()).collect()
 }
 
 /// An engine, as far as it decides what an address means.
@@ -94,39 +99,18 @@ impl<'a> Topology<'a> {
     }
 
     fn is_local(&self, host: &str) -> bool {
-        let Ok(address) = host.parse::<IpAddr>().map(|it| it.to_canonical()) else {
-            return self.is_local_name(host);
-        };
-        let is_reserved = match address {
-            // Docker's default pools are in 172.16.0.0/12.
-            IpAddr::V4(address) => {
-                address.is_link_local()
-                    || (self.networks.is_empty() && matches!(address.octets(), [172, 16..32, ..]))
-            }
-            IpAddr::V6(address) => address.is_unicast_link_local(),
-        };
-        is_reserved
-            || address.is_loopback()
-            || address.is_unspecified()
-            || self.networks.iter().any(|it| !it.spans_hosts() && it.contains(address))
+        is_host_local(host, &local_subnets(self.networks))
+            || (host.parse::<IpAddr>().is_err() && self.may_name_container(host))
     }
 
     /// The engine's DNS server resolves `CONTAINER`, `ALIAS`, and both followed by `.NETWORK`.
-    fn is_local_name(&self, host: &str) -> bool {
+    fn may_name_container(&self, host: &str) -> bool {
         let Some((_, domain)) = host.split_once('.') else { return true };
-        LOCAL_DOMAINS.iter().any(|domain| host.ends_with(domain))
-            || self.containers.values().any(|it| {
-                it.name.eq_ignore_ascii_case(host)
-                    || it.networks.keys().any(|network| network.eq_ignore_ascii_case(domain))
-            })
+        self.containers.values().any(|it| {
+            it.name.eq_ignore_ascii_case(host)
+                || it.networks.keys().any(|network| network.eq_ignore_ascii_case(domain))
+        })
     }
-}
-
-/// Whether the endpoint of an engine names another machine.
-pub(super) fn is_remote(endpoint: &str) -> bool {
-    let topology =
-        Topology { networks: &[], containers: &BTreeMap::new(), host: "", advertised: None };
-    !endpoint.starts_with("unix:") && !topology.is_local(&host_and_port(endpoint).0)
 }
 
 /// The host is in lower case, without brackets or a final dot.
@@ -216,12 +200,5 @@ mod tests {
         let topology = Topology { networks: &[], containers, host: "", advertised: None };
         assert_eq!(topology.claim("web", "10.0.1.2:80"), Some(Claim::Address("web")));
         assert_eq!(topology.claim("web", "172.17.0.1:8080"), Some(Claim::Port("web", 8080)));
-    }
-
-    #[test]
-    fn only_an_endpoint_on_another_machine_is_remote() {
-        assert!(["tcp://192.0.2.1:2376", "https://docker.example"].into_iter().all(is_remote));
-        let local = ["", "unix://a.b/c.sock", "tcp://socket-proxy:2375", "tcp://127.0.0.1:2375"];
-        assert!(!local.into_iter().any(is_remote));
     }
 }

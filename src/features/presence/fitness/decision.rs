@@ -10,14 +10,12 @@ use super::damping::{Damper, Faults, INHERITED_INTERVALS};
 use super::interfaces::Interface;
 use super::reachability::{Reachability, Witnesses};
 use super::report::{AddressReport, Grade, Isolation, Reason, Report, Verdict};
-use super::upstreams::{self, Impairment};
+use super::upstreams::Shortfall;
 use super::visitors::{Sample, VisitorLog, Visitors};
 use crate::peers::Peers;
 
 /// Probed ports of one IP address.
 const PORTS_MAX: usize = 8;
-/// A peer may notice the loss of its servers this much earlier than the loss of the majority.
-const ISOLATION_LEAD: Duration = Duration::from_secs(5);
 
 /// What this peer has measured about itself.
 #[derive(Clone, Default)]
@@ -33,10 +31,7 @@ pub(super) struct Signals {
     pub(super) is_at_connection_limit: bool,
     pub(super) workers: Workers,
     pub(super) check: Check,
-    pub(super) impaired: BTreeMap<String, Impairment>,
-    /// Impaired services that have failed here again after another peer reached them.
-    pub(super) missing: BTreeSet<String>,
-    pub(super) service_count: usize,
+    pub(super) shortfall: Shortfall,
     /// Some routes, such as those with a login, fail without a quorum.
     pub(super) needs_quorum: bool,
 }
@@ -72,8 +67,6 @@ pub(super) struct Judge {
     settings: Settings,
     damper: Damper,
     addresses: BTreeMap<IpAddr, (Damper, VisitorLog)>,
-    unreachable_since: BTreeMap<String, Instant>,
-    isolated_since: Option<Instant>,
     has_seen_majority: bool,
     /// What the previous process had lost stands until then, while this one's health checks begin.
     inherited_until: Instant,
@@ -100,8 +93,6 @@ impl Judge {
             settings,
             damper,
             addresses,
-            unreachable_since: BTreeMap::new(),
-            isolated_since: None,
         }
     }
 
@@ -110,16 +101,18 @@ impl Judge {
         let others = peers.alive(now).filter(|(name, _)| *name != peers.name).collect();
         let witnesses = Witnesses { name: &peers.name, own: &peers.own, others };
         let is_isolated = peers.is_isolated(now);
-        let mut isolation = self.isolation(signals, is_isolated, now);
-        if is_isolated && now < self.inherited_until {
-            isolation = peers.own.fitness.isolation;
-        }
+        let isolation = match signals.shortfall.isolation {
+            _ if !is_isolated => Isolation::None,
+            _ if now < self.inherited_until => peers.own.fitness.isolation,
+            Isolation::None if signals.needs_quorum => Isolation::SomeServices,
+            measured => measured,
+        };
         // A peer that started before the others has no faulty link to be held down for.
         if !self.has_seen_majority && !is_isolated && !witnesses.others.is_empty() {
             self.has_seen_majority = true;
             self.damper.forget(Reason::Isolation);
         }
-        let mut verdict = self.damper.update(peer_faults(signals, &witnesses, isolation), now);
+        let mut verdict = self.damper.update(peer_faults(signals, isolation), now);
         if signals.check == Check::Pending && verdict.grade > Grade::Unready {
             verdict = Verdict::new(Reason::Readiness, "the check command has not finished yet");
         }
@@ -144,25 +137,9 @@ impl Judge {
         }
         Report { verdict, addresses, isolation, ..peers.own.fitness.clone() }
     }
-
-    /// Without the majority there is nobody to compare with, so this compares with the time before.
-    fn isolation(&mut self, signals: &Signals, is_isolated: bool, now: Instant) -> Isolation {
-        let unreachable = signals.impaired.iter().filter(|(_, it)| **it == Impairment::Unreachable);
-        let since = |name: &String| self.unreachable_since.get(name).copied().unwrap_or(now);
-        self.unreachable_since = unreachable.map(|(name, _)| (name.clone(), since(name))).collect();
-        self.isolated_since = self.isolated_since.or(Some(now)).filter(|_| is_isolated);
-        let Some(isolated) = self.isolated_since else { return Isolation::None };
-        if self.unreachable_since.values().all(|since| *since + ISOLATION_LEAD < isolated) {
-            if signals.needs_quorum { Isolation::SomeServices } else { Isolation::None }
-        } else if self.unreachable_since.len() < signals.service_count {
-            Isolation::SomeServices
-        } else {
-            Isolation::AllServices
-        }
-    }
 }
 
-fn peer_faults(signals: &Signals, witnesses: &Witnesses<'_>, isolation: Isolation) -> Faults {
+fn peer_faults(signals: &Signals, isolation: Isolation) -> Faults {
     let mut faults = Faults::new();
     for (is_present, reason, detail) in [
         (signals.workers == Workers::Stalled, Reason::Workers, "a worker thread is unresponsive"),
@@ -170,7 +147,7 @@ fn peer_faults(signals: &Signals, witnesses: &Witnesses<'_>, isolation: Isolatio
         (
             isolation != Isolation::None,
             Reason::Isolation,
-            if signals.needs_quorum && signals.impaired.is_empty() {
+            if signals.needs_quorum && signals.shortfall.isolation == Isolation::None {
                 "it has lost the majority of the peers, which logins need"
             } else {
                 "it has lost both servers and the majority of the peers"
@@ -185,7 +162,10 @@ fn peer_faults(signals: &Signals, witnesses: &Witnesses<'_>, isolation: Isolatio
     if let Check::Failing(failure) = &signals.check {
         faults.insert(Reason::Check, format!("the check command {failure}"));
     }
-    faults.extend(upstreams::compare(signals, witnesses));
+    if let Some(service) = &signals.shortfall.example {
+        let detail = format!("it serves nearly nothing that other peers do, such as {service}");
+        faults.insert(Reason::Upstreams, detail);
+    }
     faults
 }
 

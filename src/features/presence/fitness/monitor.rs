@@ -177,23 +177,18 @@ impl Monitor {
     async fn compare_upstreams(self: Arc<Self>) {
         let (mut comparison, upstreams) = (Comparison::default(), &*self.upstreams);
         loop {
-            let (start, impaired) = (Instant::now(), upstreams.impaired());
-            let service_count = if impaired.is_empty() { 0 } else { upstreams.service_count() };
-            let wanted = self.publish(|peers| comparison.begin(&impaired, peers, start));
-            {
-                let mut signals = self.signals.lock();
-                (signals.impaired, signals.service_count) = (impaired, service_count);
-            }
+            let (start, services, impaired) =
+                (Instant::now(), upstreams.services(), upstreams.impaired());
             let mut measurements = Vec::new();
-            for service in wanted {
-                measurements.push(async move {
-                    let is_reached = upstreams.reaches(&service).await;
-                    (service, is_reached)
-                });
+            for service in self.publish(|peers| comparison.begin(services, impaired, peers, start))
+            {
+                measurements
+                    .push(async move { upstreams.reaches(&service).await.then_some(service) });
             }
-            let results = join_all(measurements).await;
-            let missing = self.publish(|peers| comparison.finish(results, &mut peers.own.fitness));
-            self.signals.lock().missing = missing;
+            let reached = join_all(measurements).await.into_iter().flatten().collect();
+            let shortfall =
+                self.publish(|peers| comparison.finish(&reached, &mut peers.own.fitness));
+            self.signals.lock().shortfall = shortfall;
             sleep_until(start + self.settings.interval / 2).await;
         }
     }

@@ -101,12 +101,6 @@ impl Peers {
         if self.can_serve() {
             return false;
         }
-        // Without addresses, older releases send no heartbeats.
-        let mut unheard = self.silent(now).filter(|(_, report)| report.is_none());
-        if self.own.addresses.is_empty() && unheard.any(|(name, _)| self.older_ready.contains(name))
-        {
-            return true;
-        }
         let silent = self.silent(now).filter_map(|(_, report)| report);
         let probes = silent.flat_map(|report| &report.addresses).filter_map(|it| self.probe(*it));
         probes.max().unwrap_or_else(|| {

@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The default stands for a release that does not measure fitness.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Report {
@@ -16,7 +15,7 @@ pub(crate) struct Report {
     pub(super) addresses: BTreeMap<IpAddr, AddressReport>,
     /// Its probes of the other peers, by name.
     pub(super) probes: BTreeMap<String, Probed>,
-    /// Services of which it reaches no server.
+    /// Services that fail here, for the other peers to try.
     pub(super) impaired: BTreeSet<String>,
     /// Services that are impaired on other peers, and that it has just reached.
     pub(super) reached: BTreeSet<String>,
@@ -120,6 +119,7 @@ pub(super) enum Reason {
     Isolation,
     Ports,
     Upstreams,
+    // Only peers of 0.3 report it.
     Relay,
     Load,
     #[serde(other)]

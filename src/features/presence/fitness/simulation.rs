@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -15,12 +16,11 @@ use super::decision::{Judge, Settings, Signals, Workers};
 use super::interfaces::Interface;
 use super::prober::{Prober, Target};
 use super::report::Outcome;
-use super::upstreams::{Comparison, Impairment};
+use super::upstreams::{Comparison, Shortfall};
 use crate::peers::{Peers, Report};
 
 const STEPS_PER_SECOND: u32 = 8;
 const STEP: Duration = Duration::from_millis(125);
-const SERVICE: &str = "http/web@file";
 
 /// What can be wrong with a machine.
 #[derive(Clone, Default)]
@@ -38,7 +38,8 @@ struct Machine {
     /// It reaches them without the private link.
     has_local_servers: bool,
     no_servers: bool,
-    relays: bool,
+    /// It does not reach the services with lower numbers.
+    lost_services: usize,
 }
 
 struct Node {
@@ -50,13 +51,18 @@ struct Node {
     /// The passes of a round that waits for its timeout.
     round: Option<BTreeMap<Target, Outcome>>,
     comparison: Comparison,
-    impaired: BTreeMap<String, Impairment>,
-    missing: BTreeSet<String>,
+    impaired: BTreeSet<String>,
+    shortfall: Shortfall,
     phases: [u32; 3],
 }
 
 struct World {
     nodes: Vec<Node>,
+    /// Their names are numbers.
+    services: Arc<BTreeMap<String, bool>>,
+    /// The services with lower numbers have health checks or requests.
+    checked_services: usize,
+    measurements: usize,
     has_clients: bool,
     now: Instant,
     steps: u32,
@@ -65,6 +71,10 @@ struct World {
 
 fn ip(index: usize) -> IpAddr {
     IpAddr::from([192, 0, 2, u8::try_from(index).unwrap()])
+}
+
+fn services(count: usize, have_owners: bool) -> Arc<BTreeMap<String, bool>> {
+    Arc::new((0..count).map(|it| (it.to_string(), have_owners)).collect())
 }
 
 impl Machine {
@@ -78,8 +88,10 @@ impl Machine {
             && self.signals.exhaustion.is_none()
     }
 
-    fn reaches_servers(&self) -> bool {
-        !self.no_servers && (self.has_local_servers || !self.no_private_link)
+    fn reaches(&self, service: &str) -> bool {
+        service.parse::<usize>().unwrap() >= self.lost_services
+            && !self.no_servers
+            && (self.has_local_servers || !self.no_private_link)
     }
 }
 
@@ -95,7 +107,7 @@ impl World {
             let settings =
                 Settings { interval: Duration::from_secs(1), is_probed: true, addresses };
             let listeners = [80, 443].map(|port| SocketAddr::from(([0, 0, 0, 0], port))).into();
-            let signals = Signals { listeners, service_count: 2, ..Signals::default() };
+            let signals = Signals { listeners, ..Signals::default() };
             Node {
                 machine: Machine { signals, ..Machine::default() },
                 judge: Judge::new(settings.clone(), &peers.own.fitness, now),
@@ -104,13 +116,22 @@ impl World {
                 settings,
                 round: None,
                 comparison: Comparison::default(),
-                impaired: BTreeMap::new(),
-                missing: BTreeSet::new(),
+                impaired: BTreeSet::new(),
+                shortfall: Shortfall::default(),
                 phases: [(); 3].map(|()| random.random_range(0..2 * STEPS_PER_SECOND)),
             }
         };
         let nodes = (0..count).map(node).collect();
-        Self { nodes, has_clients: false, now, steps: 0, random }
+        Self {
+            nodes,
+            services: services(2, false),
+            checked_services: 1,
+            measurements: 0,
+            has_clients: false,
+            now,
+            steps: 0,
+            random,
+        }
     }
 
     /// A world in which every probe has passed.
@@ -154,16 +175,15 @@ impl World {
         }
         let node = &mut self.nodes[index];
         if checks.is_multiple_of(2 * STEPS_PER_SECOND) {
-            let kind =
-                if node.machine.relays { Impairment::Relayed } else { Impairment::Unreachable };
-            let impaired = (!node.machine.reaches_servers()).then(|| (SERVICE.to_owned(), kind));
-            node.impaired = impaired.into_iter().collect();
+            let checked = (0..self.checked_services).map(|it| it.to_string());
+            node.impaired = checked.filter(|it| !node.machine.reaches(it)).collect();
         }
         if loops.is_multiple_of(STEPS_PER_SECOND / 2) {
-            let wanted = node.comparison.begin(&node.impaired, &mut node.peers, self.now);
-            let results =
-                wanted.into_iter().map(|it| (it, node.machine.reaches_servers())).collect();
-            node.missing = node.comparison.finish(results, &mut node.peers.own.fitness);
+            let (services, impaired) = (self.services.clone(), node.impaired.clone());
+            let mut wanted = node.comparison.begin(services, impaired, &mut node.peers, self.now);
+            self.measurements += wanted.len();
+            wanted.retain(|it| node.machine.reaches(it));
+            node.shortfall = node.comparison.finish(&wanted, &mut node.peers.own.fitness);
         }
         let is_tick = loops.is_multiple_of(STEPS_PER_SECOND / 4);
         if is_tick {
@@ -214,8 +234,7 @@ impl Node {
         Signals {
             interfaces: [("eth0".to_owned(), interface)].into(),
             visited: held.copied().filter(|_| has_clients && machine.accepts()).collect(),
-            impaired: self.impaired.clone(),
-            missing: self.missing.clone(),
+            shortfall: self.shortfall.clone(),
             ..machine.signals.clone()
         }
     }
@@ -228,6 +247,6 @@ impl Node {
         (self.prober, self.round) = (Prober::new(&inherited), None);
         self.comparison = Comparison::default();
         self.impaired.clear();
-        self.missing.clear();
+        self.shortfall = Shortfall::default();
     }
 }

@@ -14,6 +14,7 @@ use pontoon_base::cores::is_sweep_due;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
+use super::locality::{is_host_local, is_local_here};
 use super::sockets::{Remote, Watched};
 use super::{Destination, NETWORK, Peer, Placement, Protocol, ServerKey, container_check};
 use crate::connector::{Claim, Scheme, Stream, Target, Validity, prepare, within};
@@ -63,6 +64,8 @@ enum Kind {
 struct State {
     detours: Vec<Arc<Peer>>,
     connections: Listing,
+    /// When a request or health check has last failed, or taken a detour.
+    needed: Option<Instant>,
     report: Option<(Instant, Shared<BoxFuture<'static, ()>>)>,
 }
 
@@ -81,7 +84,7 @@ impl Path {
         placement: Placement<'_>,
     ) -> Option<Self> {
         let (network, owner) = (NETWORK.get(), placement.owner);
-        if owner.is_none() && (network.is_none() || is_host_local_name(host)) {
+        if owner.is_none() && (network.is_none() || is_host_local(host, &[])) {
             return None;
         }
         let container = owner.map(|owner| owner.container.clone());
@@ -141,10 +144,41 @@ impl Path {
         matches!(self.0.kind, Kind::Shared { allows_detour: true })
     }
 
-    /// Whether its name stands for this machine here, so that another peer would reach a different server.
-    pub fn resolves_locally(&self) -> bool {
-        let name = Name::new(&self.0.server.host, self.0.server.port);
-        name.is_some_and(|name| name.peek().targets.iter().any(|it| is_host_local(it.address.ip())))
+    /// Whether its address, or one that its name has here, stands for a different server on another peer.
+    pub fn is_host_local(&self) -> bool {
+        let ServerKey { host, port, .. } = &self.0.server;
+        match Name::new(host, *port) {
+            Some(name) => name.peek().targets.iter().any(|it| is_local_here(it.address.ip())),
+            None => host.parse().is_ok_and(is_local_here),
+        }
+    }
+
+    /// Fails if another peer that asks for this server may mean a different one.
+    pub async fn verify_unambiguous(&self) -> io::Result<()> {
+        if self.has_owner() {
+            return Ok(());
+        }
+        // This waits until the name is resolved.
+        self.target(self.0.server.port, None).await?;
+        if self.is_host_local() {
+            return Err(io::Error::other(
+                "the address stands for a different server on each machine",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a request or health check has recently failed on it, or taken its detour.
+    pub fn was_needed_within(&self, time: Duration) -> bool {
+        self.0.state.lock().needed.is_some_and(|at| at.elapsed() < time)
+    }
+
+    /// Keeps its detour, if it has one, from expiring.
+    #[inline]
+    pub fn renew_detour(&self) {
+        if self.0.has_detour.load(Relaxed) {
+            self.0.state.lock().needed = Some(Instant::now());
+        }
     }
 
     /// The peer that new connections go through.
@@ -188,6 +222,7 @@ impl Path {
         {
             return Some(verdict);
         }
+        self.0.state.lock().needed = Some(Instant::now());
         let verdict = network.investigate(self).shared();
         self.0.state.lock().report = Some((Instant::now(), verdict.clone()));
         Some(verdict)
@@ -195,7 +230,7 @@ impl Path {
 
     /// `None` if the server must not have one.
     pub fn detour(&self, peer: &Arc<Peer>) -> Option<Detour> {
-        if !self.allows_detour() || self.resolves_locally() {
+        if !self.allows_detour() || self.is_host_local() {
             return None;
         }
         self.change_detours(|detours| detours.push(peer.clone()));
@@ -236,6 +271,7 @@ impl Path {
         permit: Permit,
         limit: Option<Duration>,
     ) -> io::Result<Stream> {
+        self.renew_detour();
         let mut stream = match self.via() {
             Some(peer) => within(limit, self.connect_via(peer, target.port, target.address)).await,
             None if self.has_owner() => within(limit, self.connect_verified(target, &permit)).await,
@@ -359,11 +395,6 @@ impl Path {
         let mut target = Target::new(Scheme::Http, &self.0.server.host, port, None);
         if let Some(name) = &target.name {
             let addresses = name.addresses().await?;
-            if !self.has_owner() && addresses.iter().any(|it| is_host_local(it.ip())) {
-                return Err(io::Error::other(
-                    "the name stands for a different server on each machine",
-                ));
-            }
             target.address = preferred.filter(|address| addresses.contains(address));
         }
         Ok(target)
@@ -401,45 +432,9 @@ impl Drop for Attempt<'_> {
     }
 }
 
-fn is_host_local_name(host: &str) -> bool {
-    let last_label = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
-    // `%` begins the zone of a link-local address.
-    last_label.eq_ignore_ascii_case("localhost")
-        || host.contains('%')
-        || host.parse().is_ok_and(is_host_local)
-}
-
-/// Whether the address stands for something else on each machine.
-fn is_host_local(ip: IpAddr) -> bool {
-    match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_unicast_link_local(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses_of_one_machine_are_recognized() {
-        for host in [
-            "127.8.0.1",
-            "::1",
-            "::ffff:127.0.0.1",
-            "0.0.0.0",
-            "::",
-            "169.254.1.1",
-            "fe80::1%2",
-            "LocalHost",
-            "a.localhost.",
-        ] {
-            assert!(is_host_local_name(host), "{host}");
-        }
-        for host in ["10.0.0.1", "fd00::1", "db", "localhost.example.com"] {
-            assert!(!is_host_local_name(host), "{host}");
-        }
-    }
 
     #[test]
     fn a_detour_lasts_while_any_service_needs_it() {

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use pontoon_upstream::peer::Path;
 
-use super::{Endpoint, Latest, Upstream};
+use super::{Latest, Upstream};
 use crate::health::Source as _;
 
 /// The servers of a load balancer of any protocol.
@@ -19,10 +19,10 @@ pub trait Paths: Send + Sync {
 
     fn is_probed(&self) -> bool;
 
-    /// An extra health check for each endpoint, which has no effect on its state.
+    /// An extra health check for each endpoint, or else a connection to each one without a path. Neither affects its state.
     fn probes(&self) -> Vec<BoxFuture<'static, bool>>;
 
-    /// Whether it has servers, and each fails its health check or has lost its owner.
+    /// Whether it has servers, and each fails its health check, has lost its owner, or has just failed to connect.
     fn is_down(&self) -> bool;
 
     /// Forgets the failures of the servers whose path `has_changed`, and probes them soon.
@@ -64,6 +64,12 @@ impl<U: Upstream> Paths for Latest<U> {
     }
 
     fn probes(&self) -> Vec<BoxFuture<'static, bool>> {
+        if let Some(connect) = U::TEST.filter(|_| !Paths::is_probed(self)) {
+            let endpoints = self.snapshot.load();
+            let direct = endpoints.all().iter().filter(|it| it.upstream.path().is_none());
+            let test = |upstream: U| async move { connect(&upstream).await.is_ok() }.boxed();
+            return direct.map(|it| test(it.upstream.clone())).collect();
+        }
         let endpoints = self.watch().0.into_iter();
         endpoints
             .map(|it| async move { it.probe.check(it.target.as_ref()).await.is_ok() }.boxed())
@@ -72,7 +78,8 @@ impl<U: Upstream> Paths for Latest<U> {
 
     fn is_down(&self) -> bool {
         let endpoints = self.snapshot.load();
-        !endpoints.all().is_empty() && endpoints.all().iter().all(Endpoint::is_down)
+        !endpoints.all().is_empty()
+            && endpoints.all().iter().all(|it| it.is_down() || it.has_failed_to_connect())
     }
 
     fn recheck(&self, has_changed: &dyn Fn(&Path) -> bool) {

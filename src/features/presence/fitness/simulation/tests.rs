@@ -11,7 +11,7 @@ const NO_MOVE: [Vec<usize>; 0] = [];
 
 type Fault = fn(&mut Machine);
 
-const FAULTS: [(Reason, Fault); 12] = [
+const FAULTS: [(Reason, Fault); 11] = [
     (Reason::Link, |it| it.no_carrier = true),
     (Reason::Address, |it| it.no_address = true),
     (Reason::Listeners, |it| it.signals.listeners.clear()),
@@ -22,7 +22,6 @@ const FAULTS: [(Reason, Fault); 12] = [
     (Reason::Isolation, |it| it.no_private_link = true),
     (Reason::Ports, |it| it.closed_port = Some(443)),
     (Reason::Upstreams, |it| it.no_servers = true),
-    (Reason::Relay, |it| (it.no_servers, it.relays) = (true, true)),
     (Reason::Load, |it| it.signals.is_at_connection_limit = true),
 ];
 
@@ -30,7 +29,7 @@ const FAULTS: [(Reason, Fault); 12] = [
 fn each_fault_moves_clients_once_and_names_its_reason() {
     for (seed, (reason, fault)) in (0..).zip(FAULTS.into_iter().chain(FAULTS)) {
         let mut world = World::settled(3, seed);
-        world.has_clients = seed >= 12;
+        world.has_clients = seed >= 11;
         let healthy = world.machine(1).clone();
         fault(world.machine(1));
         assert_eq!(world.run(5), [[0, 2]], "{reason:?}, seed {seed}");
@@ -54,6 +53,44 @@ fn a_peer_that_is_only_cut_off_leaves_traffic_if_its_routes_need_a_quorum() {
         world.run(8);
         assert_eq!(world.in_traffic(), expected, "{needs_quorum} {cut_off}");
     }
+}
+
+#[test]
+fn only_a_peer_that_serves_nearly_nothing_leaves_traffic_and_is_still_measured() {
+    for (count, lost, have_owners, leaves) in [
+        (1, 1, false, true),
+        (2, 1, false, false),
+        (10, 8, false, false),
+        (10, 9, false, true),
+        (10, 9, true, false),
+        (10, 10, true, true),
+        (90, 1, false, false),
+        (90, 90, false, true),
+    ] {
+        for (checked, is_cut_off) in [(1, false), (count, false), (1, true), (count, true)] {
+            let mut world = World::settled(3, 0);
+            (world.services, world.checked_services) = (services(count, have_owners), checked);
+            let machine = world.machine(1);
+            (machine.has_local_servers, machine.no_private_link) = (true, is_cut_off);
+            machine.lost_services = lost;
+            let case = format!("{lost} of {count}, {have_owners}, {checked}, {is_cut_off}");
+            assert_eq!(world.run(8), Vec::from_iter(leaves.then_some([0, 2])), "{case}");
+            world.measurements = 0;
+            world.run(1);
+            assert_eq!(world.measurements > 0, leaves, "{case}");
+        }
+    }
+}
+
+#[test]
+fn an_unfit_peer_without_requests_returns_only_after_the_repair() {
+    let mut world = World::settled(3, 0);
+    world.machine(1).no_servers = true;
+    assert_eq!(world.run(6), [[0, 2]]);
+    world.checked_services = 0;
+    assert_eq!(world.run(20), NO_MOVE);
+    world.machine(1).no_servers = false;
+    assert_eq!(world.run(14), [[0, 1, 2]]);
 }
 
 #[test]
