@@ -91,7 +91,7 @@ impl Readiness {
             Standing::Removed => Err("removed from the cluster: it receives no updates".into()),
             // The copy of a running peer has routes, but no leader ever brings them up to date.
             Standing::Outside(reason)
-                if now.sources.is_empty() || cluster.start_state() == Start::Alone =>
+                if !now.has_documents || cluster.start_state() == Start::Alone =>
             {
                 Err(format!("not in a cluster yet: {reason}").into())
             }
@@ -99,7 +99,7 @@ impl Readiness {
                 Err(format!("removed from the cluster, and not readmitted yet: {reason}").into())
             }
             Standing::Member
-                if now.sources.is_empty()
+                if !now.has_documents
                     && (self.has_providers.load(Ordering::Relaxed)
                         || now.revision < cluster.status().committed) =>
             {

@@ -79,6 +79,7 @@ pub(super) fn settings_with(
         generation: 0,
         budget: budget(&plan)?,
         startup_timeout: plan.startup_timeout.into(),
+        deletion_grace_period: startup.providers.deletion_grace_period.into(),
         entry_points: startup
             .entry_points
             .iter()

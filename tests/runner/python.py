@@ -78,7 +78,6 @@ WITH_PROGRAMS = {
     "providers::ingress_order::": Requirements(),  # nginx
     "providers::twins::": Requirements("root", "--mount"),
     "providers::docker_upgrade::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
-    "providers::docker_hosts::Mixed::": Requirements("PONTOON_TEST_OLDER", stage="release"),
 }
 
 

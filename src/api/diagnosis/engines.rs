@@ -1,25 +1,26 @@
 //! Docker engines and labels that differ between hosts.
 
-use pontoon_control::providers::hosts::{PROVIDER, State, withheld_services};
+use pontoon_control::providers::hosts::{PROVIDER, State};
+use pontoon_provider::replicas::Notes;
 
 use super::finding::{Finding, Severity};
 use crate::ControlPlane;
 
-/// Peers that share an engine publish a change up to one throttle period apart.
+/// Peers that share an engine publish its first container up to one throttle period apart.
 const ENGINES_GRACE_SECONDS: i64 = 3;
 /// Labels differ during every rolling deploy.
 const LABELS_GRACE_SECONDS: i64 = 60;
 const NAMES_MAX: usize = 10;
 
 pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
-    let Some(cluster) = plane.store.cluster() else { return Vec::new() };
+    let plan = plane.readiness.view.load();
     let documents = plane.store.documents();
     let state = State::stored(&documents);
-    let new = |kind| Finding::new(Severity::Warn, "providers", PROVIDER, kind);
-    let mut findings = Vec::new();
-    if let Some((source, ignored)) =
-        state.source.as_ref().zip(listed(&state.ignored_peers(&documents)))
-    {
+    let conflicts = plan.hosts.conflicts().unwrap_or(&state.conflicts);
+    let mut findings = effects_of_other_hosts(&plan.hosts.notes);
+    let (ignored, have_containers): (Vec<_>, Vec<_>) =
+        state.ignored_peers(&documents).into_iter().unzip();
+    if let Some((source, ignored)) = state.source.as_ref().zip(listed(&ignored)) {
         let finding = new("engines_differ").with_text(
             "The peers see different Docker engines".to_owned(),
             format!(
@@ -28,46 +29,69 @@ pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
             ),
             "Set `providers.docker.runsOn: eachPeer` on all peers, or point them all at one engine.".to_owned(),
         );
-        findings.push(Finding { grace_seconds: ENGINES_GRACE_SECONDS, ..finding });
+        let grace_seconds = if have_containers.contains(&true) { 0 } else { ENGINES_GRACE_SECONDS };
+        findings.push(Finding { grace_seconds, ..finding });
     }
-    if let Some(replicas) = listed(&state.conflicts.invalid.iter().cloned().collect::<Vec<_>>()) {
+    if let Some(replicas) = listed(&conflicts.invalid) {
         findings.push(new("labels_invalid").with_text(
             "A replica has a mistake in its Docker labels".to_owned(),
-            format!("{replicas}: a label is invalid, or names a middleware that does not exist."),
+            format!("{replicas}: a label is invalid, or names something that does not exist or work."),
             "Correct the labels before you deploy them to more hosts: the site fails with its last correct replica.".to_owned(),
         ));
     }
-    let differing = state.conflicts.differing.iter().map(|(object, hosts)| {
+    let differing = conflicts.differing.iter().map(|(object, hosts)| {
         format!("{object} (on {})", hosts.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
     });
     if let Some(objects) = listed(&differing.collect::<Vec<_>>()) {
         let finding = new("labels_differ").with_text(
             "Replicas have different Docker labels".to_owned(),
-            format!("They disagree about {objects}. The stricter guards apply, and some replicas may get no requests."),
+            format!("They disagree about {objects}. Peers may serve different versions, and some replicas may get no requests."),
             "Deploy the same, correct labels on every host. If a host is gone for good, run `pontoon cluster remove NAME`.".to_owned(),
         );
         findings.push(Finding { grace_seconds: LABELS_GRACE_SECONDS, ..finding });
     }
-    if let Some(services) = listed(&withheld_services(&documents))
-        && cluster
-            .status()
-            .peers
-            .iter()
-            .any(|peer| (1..pontoon_cluster::level::OWN).contains(&peer.level))
-    {
-        findings.push(new("containers_withheld").with_text(
-            "Peers of the previous release cannot reach new containers".to_owned(),
-            format!(
-                "They cannot relay, so they do not get the host-local addresses of {services}."
+    findings
+}
+
+fn effects_of_other_hosts(notes: &Notes) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(guards) = listed(&notes.shared_guards) {
+        findings.push(
+            new("guard_shared").with_text(
+                "A guard in one host's Docker labels applies to all replicas".to_owned(),
+                format!(
+                    "Not all replicas have {guards}, but requests to all of them have to pass it."
+                ),
+                "To keep the guard, finish the deploy. To drop it, deploy that host without it."
+                    .to_owned(),
             ),
-            "Upgrade all peers, and remove `cluster.holdLevel` if it is set.".to_owned(),
+        );
+    }
+    if let Some(containers) = listed(&notes.vanished) {
+        findings.push(new("middleware_vanished").with_text(
+            "The container that defines a middleware is not running".to_owned(),
+            format!("No requests reach {containers}, and no other host has an identical middleware."),
+            "Start that container. To use another host's middleware instead, remove it, and recreate the containers that name it.".to_owned(),
+        ));
+    }
+    let waiting = notes.displaced.iter().filter(|(_, has_rival)| !**has_rival);
+    if let Some(routers) = listed(waiting.map(|(router, _)| router)) {
+        findings.push(new("rule_reserved").with_text(
+            "A rule stays reserved for an application that has stopped".to_owned(),
+            format!("This peer does not serve {routers}, because its clients expect another application."),
+            "Start that application. If this one replaces it, recreate this one's container.".to_owned(),
         ));
     }
     findings
 }
 
+fn new(kind: &'static str) -> Finding {
+    Finding::new(Severity::Warn, "providers", PROVIDER, kind)
+}
+
 /// `None` if there are no names.
-fn listed(names: &[String]) -> Option<String> {
+fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> Option<String> {
+    let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
     match names.split_at_checked(NAMES_MAX).filter(|(_, rest)| !rest.is_empty()) {
         Some((first, rest)) => Some(format!("{} and {} more", first.join(", "), rest.len())),
         None => (!names.is_empty()).then(|| names.join(", ")),

@@ -45,6 +45,9 @@ impl Sum {
 
     /// Adds a router of TCP or UDP.
     pub(crate) fn add_stream_router<O: Serialize>(&mut self, name: &str, report: &RouterReport<O>) {
+        if !counts(name) {
+            return;
+        }
         let mut hash = start("stream router", name);
         hash.update(serde_json::to_vec(&*report.options).unwrap_or_default());
         found(&mut hash, report);
@@ -57,7 +60,7 @@ impl Sum {
         for word in self.0.iter().chain(&streams.0) {
             hash.update(word.to_le_bytes());
         }
-        for problem in problems {
+        for problem in problems.iter().filter(|it| !it.contains(" of provider docker")) {
             hash.update(problem.as_bytes());
             hash.update([0]);
         }
@@ -65,9 +68,10 @@ impl Sum {
     }
 }
 
-/// Internal objects follow from the startup configuration, which may differ between peers.
+/// Internal objects follow from the startup configuration, which may differ between peers. So may Docker's, where each peer
+/// prefers its own containers.
 fn counts(name: &str) -> bool {
-    !name.ends_with("@internal")
+    !matches!(super::source::split(name).1.split('-').next(), Some("internal" | "docker"))
 }
 
 fn of_router(router: &Kept) -> Option<[u64; 4]> {

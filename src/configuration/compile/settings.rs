@@ -67,6 +67,8 @@ pub struct Settings {
     pub budget: Budget,
     /// How long a start waits for the first plan.
     pub startup_timeout: Duration,
+    /// How long the routers of a lost Docker host stay.
+    pub deletion_grace_period: Duration,
 }
 
 impl Settings {

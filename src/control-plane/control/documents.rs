@@ -11,6 +11,7 @@ use pontoon_cluster::{
     PutDocument, Replica, Reply, Revision, Standing, Value,
 };
 use pontoon_provider::Entries;
+use pontoon_provider::replicas::Host;
 use tokio::sync::watch;
 
 use crate::plan::maintenance::pending::Switches;
@@ -23,6 +24,7 @@ pub struct Store {
     index: Arc<Index>,
     fallback: Arc<ArcSwapOption<Documents>>,
     pending_maintenance: watch::Sender<Switches>,
+    own_engine: watch::Sender<Option<Arc<Host>>>,
 }
 
 /// Why a provider's document was not published.
@@ -53,6 +55,7 @@ impl Store {
             index: Arc::default(),
             fallback: Arc::default(),
             pending_maintenance: watch::Sender::new(Switches::new()),
+            own_engine: watch::Sender::new(None),
         }
     }
 
@@ -82,6 +85,11 @@ impl Store {
     /// Switches of maintenance that wait for a quorum.
     pub(crate) fn pending_maintenance(&self) -> &watch::Sender<Switches> {
         &self.pending_maintenance
+    }
+
+    /// This peer's live containers with `runsOn: eachPeer`, which it serves before they are stored.
+    pub(crate) fn own_engine(&self) -> &watch::Sender<Option<Arc<Host>>> {
+        &self.own_engine
     }
 
     /// The certificates of resolvers and their orders, as applied here.

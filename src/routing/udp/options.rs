@@ -60,6 +60,9 @@ pub struct Server {
     pub address: String,
     /// The machine on which the address has its meaning; other peers relay through it. Default: none. Pontoon extension.
     pub owner: Option<Owner>,
+    /// It is used only while no other server is available. Providers say so; there is nothing to set.
+    #[schemars(skip)]
+    pub(crate) standby: bool,
 }
 
 impl Server {

@@ -132,14 +132,15 @@ impl LoadBalancer {
         let state = previous.map_or_else(|| ServiceState::new(name), |it| it.state.clone());
         let mut servers = Vec::new();
         for server in &options.servers {
-            let options::Server { address, owner } = server;
+            let options::Server { address, owner, standby } = server;
             let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let destination = Destination::parse(address, placement, &state)
                 .ok_or_else(|| BuildError::Server(address.clone()))?;
             if owner.is_some() && destination.address.is_none() {
                 return Err(BuildError::OwnedName(address.clone()));
             }
-            servers.push(endpoints::Server::new(server.name().into(), destination));
+            let server = endpoints::Server::new(server.name().into(), destination);
+            servers.push(endpoints::Server { is_standby: *standby, ..server });
         }
         let slow_start = options.slow_start.and_then(Duration::positive);
         let policy =

@@ -39,7 +39,7 @@ pub(crate) struct Known<'a> {
 
 /// What the entries are.
 pub(crate) enum Output {
-    /// The containers one by one, which the leader merges with those of other peers.
+    /// The containers one by one, which are merged with those of other peers.
     Inventory(Engine),
     Configuration(Box<SingleHost>),
 }
@@ -87,7 +87,7 @@ impl<'a> Known<'a> {
         self.said.get(id).map(|said| said.problems.as_slice()).unwrap_or_default()
     }
 
-    /// `None` where the leader merges the containers.
+    /// `None` in a cluster.
     pub(crate) fn merged(&self) -> Option<&SingleHost> {
         match &self.output {
             Output::Configuration(merged) => Some(merged),
@@ -96,6 +96,7 @@ impl<'a> Known<'a> {
     }
 
     pub(super) async fn set_networks(&mut self, networks: Vec<Network>) {
+        super::locality::share_with_relay(&networks);
         // Engines list them in any order.
         let is_same = networks.len() == self.networks.len()
             && networks.iter().all(|network| self.networks.contains(network));
@@ -194,12 +195,20 @@ impl<'a> Known<'a> {
             self.containers.get(name).or_else(by_name)
         };
         let around = Around { find: &find, host: &self.host };
-        let (mut configuration, mut problems) = match (self.extras)(&container.labels) {
-            Ok(extras) => self.rules.read(container, &extras, &around).unwrap_or_default(),
+        let (extras, is_each_peer) = ((self.extras)(&container.labels), self.rules.here.is_some());
+        let is_local = is_each_peer && extras.as_ref().is_ok_and(|it| it.is_local);
+        let mut is_dormant = false;
+        let (mut configuration, mut problems) = match extras {
+            Ok(extras) => self.rules.read(container, &extras, &around).unwrap_or_else(|| {
+                is_dormant = true;
+                let extras = Extras { allow_non_running: is_each_peer, ..extras };
+                self.rules.read(container, &extras, &around).unwrap_or_default()
+            }),
             Err(problem) => (Default::default(), vec![problem]),
         };
         let inlined = inline::contents(&mut configuration);
         problems.extend(inlined.problems);
+        problems.retain(|_| !is_dormant);
         let told = before.as_ref().is_some_and(|before| before.problems == problems);
         if !told {
             tell("container", &container.name, &container.labels, &problems);
@@ -209,10 +218,18 @@ impl<'a> Known<'a> {
             application: container.owner.clone(),
             created: container.age,
             serves: container.runs && container.healthy,
+            is_local,
             ..Replica::new(&configuration)
         };
+        if is_dormant {
+            replica.make_dormant();
+        }
         let follows_others = matches!(container.mode, Mode::Container(_))
-            || container.labels.keys().any(|it| it.to_ascii_lowercase().ends_with(".server.url"));
+            || container
+                .labels
+                .keys()
+                .map(|it| it.to_ascii_lowercase())
+                .any(|it| it.ends_with(".server.url") || it.ends_with(".forwardauth.address"));
         if matches!(self.output, Output::Inventory(_)) {
             self.mark_local_servers(id, &mut replica);
         }

@@ -3,7 +3,7 @@
 //! As in Traefik v3. The engine's events say which containers to look at again; a list of all is asked for
 //! at the start, after each break, and once a minute.
 //!
-//! In a cluster it runs on every peer, and sends an inventory of its containers, which the leader merges.
+//! In a cluster it runs on every peer, and sends an inventory of its containers, which is merged with those of the other peers.
 //!
 //! Differs: events of pausing, renaming and networks count too, not only `start`, `die` and those of health.
 
@@ -101,7 +101,7 @@ impl DockerProvider {
             Client::new(&options.endpoint, options.tls.as_ref(), username, password, limit);
         let rules = options.rules().map_err(named)?;
         let client = Arc::new(client.map_err(named)?);
-        let (runs_on, is_remote) = (options.runs_on, locality::is_remote(client.url()));
+        let runs_on = options.runs_on;
         Ok(Self {
             client,
             rules: Rules {
@@ -109,7 +109,7 @@ impl DockerProvider {
                 ..rules
             },
             watch: options.watch,
-            engine: here.map(|_| Engine { runs_on, is_remote, ..Engine::default() }),
+            engine: here.map(|_| Engine { runs_on, ..Engine::default() }),
         })
     }
 

@@ -13,6 +13,8 @@ pub struct Extras {
     pub network: Option<String>,
     /// `traefik.docker.allownonrunning`
     pub(crate) allow_non_running: bool,
+    /// `traefik.docker.local`: only the peer of its own host serves it.
+    pub(crate) is_local: bool,
     /// `traefik.swarm.lbswarm`: the swarm's own load balancing is used.
     pub(crate) lb_swarm: bool,
 }
@@ -24,6 +26,7 @@ impl Extras {
             enable: flag(labels, "traefik.enable")?,
             network: text(labels, "traefik.docker.network"),
             allow_non_running: flag(labels, "traefik.docker.allownonrunning")?.unwrap_or(false),
+            is_local: flag(labels, "traefik.docker.local")?.unwrap_or(false),
             lb_swarm: false,
         })
     }
@@ -45,6 +48,7 @@ impl Extras {
             network: text(labels, "traefik.swarm.network")
                 .or_else(|| text(labels, "traefik.docker.network")),
             allow_non_running: false,
+            is_local: false,
             lb_swarm,
         })
     }

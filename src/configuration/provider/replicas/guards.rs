@@ -1,4 +1,4 @@
-//! Makes one router or service of several versions, without losing a guard.
+//! Makes one router or service of the versions on one host, without losing a guard.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -7,13 +7,13 @@ use serde_json::Value as Json;
 
 use super::Merge;
 use super::members::Definition;
-use super::names::name_in;
-use super::replica::{Role, lookup, referenced_key, strings};
+use super::replica::{Role, lookup, strings};
+use super::versions::Version;
 
 /// What a router or service demands of a request.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Guards {
-    /// Keys of middlewares with [`Role::Filter`].
+    /// Names of middlewares with [`Role::Filter`].
     filters: BTreeSet<String>,
     /// All other guards, and whatever may be one: TLS options, other providers' middlewares, an invalid label.
     gates: BTreeSet<String>,
@@ -37,10 +37,10 @@ impl Merge<'_> {
         if shapes.iter().all(|shape| shape == lead) {
             return lead.clone();
         }
-        self.differing
-            .insert(key.to_owned(), group.iter().map(|it| it.host.name.clone()).collect());
+        let hosts = group.iter().map(|it| it.host.name.clone());
+        self.differing.entry(key.to_owned()).or_default().extend(hosts);
         let invalid = group.iter().filter(|it| !it.is_valid);
-        self.invalid.extend(invalid.map(|it| format!("{} on {}", it.replica.name, it.host.name)));
+        self.invalid.extend(invalid.map(|it| it.container()));
         let valid = group.iter().zip(&shapes).filter(|(it, shape)| it.is_valid || *shape == lead);
         let versions: Vec<_> = valid.map(|(_, shape)| (shape, self.guards(key, shape))).collect();
         let needed = self.guards(key, lead).gates;
@@ -55,7 +55,7 @@ impl Merge<'_> {
         let mut options = strictest.as_object().cloned().unwrap_or_default();
         if !added.is_empty() {
             let own = strings(strictest.get("middlewares")).map(str::to_owned);
-            let all = added.into_iter().map(|key| name_in(key)).chain(own);
+            let all = added.into_iter().cloned().chain(own);
             options.insert("middlewares".to_owned(), all.collect());
         }
         // The strictest version may have no running container.
@@ -65,9 +65,13 @@ impl Merge<'_> {
         options.into()
     }
 
-    /// What a container demands in one of its routers or services.
-    pub(super) fn demanded(&self, definition: Definition<'_>) -> Guards {
-        self.guards(definition.key, &self.linked(definition))
+    /// Whether `version` has the guards that a container demands in one of its routers or services.
+    pub(super) fn covers(&self, version: &Version<'_>, definition: Definition<'_>) -> bool {
+        let (key, demanding) = (definition.key, self.linked(definition));
+        if version.is_of(definition.host) {
+            return self.guards(key, &version.shape).covers(&self.guards(key, &demanding));
+        }
+        !definition.object.is_invalid && self.lacking(key, &version.shape, &demanding).is_empty()
     }
 
     /// `shape` has final names.
@@ -76,20 +80,11 @@ impl Merge<'_> {
         for pointer in ["/tls/options", "/mistake"] {
             guards.gates.extend(lookup(shape, pointer).map(|it| format!("{pointer} {it}")));
         }
-        let mut open: Vec<&str> = strings(shape.get("middlewares")).collect();
-        let mut seen = BTreeSet::new();
-        while let Some(name) = open.pop() {
-            if !seen.insert(name) {
-                continue;
-            }
-            let middleware = referenced_key(key, "middlewares", name, self.context.provider)
-                .unwrap_or_else(|| name.to_owned());
-            let chain = self.objects.get(&middleware).and_then(|it| it.get("chain"));
-            match (chain, self.roles.get(&middleware)) {
-                (Some(chain), _) => open.extend(strings(chain.get("middlewares"))),
-                (None, Some(Role::None)) => {}
-                (None, Some(Role::Filter)) => guards.filters.extend([middleware]),
-                (None, Some(Role::Gate) | None) => guards.gates.extend([middleware]),
+        for step in self.chain(key, shape) {
+            match self.role(&step) {
+                Role::None => {}
+                Role::Filter => guards.filters.extend([step.name]),
+                Role::Gate => guards.gates.extend([step.name]),
             }
         }
         guards

@@ -16,8 +16,6 @@ const ENGINE: &str = ".engine";
 #[serde(default)]
 pub struct Engine {
     pub runs_on: RunsOn,
-    /// Its endpoint names another machine.
-    pub is_remote: bool,
     /// The peer cannot read it; the containers are the last known ones.
     pub is_failing: bool,
     /// Random for each start of the provider.
@@ -50,7 +48,7 @@ pub fn container_ids(inventory: &Document) -> impl Iterator<Item = &str> {
 }
 
 /// A stored inventory, of which only changed entries are decoded again.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Decoded {
     document: Arc<Document>,
     replicas: Replicas,
@@ -71,6 +69,12 @@ impl Decoded {
 /// The containers of an inventory that is not stored.
 pub fn replicas(inventory: &Entries) -> Replicas {
     inventory.iter().filter_map(|(id, bytes)| decode(id, bytes, 0)).collect()
+}
+
+/// The inventory that other hosts get.
+pub fn published(replicas: &Replicas) -> Entries {
+    let entry = |it: &Replica| if it.is_local { encode(&it.withheld()) } else { encode(it) };
+    replicas.iter().map(|(id, replica)| (id.clone(), entry(replica))).collect()
 }
 
 fn decode(id: &Arc<str>, bytes: &[u8], sequence: u64) -> Option<(Arc<str>, Arc<Replica>)> {

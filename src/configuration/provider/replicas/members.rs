@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
-use super::replica::{Object, Replica, kind, references};
+use super::replica::{Object, Replica, Role, kind, references};
+use super::route::Route;
 use super::{Context, Host, Liveness};
 
 /// An object as one container defines it.
@@ -28,6 +29,19 @@ impl<'a> Definition<'a> {
 
     pub(super) fn is_live(self) -> bool {
         self.host.liveness == Liveness::Live
+    }
+
+    pub(super) fn container(self) -> String {
+        format!("{} on {}", self.replica.name, self.host.name)
+    }
+
+    /// Whether two containers that both have `route` may be replicas. Every database has the rule ``HostSNI(`*`)``.
+    pub(super) fn may_merge(self, other: Self, route: &Route<'_>) -> bool {
+        let (own, theirs) = (self.replica, other.replica);
+        self.host.name == other.host.name
+            || (!own.is_local
+                && !theirs.is_local
+                && (own.compose_project() == theirs.compose_project() || route.names_host()))
     }
 
     /// All routers of the same container.
@@ -92,16 +106,30 @@ impl<'a> Members<'a> {
         all.map(|(key, definitions)| (*key, definitions.as_slice()))
     }
 
-    /// The definition that a container means by `key`: its own, or else the only version on its host. `None`: whichever has
-    /// the name.
+    pub(super) fn has_several_hosts(&self) -> bool {
+        let mut hosts = self.definitions.values().flatten().map(|it| &it.host.name);
+        hosts.next().is_some_and(|first| hosts.any(|it| it != first))
+    }
+
+    /// The definition that a container means by `key`: its own, or else that of its host. `None`: whichever has the name.
     pub(super) fn resolve(&self, from: Definition<'_>, key: &str) -> Option<Definition<'a>> {
         let all = self.definitions.get(key)?;
         if let Ok(own) = all.binary_search_by_key(&from.rank, |it| it.rank) {
             return all.get(own).copied();
         }
-        let mut local = all.iter().filter(|it| it.host.name == from.host.name);
-        let first = *local.next()?;
-        local.all(|it| it.replica.version == first.replica.version).then_some(first)
+        // The copy that a running container keeps of a vanished middleware binds only that container.
+        let local = all.iter().copied().filter(|it| {
+            it.host.name == from.host.name && !(it.object.has_vanished() && it.replica.serves)
+        });
+        let first = local.clone().next()?;
+        if local.clone().all(|it| it.replica.version == first.replica.version) {
+            return Some(first);
+        }
+        // The name may belong to another host, so this chooses as the host alone would.
+        let is_shared = all.iter().any(|it| it.host.name != from.host.name);
+        local.filter(|_| is_shared).min_by_key(|Definition { object, replica, .. }| {
+            (object.is_invalid, object.role == Role::None, replica.sequence, replica.created)
+        })
     }
 
     pub(super) fn owners(&self, container: &'a str, address: &'a str) -> BTreeSet<&'a str> {
@@ -109,25 +137,25 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Working containers come first. Among those, the labels of the majority prevail, so that a site never depends on the first
+/// Working containers come first. Among those, the labels of the majority on a host prevail, so that a site never depends on the first
 /// container of a new release; in a tie, the newest.
 fn ranked<'a>(hosts: &'a [Host], context: Context<'_>) -> Vec<(&'a Host, &'a Replica, bool)> {
     let hosts = hosts.iter().filter(|host| context.only_host.is_none_or(|only| only == host.name));
     let all = hosts.flat_map(|host| host.replicas.values().map(move |it| (host, &**it)));
-    let (mut keys, mut votes) = (BTreeSet::<&str>::new(), BTreeMap::<&str, usize>::new());
+    let (mut keys, mut votes) = (BTreeSet::<&str>::new(), BTreeMap::<_, usize>::new());
     for (host, replica) in all.clone() {
         keys.extend(replica.objects.keys().map(String::as_str));
-        *votes.entry(&replica.version).or_default() +=
+        *votes.entry((&host.name, &replica.version)).or_default() +=
             usize::from(replica.serves && host.liveness == Liveness::Live);
     }
     let is_valid = |(key, object): (&String, &Object)| {
         let mut named = references(key, &object.shape, context.provider).into_iter();
-        !object.is_invalid && named.all(|(_, it)| kind(&it) == "services" || keys.contains(&*it))
+        !object.is_invalid && named.all(|it| kind(&it) != "middlewares" || keys.contains(&*it))
     };
     let mut all: Vec<_> =
         all.map(|(host, it)| (host, it, it.objects.iter().all(is_valid))).collect();
     all.sort_by_cached_key(|&(host, it, is_valid)| {
-        let votes = votes.get(it.version.as_str()).copied();
+        let votes = votes.get(&(&host.name, &it.version)).copied();
         let merit = (host.liveness, it.serves, is_valid, votes, it.created, it.sequence);
         (Reverse(merit), &it.name, &host.name)
     });

@@ -4,6 +4,8 @@
 //! While the replicas of a site have different labels, the site stays up, and each container receives only requests that have
 //! passed the guards in its own labels.
 //!
+//! Each peer merges for itself, as the [`Home`]: it serves its own containers as it would alone, and other hosts only add.
+//!
 //! Differs: Traefik drops every object that two containers define differently.
 
 mod guards;
@@ -11,27 +13,33 @@ pub mod inventory;
 mod members;
 mod middlewares;
 mod names;
+pub mod own;
 mod replica;
+mod rivals;
 mod route;
 mod routers;
 mod services;
 mod single_host;
 #[cfg(test)]
 mod tests;
+pub mod usability;
+mod versions;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_dynamic::references::{kind_of, rewrite};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use tracing::{info, warn};
 
 use members::{Definition, Members};
-use names::{Claim, Names};
+use names::{Claim, Groups, Names};
 pub use replica::Replica;
-use replica::Role;
 #[cfg(any(test, feature = "docker"))]
 pub(crate) use single_host::SingleHost;
+use usability::{Examine, Step, Usability};
 
 /// The containers of one engine that define objects, by their IDs.
 pub type Replicas = BTreeMap<Arc<str>, Arc<Replica>>;
@@ -42,6 +50,8 @@ pub struct Host {
     /// The peer's name.
     pub name: String,
     pub liveness: Liveness,
+    /// Its peer cannot read it, so other containers may have taken the addresses.
+    pub is_failing: bool,
     /// Other peers that are known to use this engine.
     pub sharing: BTreeSet<String>,
     /// Those of them that cannot read the engine, with the IDs that they know. They cannot check newer containers, and so relay.
@@ -53,7 +63,7 @@ pub struct Host {
 pub enum Liveness {
     /// Lost for longer than the grace period: it has no routers, and only those other objects that nobody else defines.
     Expired,
-    /// Its guards still apply, but its servers and other labels yield to those of live hosts.
+    /// The guards that it has added still apply, but its servers and other labels yield to those of live hosts.
     Lost,
     #[default]
     Live,
@@ -71,6 +81,40 @@ pub struct Context<'a> {
     pub previous: &'a Conflicts,
     /// Since 1970.
     pub now_seconds: u64,
+    /// `None` for a result that all peers share.
+    pub home: Option<Home<'a>>,
+}
+
+impl<'a> Context<'a> {
+    fn home_name(&self) -> &'a str {
+        self.home.map_or("", |home| home.name)
+    }
+}
+
+/// The peer that serves the result.
+#[derive(Clone, Copy)]
+pub struct Home<'a> {
+    pub name: &'a str,
+    pub examine: Examine<'a>,
+    pub previous: &'a Notes,
+}
+
+/// Where other hosts affect what a peer serves. Unlike [`Conflicts`], it is not stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Notes {
+    /// Guards that only some hosts have, but that apply to all.
+    pub shared_guards: BTreeSet<String>,
+    /// Containers that name a middleware which their host has lost.
+    pub vanished: BTreeSet<String>,
+    /// Routers that have lost their rule to an unrelated application, and whether that still runs. They do not take over.
+    pub displaced: BTreeMap<String, bool>,
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Merged {
+    pub entries: BTreeMap<String, Vec<u8>>,
+    pub conflicts: Conflicts,
+    pub notes: Notes,
 }
 
 /// Where containers disagree, by the keys of the objects.
@@ -96,7 +140,7 @@ impl Conflicts {
         for object in self.differing.keys().filter(|key| !previous.differing.contains_key(*key)) {
             warn!(
                 object,
-                "containers define this object differently; the guards of each version apply until their labels are equal"
+                "containers define this object differently; each receives only requests that pass its own guards"
             );
         }
         for (object, names) in &self.renamed {
@@ -108,31 +152,33 @@ impl Conflicts {
     }
 }
 
-/// Returns the entries of all objects. The order of `hosts` does not matter.
-pub fn merge(hosts: &[Host], context: Context<'_>) -> (BTreeMap<String, Vec<u8>>, Conflicts) {
+/// The order of `hosts` does not matter.
+pub fn merge(hosts: &[Host], context: Context<'_>) -> Merged {
     let members = Members::new(hosts, context);
     let mut merge = Merge {
         context,
         members: &members,
         names: Names::new(context),
         objects: BTreeMap::new(),
-        roles: BTreeMap::new(),
+        middlewares: Groups::new(),
+        vanished: BTreeSet::new(),
+        examined: RefCell::default(),
+        notes: Notes::default(),
         differing: BTreeMap::new(),
         invalid: BTreeSet::new(),
     };
     // Middlewares refer to services, and services to middlewares, so services get their names first.
-    let groups = merge.name_services();
+    let services = merge.name_services();
     merge.add_middlewares();
-    let services = merge.add_services(groups);
+    merge.add_services(&services);
     merge.add_routers(&services);
     for (key, definitions) in members.of_kind("stores") {
         merge.objects.extend(definitions.first().map(|it| (key.to_owned(), it.shape().clone())));
     }
     let entries = merge.objects.into_iter().map(|(key, it)| (key, it.to_string().into_bytes()));
-    (
-        entries.collect(),
-        Conflicts { differing: merge.differing, invalid: merge.invalid, ..merge.names.finish() },
-    )
+    let conflicts =
+        Conflicts { differing: merge.differing, invalid: merge.invalid, ..merge.names.finish() };
+    Merged { entries: entries.collect(), conflicts, notes: merge.notes }
 }
 
 /// A merge in progress. Its steps are in the modules for each kind of object.
@@ -142,8 +188,11 @@ struct Merge<'a> {
     names: Names<'a>,
     /// The result, by final keys.
     objects: BTreeMap<String, Json>,
-    /// Of middlewares, by final keys.
-    roles: BTreeMap<String, Role>,
+    middlewares: Groups<'a>,
+    /// The final keys of the middlewares that no running container defines any more.
+    vanished: BTreeSet<String>,
+    examined: RefCell<BTreeMap<(Step, Option<String>), Usability>>,
+    notes: Notes,
     differing: BTreeMap<String, BTreeSet<String>>,
     invalid: BTreeSet<String>,
 }
@@ -155,14 +204,15 @@ impl Merge<'_> {
         if !self.names.has_derived() {
             return shape;
         }
-        for (pointer, key) in replica::references(definition.key, &shape, self.context.provider) {
-            let target = self.members.resolve(definition, &key);
-            if let Some(derived) = target.and_then(|it| self.names.derived(it))
-                && let Some(reference) = shape.pointer_mut(&pointer)
-            {
-                *reference = names::name_in(derived).into();
-            }
-        }
+        let provider = self.context.provider;
+        rewrite(kind_of(definition.key), &mut shape, |reference| {
+            let key = reference.key(provider, provider)?;
+            let derived = match self.members.resolve(definition, &key) {
+                Some(target) => self.names.derived(target),
+                None => self.names.borrowed(&key, definition.host),
+            };
+            derived.map(names::name_in)
+        });
         shape
     }
 }

@@ -2,24 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_config::entry_key::entry_key;
 use pontoon_dynamic::Configuration;
+use pontoon_dynamic::references::{kind_of, read};
 use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use crate::digest_of;
 
 /// Guards that need nothing from the client, so that a request can pass several versions of them.
 const FILTERS: [&str; 5] =
     ["ipAllowList", "ipWhiteList", "rateLimit", "inFlightReq", "inFlightConn"];
-
-/// Where objects name other objects, and of which kind those are.
-const REFERENCES: [(&str, &str); 4] = [
-    ("/service", "services"),
-    ("/errors/service", "services"),
-    ("/middlewares", "middlewares"),
-    ("/chain/middlewares", "middlewares"),
-];
 
 /// A container, or a task of a swarm.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,6 +28,9 @@ pub struct Replica {
     /// Equal for containers that differ only in their servers.
     pub(crate) version: String,
     pub(crate) objects: BTreeMap<String, Object>,
+    /// It has the label `traefik.docker.local`. Other hosts get it [`Self::withheld`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_local: bool,
     /// Higher for a container that has appeared or changed later.
     #[serde(skip)]
     pub(crate) sequence: u64,
@@ -46,6 +41,7 @@ pub struct Replica {
 pub(crate) struct Object {
     /// Its options, without its servers.
     pub(super) shape: Json,
+    /// Those of a load balancer, or the address of a `forwardAuth`.
     pub(crate) servers: Vec<Server>,
     pub(super) role: Role,
     pub(super) is_invalid: bool,
@@ -99,6 +95,13 @@ impl Replica {
     }
 }
 
+impl Object {
+    /// Whether it is a valid middleware whose container has stopped.
+    pub(super) fn has_vanished(&self) -> bool {
+        self.is_invalid && self.shape.get("mistake").is_none()
+    }
+}
+
 impl Server {
     fn new(mut options: Json) -> Self {
         // Labels must not direct requests to the private addresses of another host.
@@ -142,43 +145,23 @@ pub(super) fn kind(key: &str) -> &str {
     key.split('/').nth(1).unwrap_or_default()
 }
 
-fn take_servers(service: &mut Json) -> Option<Vec<Json>> {
-    let mut servers = service.get_mut("loadBalancer")?.as_object_mut()?.shift_remove("servers")?;
+fn take_servers(object: &mut Json) -> Option<Vec<Json>> {
+    if let Some(options) = object.get_mut("forwardAuth").and_then(Json::as_object_mut) {
+        options.shift_remove("owner");
+        return Some(vec![json!({"url": options.get("address")?})]);
+    }
+    let mut servers = object.get_mut("loadBalancer")?.as_object_mut()?.shift_remove("servers")?;
     servers.as_array_mut().map(std::mem::take)
-}
-
-/// The key of the object that `referrer` calls `name`; `None` if another provider has it.
-pub(super) fn referenced_key(
-    referrer: &str,
-    kind: &str,
-    name: &str,
-    provider: &str,
-) -> Option<String> {
-    let (name, of) = name.rsplit_once('@').unwrap_or((name, provider));
-    (of == provider).then(|| entry_key(&format!("{}/{kind}", protocol(referrer)), name))
 }
 
 /// The key of a router's service; `None` if another provider has it.
 pub(super) fn service_key(key: &str, router: &Json, provider: &str) -> Option<String> {
-    referenced_key(key, "services", router.get("service")?.as_str()?, provider)
+    references(key, router, provider).into_iter().find(|it| kind(it) == "services")
 }
 
-/// The references of an object to others of its provider: the JSON pointer of each, and the key that it means.
-pub(super) fn references(key: &str, shape: &Json, provider: &str) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for (pointer, kind) in REFERENCES {
-        let target = |name: &Json| referenced_key(key, kind, name.as_str()?, provider);
-        match lookup(shape, pointer) {
-            Some(Json::Array(names)) => {
-                for (index, name) in names.iter().enumerate() {
-                    found.extend(target(name).map(|key| (format!("{pointer}/{index}"), key)));
-                }
-            }
-            Some(name) => found.extend(target(name).map(|key| (pointer.to_owned(), key))),
-            None => {}
-        }
-    }
-    found
+/// The keys of the objects of its own provider that an object names.
+pub(super) fn references(key: &str, shape: &Json, provider: &str) -> Vec<String> {
+    read(kind_of(key), shape).iter().filter_map(|it| it.key(provider, provider)).collect()
 }
 
 /// As [`Json::pointer`] for members of objects, without its allocations: each merge looks into every object.
@@ -187,6 +170,6 @@ pub(super) fn lookup<'a>(shape: &'a Json, pointer: &str) -> Option<&'a Json> {
 }
 
 /// The strings of a JSON array.
-pub(super) fn strings(list: Option<&Json>) -> impl Iterator<Item = &str> {
+pub(super) fn strings(list: Option<&Json>) -> impl DoubleEndedIterator<Item = &str> {
     list.and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_str)
 }

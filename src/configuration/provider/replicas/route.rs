@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_router::{Options, Rule, Syntax, tcp};
 use serde_json::{Value as Json, json};
 
 use super::replica::strings;
@@ -26,14 +27,74 @@ impl<'a> Route<'a> {
 
     /// Whether both have an equal rule on a common entry point.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
-        (self.rule, self.has_tls) == (other.rule, other.has_tls)
+        self.rule == other.rule && self.shares_port(other)
+    }
+
+    pub(super) fn shares_port(&self, other: &Self) -> bool {
+        self.has_tls == other.has_tls
             && (self.entry_points.is_empty()
                 || other.entry_points.is_empty()
                 || !self.entry_points.is_disjoint(&other.entry_points))
+    }
+
+    /// Whether `other`, which overlaps it, leaves it no entry point. UDP has no priorities, so any overlap counts.
+    pub(super) fn is_within(&self, other: &Self) -> bool {
+        let is_explicit = !self.entry_points.is_empty();
+        self == other
+            || self.rule.is_empty()
+            || (is_explicit && self.entry_points.is_subset(&other.entry_points))
+    }
+
+    /// The hosts to which the rule is confined, which may be none. `None` if it is no rule.
+    fn hosts(&self) -> Option<Vec<String>> {
+        [Syntax::V3, Syntax::V2].into_iter().find_map(|syntax| {
+            let hosts = if let Ok(rule) = Rule::parse_widened(self.rule, syntax) {
+                rule.requires_host().then(|| rule.hosts())
+            } else {
+                let rule = tcp::Rule::parse_widened(self.rule, syntax).ok()?;
+                rule.requires_server_name().then(|| rule.server_names())
+            };
+            Some(hosts.unwrap_or_default())
+        })
+    }
+
+    pub(super) fn is_readable(&self) -> bool {
+        self.rule.is_empty() || self.hosts().is_some()
+    }
+
+    /// A regular expression names a host if it has a literal dot, as every domain does.
+    pub(super) fn names_host(&self) -> bool {
+        self.hosts().is_some_and(|hosts| hosts.iter().any(|it| it != "*"))
+            || (self.rule.contains("Host") && self.rule.contains("\\."))
+    }
+
+    pub(super) fn may_share_host(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|it| it.hosts().unwrap_or_default());
+        let is_open =
+            |hosts: &[String]| hosts.is_empty() || hosts.iter().any(|it| it.contains('*'));
+        is_open(&own) || is_open(&theirs) || own.iter().any(|it| theirs.contains(it))
+    }
+
+    /// Whether both take all requests for a common host, as before and after an alias is added.
+    pub(super) fn shares_whole_host(&self, other: &Self) -> bool {
+        let is_whole = |it: &Self| {
+            Rule::parse_widened(it.rule, Syntax::V3).is_ok_and(|it| it.has_only_hosts())
+        };
+        self.shares_port(other) && is_whole(self) && is_whole(other) && self.may_share_host(other)
     }
 
     /// Equal for equal routes, in every release.
     pub(super) fn identity(&self) -> String {
         json!([self.rule, self.has_tls, self.entry_points]).to_string()
     }
+}
+
+/// The priority in force.
+pub(super) fn priority(router: &Json) -> i64 {
+    let rule = Route::of(router).rule;
+    let explicit = router.get("priority").and_then(Json::as_i64).filter(|it| *it != 0);
+    explicit.unwrap_or_else(|| match tcp::Rule::parse(rule, Syntax::V3) {
+        Ok(parsed) => parsed.default_priority(rule),
+        Err(_) => Options { rule: rule.into(), ..Options::default() }.effective_priority(),
+    })
 }

@@ -2,43 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value as Json;
-
 use super::Merge;
-use super::guards::Guards;
 use super::members::{Definition, partition};
 use super::names::{Groups, digest, name_in};
 use super::replica::{protocol, service_key};
-use super::route::Route;
+use super::route::{Route, priority};
 use super::services::Exposed;
+use super::versions::{Version, set};
 
-struct Router<'a> {
-    key: String,
-    shape: Json,
-    guards: Guards,
-    group: Vec<Definition<'a>>,
-}
-
-impl Router<'_> {
-    fn is_live(&self) -> bool {
-        self.group.iter().any(|it| it.is_live())
-    }
-
-    /// Whether this router takes the place of one with an equal route and another name: because the site has moved away from
-    /// a lost host, or because a release has renamed the router and added a guard.
-    fn replaces(&self, other: &Self) -> bool {
-        let is_alike = |option: &str| self.shape.get(option) == other.shape.get(option);
-        let is_stricter = |one: &Self, other: &Self| {
-            is_alike("service")
-                && is_alike("priority")
-                && one.group.iter().any(|it| it.is_valid)
-                && one.guards != other.guards
-                && one.guards.covers(&other.guards)
-                && one.group.iter().all(|it| other.group.iter().all(|their| their.rank != it.rank))
-        };
-        is_stricter(self, other)
-            || (self.is_live() && !other.is_live() && !is_stricter(other, self))
-    }
+#[derive(Clone)]
+pub(super) struct Router<'a> {
+    pub(super) version: Version<'a>,
+    pub(super) group: Vec<Definition<'a>>,
 }
 
 impl<'a> Merge<'a> {
@@ -46,87 +21,102 @@ impl<'a> Merge<'a> {
         let mut routers = Vec::new();
         let members = self.members;
         for (key, definitions) in members.of_kind("routers") {
-            let groups = partition(definitions, |it| Route::of(it.shape()), Route::overlaps);
-            let named = self.names.assign(key, groups, |it| Route::of(it.shape()).identity());
-            let has_live_namesake = definitions.iter().any(|it| it.is_live());
-            for (key, group) in named {
-                let mut shape = self.reconcile(&key, &group);
-                if has_live_namesake && !group.iter().any(|it| it.is_live()) {
-                    self.demote(&key, &mut shape, services);
-                }
-                routers.push(Router { guards: self.guards(&key, &shape), key, shape, group });
+            let groups = partition(
+                definitions,
+                |it| (it, Route::of(it.shape())),
+                |(one, route), (other, theirs)| {
+                    route.overlaps(theirs) && one.may_merge(*other, route)
+                },
+            );
+            for (key, group) in
+                self.names.assign(key, groups, |it| Route::of(it.shape()).identity())
+            {
+                let version = self.choose(&key, &group, self.context.home_name());
+                routers.extend(version.map(|version| Router { version, group }));
             }
         }
-        let replaced = replaced(&routers);
-        for mut router in routers.into_iter().filter(|it| !replaced.contains(&it.key)) {
+        let replaced = self.replaced(&routers);
+        routers.retain(|it| !replaced.contains(&it.version.key));
+        if self.context.home.is_some() || members.has_several_hosts() {
+            routers = self.settle_rivals(&routers);
+        }
+        for mut router in routers {
             self.restrict(&mut router, services);
-            self.objects.insert(router.key, router.shape);
+            self.use_own_authenticators(&mut router.version);
+            self.objects.insert(router.version.key, router.version.shape);
         }
     }
 
-    /// A lost host misses changes of a rule. If its router leads to no live host, it yields to the new version.
-    fn demote(&self, key: &str, router: &mut Json, services: &Groups<'a>) {
-        let service = service_key(key, router, self.context.provider);
-        let replicas = service.and_then(|key| services.get(&key));
-        if replicas.is_some_and(|all| !all.iter().any(|it| it.is_live()))
-            && let Some(options) = router.as_object_mut().filter(|it| it.contains_key("rule"))
-        {
-            options.insert("priority".to_owned(), 1.into());
+    /// The keys of the routers that a release on the same host has renamed while adding a guard.
+    fn replaced(&self, routers: &[Router<'_>]) -> BTreeSet<String> {
+        let mut by_route = BTreeMap::<_, Vec<&Router<'_>>>::new();
+        for router in routers {
+            let Version { key, shape, lead } = &router.version;
+            let place = (&lead.host.name, protocol(key), Route::of(shape));
+            by_route.entry(place).or_default().push(router);
         }
+        let replaces = |new: &Router<'_>, old: &Router<'_>| {
+            let is_alike = |option| new.version.shape.get(option) == old.version.shape.get(option);
+            let [more, fewer] =
+                [new, old].map(|it| self.guards(&it.version.key, &it.version.shape));
+            ["service", "priority"].into_iter().all(is_alike)
+                && new.group.iter().any(|it| it.is_valid)
+                && more != fewer
+                && more.covers(&fewer)
+                && new.group.iter().all(|it| old.group.iter().all(|their| their.rank != it.rank))
+        };
+        let mut replaced = BTreeSet::new();
+        for rivals in by_route.values().filter(|rivals| rivals.len() > 1) {
+            let old = rivals.iter().filter(|old| rivals.iter().any(|new| replaces(new, old)));
+            replaced.extend(old.map(|it| it.version.key.clone()));
+        }
+        replaced
     }
 
-    /// Points a router to a copy of its service if some replicas demand guards that it does not have.
+    /// Points a router to a copy of its service if it needs other replicas, or another version.
     fn restrict(&mut self, router: &mut Router<'a>, services: &Groups<'a>) {
-        let key = service_key(&router.key, &router.shape, self.context.provider);
+        let Version { key: own, shape, lead } = &router.version;
+        let key = service_key(own, shape, self.context.provider);
         let Some((key, replicas)) = key.and_then(|key| services.get_key_value(&key)) else {
             return;
         };
         let versions: BTreeSet<&String> = replicas.iter().map(|it| &it.replica.version).collect();
-        if versions.len() == 1 && !self.differing.contains_key(&router.key) {
+        if versions.len() == 1 && !self.differing.contains_key(own) {
             return;
         }
         let admitted: Vec<_> =
             replicas.iter().copied().filter(|it| self.may_reach(router, *it)).collect();
-        if admitted.len() < replicas.len()
-            && let Some(shape) = self.objects.get(key).cloned()
-            && let Some(reference) = router.shape.get_mut("service")
-        {
-            let copy = format!("{key}-{}", digest(&router.key));
-            *reference = name_in(&copy).into();
-            self.add_service(copy, shape, &admitted);
+        let service = self.service(key, replicas, &admitted, &lead.host.name);
+        if self.objects.get(key) != Some(&service) {
+            let copy = format!("{key}-{}", digest(own));
+            set(&mut router.version.shape, "service", name_in(&copy).into());
+            self.objects.insert(copy, service);
         }
     }
 
     fn may_reach(&self, router: &Router<'a>, service: Definition<'a>) -> bool {
-        if let Some(own) = router.group.iter().find(|it| it.rank == service.rank) {
-            return router.guards.covers(&self.demanded(*own));
+        let (version, provider) = (&router.version, self.context.provider);
+        let exposed = Exposed::new(service, provider);
+        if let Some(&own) = router.group.iter().find(|it| it.rank == service.rank) {
+            // Another host's container may guard some of these requests by a router that this version lacks.
+            let is_common = |theirs: Definition<'_>| {
+                version.lead.replica.objects.get(theirs.key).is_some_and(|ours| {
+                    let [ours, theirs] =
+                        [&ours.shape, theirs.shape()].map(|it| (Route::of(it), priority(it)));
+                    ours == theirs
+                })
+            };
+            let is_safe = |it| (is_common(own) && is_common(it)) || self.covers(version, it);
+            let mut siblings = own.routers().filter(|it| protocol(it.key) == protocol(own.key));
+            return self.covers(version, own) && (version.is_of(own.host) || siblings.all(is_safe));
         }
         // A neighbor that is no other release of the same site may add a router to the service, as in Traefik.
-        let exposed = Exposed::new(service, self.context.provider);
         let is_added_on_purpose = router.group.iter().any(|author| {
             let theirs = Definition { key: service.key, ..*author };
             !author.replica.objects.contains_key(service.key)
                 || (author.host.name == service.host.name
-                    && !exposed.shares_route(&Exposed::new(theirs, self.context.provider)))
+                    && !exposed.shares_route(&Exposed::new(theirs, provider)))
         });
-        is_added_on_purpose
-            || exposed.routers.iter().all(|(own, _)| router.guards.covers(&self.demanded(*own)))
+        is_added_on_purpose || exposed.routers.iter().all(|(own, _)| self.covers(version, *own))
     }
-}
-
-/// The keys of the routers that another one [replaces](Router::replaces).
-fn replaced(routers: &[Router<'_>]) -> BTreeSet<String> {
-    let mut by_route = BTreeMap::<_, Vec<&Router<'_>>>::new();
-    for router in routers {
-        by_route.entry((protocol(&router.key), Route::of(&router.shape))).or_default().push(router);
-    }
-    let mut replaced = BTreeSet::new();
-    for rivals in by_route.values().filter(|rivals| rivals.len() > 1) {
-        for router in rivals {
-            if rivals.iter().any(|it| !replaced.contains(&it.key) && it.replaces(router)) {
-                replaced.insert(router.key.clone());
-            }
-        }
-    }
-    replaced
 }

@@ -1,6 +1,7 @@
 //! Decides which containers are replicas of one service, and lists their servers.
 
 use std::collections::BTreeSet;
+use std::iter::repeat;
 
 use serde_json::{Value as Json, json};
 
@@ -9,6 +10,7 @@ use super::members::{Definition, partition};
 use super::names::Groups;
 use super::replica::{Server, service_key};
 use super::route::Route;
+use super::versions::Version;
 
 /// A service of one container, with the routers of that container which lead to it.
 pub(super) struct Exposed<'a> {
@@ -32,14 +34,27 @@ impl<'a> Exposed<'a> {
         self.routers.iter().any(|(router, _)| router.shape().get("defaultRule").is_none())
     }
 
+    /// For containers on different hosts.
+    fn is_replica_of(&self, other: &Self) -> bool {
+        let (own, theirs) = (self.service, other.service);
+        if self.routers.is_empty() && other.routers.is_empty() {
+            return own.may_merge(theirs, &Route::of(&Json::Null));
+        }
+        let is_one_application = own.replica.application == theirs.replica.application;
+        self.routers.iter().any(|(_, route)| {
+            let is_alike =
+                |it| route.overlaps(it) || (is_one_application && route.shares_whole_host(it));
+            other.routers.iter().any(|(_, it)| is_alike(it)) && own.may_merge(theirs, route)
+        })
+    }
+
     fn is_same_service(&self, other: &Self) -> bool {
         let projects = [self, other].map(|it| it.service.replica.compose_project());
+        if self.service.host.name != other.service.host.name {
+            return self.is_replica_of(other);
+        }
         if self.shares_route(other) {
             return true;
-        }
-        if self.service.host.name != other.service.host.name {
-            let [own, theirs] = projects;
-            return self.routers.is_empty() && other.routers.is_empty() && own == theirs;
         }
         // On one engine the name is enough, as in Traefik, unless the labels show two different sites.
         let has_common_router = self
@@ -71,43 +86,70 @@ impl<'a> Merge<'a> {
         named
     }
 
-    /// Returns the groups without the containers whose guards their service lacks.
-    pub(super) fn add_services(&mut self, mut groups: Groups<'a>) -> Groups<'a> {
-        for (key, group) in &mut groups {
-            let shape = self.reconcile(key, group);
-            if self.differing.contains_key(key) {
-                let guards = self.guards(key, &shape);
-                group.retain(|it| guards.covers(&self.demanded(*it)));
-            }
-            self.add_service(key.clone(), shape, group);
+    pub(super) fn add_services(&mut self, groups: &Groups<'a>) {
+        // A middleware that is examined for one service may name another, which comes later.
+        self.objects.extend(groups.keys().map(|key| (key.clone(), json!({"loadBalancer": {}}))));
+        for (key, group) in groups {
+            let service = self.service(key, group, group, self.context.home_name());
+            self.objects.insert(key.clone(), service);
         }
-        groups
     }
 
-    /// Adds a service with the servers of `group`. Those of lost hosts stay only if there are no others: a container may have
-    /// outlived its peer.
-    pub(super) fn add_service(&mut self, key: String, mut shape: Json, group: &[Definition<'a>]) {
-        let has_live = group.iter().any(|it| it.is_live() && !it.object.servers.is_empty());
-        let mut group: Vec<_> = group.iter().filter(|it| it.is_live() || !has_live).collect();
-        group.sort_by_key(|it| (it.host.name.as_str(), it.replica.name.as_str()));
-        let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
-        for server in group.into_iter().flat_map(|it| &it.object.servers) {
-            let peers = self.owners(server);
-            let mut options = server.options.as_object().cloned().unwrap_or_default();
-            if let Some(container) = &server.container {
-                options.insert("owner".to_owned(), json!({"peers": peers, "container": container}));
-            }
-            if seen.insert((server.address(), peers)) {
-                servers.push(Json::Object(options));
-            }
+    /// The version of `preferred` if it works, with those of `admitted` whose guards it has.
+    pub(super) fn service(
+        &mut self,
+        key: &str,
+        group: &[Definition<'a>],
+        admitted: &[Definition<'a>],
+        preferred: &str,
+    ) -> Json {
+        let Some(mut version) = self.choose(key, group, preferred) else { return Json::Null };
+        let mut admitted = admitted.to_vec();
+        if self.differing.contains_key(key) {
+            admitted.retain(|it| self.covers(&version, *it));
         }
+        let servers = self.servers(&version, &admitted);
+        self.use_own_authenticators(&mut version);
+        let mut shape = version.shape;
         if let Some(balancer) = shape.get_mut("loadBalancer").and_then(Json::as_object_mut) {
             balancer.shift_remove("servers");
             if !servers.is_empty() {
                 balancer.insert("servers".to_owned(), servers.into());
             }
         }
-        self.objects.insert(key, shape);
+        shape
+    }
+
+    /// Those of lost hosts stay only if there are no others: a container may have outlived its peer. Replicas with other labels,
+    /// and those of an engine that cannot be read, only stand by.
+    fn servers(&self, version: &Version<'_>, group: &[Definition<'a>]) -> Vec<Json> {
+        let own = group.iter().filter(|it| version.is_of(it.host));
+        let labels: BTreeSet<&String> = own.map(|it| &it.replica.version).collect();
+        let distance = |it: &Definition<'_>| {
+            self.context.home.map(|_| (!labels.contains(&it.replica.version), it.host.is_failing))
+        };
+        let has_live = group.iter().any(|it| it.is_live() && !it.object.servers.is_empty());
+        let mut group: Vec<_> = group.iter().filter(|it| it.is_live() || !has_live).collect();
+        let nearest =
+            group.iter().filter(|it| !it.object.servers.is_empty()).map(|it| distance(it)).min();
+        group.sort_by_key(|it| (distance(it), it.host.name.as_str(), it.replica.name.as_str()));
+        let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
+        for (definition, server) in
+            group.into_iter().flat_map(|it| repeat(it).zip(&it.object.servers))
+        {
+            let peers = self.owners(server);
+            let mut options = server.options.as_object().cloned().unwrap_or_default();
+            if let Some(container) = &server.container {
+                options.insert("owner".to_owned(), json!({"peers": peers, "container": container}));
+            }
+            if Some(distance(definition)) != nearest {
+                options.insert("standby".to_owned(), true.into());
+            }
+            if seen.insert((server.address(), peers)) {
+                servers.push(Json::Object(options));
+            }
+        }
+        servers
     }
 
     /// Empty if every peer dials the server directly.

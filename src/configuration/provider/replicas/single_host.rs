@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::replica::references;
 use super::route::Route;
-use super::{Conflicts, Context, Host, Replica, Replicas, merge};
+use super::{Conflicts, Context, Host, Merged, Replica, Replicas, merge};
 use crate::{Entries, entries_after};
 
 /// With more changes, or longer chains of related containers, merging all is cheaper than finding the affected ones.
@@ -99,8 +99,9 @@ impl SingleHost {
             only_host: None,
             previous: &self.conflicts,
             now_seconds,
+            home: None,
         };
-        let (objects, conflicts) =
+        let Merged { entries: objects, conflicts, .. } =
             merge(&[Host { replicas: replicas.clone(), ..Host::default() }], context);
         let defined: BTreeSet<&str> = replicas.values().flat_map(|it| it.keys()).collect();
         let is_contested = conflicts != Conflicts::default()
@@ -130,7 +131,7 @@ impl SingleHost {
         for (key, object) in &replica.objects {
             let used = references(key, &object.shape, self.provider);
             let rule = crate::retention::is_router(key).then(|| Route::of(&object.shape).rule);
-            let texts = used.iter().map(|(_, key)| key.as_str()).chain([key.as_str()]).chain(rule);
+            let texts = used.iter().map(String::as_str).chain([key.as_str()]).chain(rule);
             links.extend(texts.map(|text| self.hasher.hash_one(text)));
         }
         links

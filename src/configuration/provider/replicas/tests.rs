@@ -1,5 +1,7 @@
 //! Containers on several hosts, and on one, from their labels to the merged objects.
 
+mod homes;
+
 use serde_json::json;
 
 use super::*;
@@ -63,6 +65,7 @@ fn both(labels: &[&[&str]]) -> [Merged; 2] {
 struct Merged {
     objects: BTreeMap<String, Json>,
     conflicts: Conflicts,
+    notes: Notes,
 }
 
 impl Merged {
@@ -71,6 +74,10 @@ impl Merged {
     }
 
     fn then(&self, hosts: &[Host], now_seconds: u64) -> Self {
+        self.merged(hosts, now_seconds, None)
+    }
+
+    fn merged(&self, hosts: &[Host], now_seconds: u64, home: Option<Home<'_>>) -> Self {
         let peers = &["a", "b", "c"].map(str::to_owned).into();
         let context = Context {
             provider: "docker",
@@ -78,12 +85,13 @@ impl Merged {
             only_host: None,
             previous: &self.conflicts,
             now_seconds,
+            home,
         };
         let result = merge(hosts, context);
         assert_eq!(merge(&hosts.iter().rev().cloned().collect::<Vec<_>>(), context), result);
         let objects =
-            result.0.into_iter().map(|(key, it)| (key, serde_json::from_slice(&it).unwrap()));
-        Self { objects: objects.collect(), conflicts: result.1 }
+            result.entries.into_iter().map(|(key, it)| (key, serde_json::from_slice(&it).unwrap()));
+        Self { objects: objects.collect(), conflicts: result.conflicts, notes: result.notes }
     }
 
     fn routers(&self, site: &str) -> Vec<&Json> {
@@ -96,10 +104,17 @@ impl Merged {
         routers[0]
     }
 
-    /// The IDs of a service's containers.
+    /// The IDs of a service's containers, with `?` behind those that stand by.
     fn servers(&self, key: &str) -> String {
         let servers = self.objects.get(key).and_then(|it| it["loadBalancer"]["servers"].as_array());
-        servers.into_iter().flatten().map(|it| it["owner"]["container"].as_str().unwrap()).collect()
+        servers
+            .into_iter()
+            .flatten()
+            .map(|it| {
+                it["owner"]["container"].as_str().unwrap().to_owned()
+                    + if it["standby"] == true { "?" } else { "" }
+            })
+            .collect()
     }
 
     fn reached(&self, site: &str) -> String {
@@ -220,21 +235,20 @@ fn a_container_gets_no_request_with_the_password_of_another_release() {
 }
 
 #[test]
-fn all_allow_lists_apply_but_only_one_prefix() {
+fn on_one_engine_all_allow_lists_apply_but_only_one_prefix() {
     let [old, new] = [1, 2].map(|it| {
         format!(
             "http.routers.web.middlewares=list,prefix http.middlewares.list.ipallowlist.sourcerange=::{it} \
              http.middlewares.prefix.addprefix.prefix=/v{it} http.services.web.loadbalancer.healthcheck.path=/{it}"
         )
     });
-    for merged in both(&[&[SHOP, &old], &[SHOP, &new]]) {
-        let middlewares = merged.middlewares("shop");
-        assert_eq!(
-            ["::1", "::2", "/v1", "/v2"].map(|it| middlewares.contains(it)),
-            [true, true, false, true]
-        );
-        assert_eq!(merged.reached("shop"), "12");
-    }
+    let [_, merged] = both(&[&[SHOP, &old], &[SHOP, &new]]);
+    let middlewares = merged.middlewares("shop");
+    assert_eq!(
+        ["::1", "::2", "/v1", "/v2"].map(|it| middlewares.contains(it)),
+        [true, true, false, true]
+    );
+    assert_eq!(merged.reached("shop"), "12");
 }
 
 #[test]
@@ -280,11 +294,11 @@ fn unrelated_sites_keep_their_own_middlewares() {
 
 #[test]
 fn a_lost_host_loses_its_servers_first_and_its_guards_last() {
-    let mut hosts = spread(&[&[SHOP, AUTH], &[SHOP]]);
+    let mut hosts = spread(&[&[SHOP], &[SHOP, AUTH]]);
     for (liveness, is_guarded) in [(Liveness::Lost, true), (Liveness::Expired, false)] {
-        hosts[0].liveness = liveness;
+        hosts[1].liveness = liveness;
         let merged = Merged::new(&hosts);
-        assert_eq!(merged.reached("shop"), "2");
+        assert_eq!(merged.reached("shop"), "1");
         assert_eq!(merged.middlewares("shop").contains("ann"), is_guarded);
         assert!(merged.objects.contains_key("http/middlewares/auth"), "others may use it");
     }
@@ -295,7 +309,9 @@ fn the_routers_of_a_lost_host_yield_to_their_successors() {
     let mut hosts = spread(&[&[SHOP], &[BLOG], &[&SHOP.replace("web", "moved")]]);
     hosts[0].liveness = Liveness::Lost;
     assert_eq!(Merged::new(&hosts).reached("shop"), "3");
-    assert_eq!(Merged::new(&hosts[..2]).router("shop")["priority"], 1);
+    let shorter = host("b", &[container(2, "web", &[&SHOP.replace("Host(`shop`)", "Path(`/`)")])]);
+    let merged = Merged::new(&[hosts[0].clone(), shorter]);
+    assert_eq!(merged.objects["http/routers/web"]["rule"], "(Host(`shop`)) && !(Path(`/`))");
     assert_eq!(Merged::new(&hosts[..1]).reached("shop"), "1");
     hosts[0].liveness = Liveness::Expired;
     assert!(Merged::new(&hosts[..2]).routers("shop").is_empty());
@@ -351,7 +367,7 @@ proptest::proptest! {
             hosts[0].replicas.remove(name.as_str());
             hosts[0].replicas.extend(replica.map(|it| (Arc::<str>::from(name), Arc::new(it))));
             let peers = &BTreeSet::new();
-            let (all, conflicts) = merge(&hosts, Context { provider: "docker", peers, only_host: None, previous: &previous, now_seconds: 0 });
+            let super::Merged { entries: all, conflicts, .. } = merge(&hosts, Context { provider: "docker", peers, only_host: None, previous: &previous, now_seconds: 0, home: None });
             previous = conflicts;
             assert_eq!(entries, crate::entries_after(&crate::Entries::new(), all));
         }

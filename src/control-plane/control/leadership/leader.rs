@@ -160,7 +160,9 @@ impl Supervisor {
             let release = orphaned_documents::release(self.store.clone(), name);
             if self.store.cluster().is_none() {
                 release.await;
-            } else if !provider.is_local() {
+            } else if provider.is_local() {
+                self.store.own_engine().send_replace(None);
+            } else {
                 self.tasks.spawn_until_stopped(release);
             }
         }

@@ -1,4 +1,4 @@
-//! Compiles the committed documents and activates the plan, identically on every peer.
+//! Compiles the committed documents and activates the plan. It is identical on every peer, apart from its own containers.
 
 mod documents;
 mod last_good;
@@ -14,23 +14,24 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Documents, Revision};
-use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status, compile};
+use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status};
 use pontoon_config::reason::Reason;
 use pontoon_http::outcomes;
 use pontoon_plan::{self as plan, Plan};
 use pontoon_service::health::Checker;
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use self::documents::{same, updated};
+use self::documents::{configuration, same};
 use self::recovery::Recovery;
 use super::maintenance;
 use super::servers::AppliedOverrides;
 use crate::documents::Store;
 use crate::monitoring::record_limits;
+use crate::providers::hosts;
 use crate::tls::acme::ChallengeResponses;
 
 pub use stale::Stale;
@@ -47,6 +48,9 @@ pub struct ActivePlan {
     pub stale: Option<Stale>,
     pub compiled: Arc<Compiled>,
     pub sources: Arc<Sources>,
+    /// It has documents of the cluster, and not only this peer's own containers.
+    pub has_documents: bool,
+    pub hosts: Arc<hosts::View>,
     /// How long the compilation took.
     pub took: Duration,
     /// Plans that have been put in force.
@@ -109,6 +113,7 @@ pub struct Follower {
     answers: ChallengeResponses,
     tasks: Group,
     documents: Arc<Documents>,
+    engines: hosts::Observer,
     obeyed: AppliedOverrides,
     maintenance: maintenance::Applied,
     full_records: record_limits::Warnings,
@@ -122,7 +127,7 @@ pub struct Follower {
     unfinished: Option<Compilation>,
 }
 
-type Output = (Arc<Sources>, Arc<Compiled>);
+type Output = (Arc<Sources>, Arc<Compiled>, Arc<hosts::View>);
 
 /// A compilation on a blocking thread.
 struct Compilation {
@@ -152,6 +157,7 @@ impl Follower {
             answers,
             tasks,
             documents: Arc::default(),
+            engines: hosts::Observer::default(),
             obeyed: AppliedOverrides::default(),
             maintenance: maintenance::Applied::default(),
             full_records: record_limits::Warnings::default(),
@@ -187,6 +193,7 @@ impl Follower {
         let stop = self.tasks.stop_token();
         let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
         let mut switches = self.store.pending_maintenance().subscribe();
+        let mut containers = self.store.own_engine().subscribe();
         if let Some(compilation) = self.unfinished.take() {
             self.finish(compilation).await;
         }
@@ -195,8 +202,11 @@ impl Follower {
             if let Some(compilation) = self.begin().await {
                 self.finish(compilation).await;
             }
+            let has_hosts = self.shown.now.load().hosts.conflicts().is_some();
             tokio::select! {
                 () = stop.cancelled() => return,
+                Ok(()) = containers.changed() => {}
+                () = sleep(hosts::POLL_INTERVAL), if has_hosts => {}
                 changed = watch.changed() => if changed.is_err() { return },
                 Ok(()) = switches.changed() => {}
                 Ok(()) = plugins.changed() => {}
@@ -230,9 +240,12 @@ impl Follower {
         let stale = hold.as_ref().map(|hold| hold.stale);
         let wanted = hold.map_or_else(|| Some(stored.clone()), |hold| hold.fallback);
         let before = self.shown.now.load_full();
+        let grace = self.settings.deletion_grace_period;
+        let engines = self.engines.inputs(&self.store, &stored, grace).filter(|_| stale.is_none());
         let Some(documents) = wanted.filter(|wanted| {
             self.maintenance.follow(&self.store, &self.settings)
                 || before.plans == 0
+                || !before.hosts.is_current(engines.as_ref())
                 || !same(wanted, &self.documents)
                 || !before.compiled.has_plugins_of(&self.settings)
                 || !before.compiled.has_generation_of(&self.settings)
@@ -247,9 +260,7 @@ impl Follower {
             (self.settings.clone(), self.documents.clone(), documents.clone());
         let started = Instant::now();
         let task = tokio::task::spawn_blocking(move || {
-            let sources = Arc::new(updated(&before.sources, &old, &new));
-            let compiled = Arc::new(compile(&sources, &settings, &before.compiled));
-            (sources, compiled)
+            documents::compiled(&before, [&old, &new], engines, &settings)
         });
         Some(Compilation { task, started, stored, documents, stale })
     }
@@ -294,7 +305,7 @@ impl Follower {
 
     fn activate(&mut self, compilation: Compilation, result: Result<Output, JoinError>) {
         let Compilation { started, stored, documents, stale, .. } = compilation;
-        let (sources, compiled) = match result {
+        let (sources, compiled, hosts) = match result {
             Ok(done) => done,
             Err(error) => {
                 error!(%error, "compiling the configuration failed; the last plan stays active");
@@ -312,15 +323,25 @@ impl Follower {
         if let Some(recovery) = &mut self.recovery {
             recovery.mark_good(&documents);
         }
+        let has_documents = configuration(&documents).next().is_some();
         self.documents = documents;
         let (revision, plans) = (stored.revision, before.plans + 1);
-        self.publish(ActivePlan { revision, stale, compiled, sources, took, plans });
+        self.publish(ActivePlan {
+            revision,
+            stale,
+            compiled,
+            sources,
+            has_documents,
+            hosts,
+            took,
+            plans,
+        });
     }
 
     /// Shows it here, and tells the other peers: revision and digest are always told together.
     fn publish(&self, mut now: ActivePlan) {
         // A peer is ready once it has handled the newest revision, which one with nothing to serve must not be.
-        if now.stale.is_some() && now.sources.is_empty() {
+        if now.stale.is_some() && !now.has_documents {
             now.revision = self.documents.revision;
         }
         match now.stale {
@@ -340,7 +361,7 @@ impl Follower {
         // A first compilation that is merely slow has no fallback: its routes are about to be served.
         let has_fallback = is_recovering && now.stale != Some(Stale::Compiling);
         self.store.set_fallback(has_fallback.then(|| self.documents.clone()));
-        let digest = now.compiled.digest.to_string();
+        let digest = documents::digest(&now.compiled, &self.documents);
         self.shown.now.store(Arc::new(now));
         if let Some(cluster) = self.store.cluster() {
             cluster.report(|report| {
@@ -406,7 +427,7 @@ async fn retire(plan: Arc<Plan>) {
     let end = Instant::now() + RETIRE_MAX;
     // The report of what is in force held it, too, until a moment ago.
     while Arc::strong_count(&plan) > 1 && Instant::now() < end {
-        tokio::time::sleep(RETIRE_POLL_INTERVAL).await;
+        sleep(RETIRE_POLL_INTERVAL).await;
     }
     drop(tokio::task::spawn_blocking(move || drop(plan)).await);
 }

@@ -1,37 +1,52 @@
 //! The Docker engines of a cluster.
 //!
 //! ```text
-//! each peer's provider -> .docker-PEER (inventory) -> the leader's merger -> docker, docker-PEER, and its state in .docker
+//! each peer's provider -> .docker-PEER (inventory) -> each peer's view, with its live engine -> its plan
+//!                                                  -> the leader's merger -> docker, docker-PEER, and its state in .docker
 //! ```
 //!
-//! The result is an ordinary document, so all peers have the same, and the compiler knows nothing about hosts.
+//! With `runsOn: eachPeer` the view replaces the stored documents, which then serve only peers of 0.3.0, and a peer that has died
+//! compiling. Either way the compiler gets ordinary documents, and knows nothing about hosts.
 
 mod legacy;
 mod merger;
 mod publisher;
 mod state;
+mod trial;
+mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use pontoon_cluster::{Document, Documents};
+use pontoon_cluster::{Document, Documents, Revision};
 use pontoon_config::entry_key::entry_key;
 use pontoon_provider::docker::RunsOn;
 use pontoon_provider::replicas::inventory::{Engine, container_ids};
+use pontoon_provider::replicas::{Conflicts, Context, Host, merge};
+use pontoon_provider::retention::is_router;
 use pontoon_service::{Owner, server_name};
 use serde::Deserialize as _;
+use serde_json::Value as Json;
+use tokio::time::Instant;
 
 pub(crate) use legacy::with_owned_entries;
-pub use legacy::withheld_services;
 pub use merger::Merger;
 pub(crate) use publisher::publish;
 pub use state::State;
+pub(crate) use trial::Trial;
+pub use view::View;
+pub(crate) use view::{Inputs, Observer};
 
 pub const PROVIDER: &str = "docker";
 /// The feature level from which on peers publish inventories.
 const LEVEL: u32 = 5;
 /// Followed by the name of a peer.
 const INVENTORY_PREFIX: &str = ".docker-";
+/// Between two checks of the peers.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a peer must be unreachable, or lack the provider or its first inventory, before that counts.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// The containers of one peer.
 #[derive(Clone)]
@@ -74,13 +89,14 @@ impl Inventory {
 
 impl State {
     /// The peers with `runsOn: leader` whose containers are ignored, because they see another engine than [`Self::source`].
-    pub fn ignored_peers(&self, documents: &Documents) -> Vec<String> {
+    /// With each, whether it has any.
+    pub fn ignored_peers(&self, documents: &Documents) -> Vec<(String, bool)> {
         let all = Inventory::all(documents);
         let Some(source) = self.source_in(&all) else { return Vec::new() };
         let ignored = all.iter().filter(|it| {
             !it.is_each_peer() && !self.sharing.contains_key(&it.peer) && it.contradicts(source)
         });
-        ignored.map(|it| it.peer.clone()).collect()
+        ignored.map(|it| (it.peer.clone(), !it.is_empty())).collect()
     }
 
     /// For `NAME@docker-PEER` of a kind such as `http/routers`: the merged object that it is part of.
@@ -105,14 +121,34 @@ impl State {
             let entry =
                 documents.documents.get(provider)?.entries.get(entry_key(kind, name).as_str())?;
             // The bare address would also mean the replicas of other hosts.
-            legacy::servers(Some(entry)).iter().find_map(|options| {
-                let address = legacy::address(options)?;
+            let object: Json = serde_json::from_slice(&entry.bytes).ok()?;
+            object.pointer("/loadBalancer/servers")?.as_array()?.iter().find_map(|options| {
+                let address = options.get("url").or_else(|| options.get("address"))?.as_str()?;
                 let owner = options.get("owner").and_then(|it| Owner::deserialize(it).ok());
                 let full = server_name(address, owner.as_ref());
                 (server == address || server == full).then(|| (merged.clone(), full))
             })
         })
     }
+}
+
+/// The services and middlewares of one host, for references to `NAME@docker-PEER`.
+fn of_peer(peer: &str, hosts: &[Host], context: Context<'_>) -> BTreeMap<String, Vec<u8>> {
+    let context = Context { only_host: Some(peer), previous: &Conflicts::default(), ..context };
+    let mut entries = merge(hosts, context).entries;
+    entries.retain(|key, _| !is_router(key) && !key.starts_with("tls/"));
+    entries
+}
+
+/// Whether containers that peers merge for themselves have changed after `revision`.
+pub(crate) fn have_changed_since(documents: &Documents, revision: Revision) -> bool {
+    Inventory::all(documents).iter().any(|it| it.is_each_peer() && it.document.revision > revision)
+}
+
+/// Whether `condition` has held in every call for [`SETTLING_TIME`].
+fn has_lasted(since: &mut Option<Instant>, condition: bool) -> bool {
+    *since = condition.then(|| since.unwrap_or_else(Instant::now));
+    since.is_some_and(|since| since.elapsed() >= SETTLING_TIME)
 }
 
 /// `PEER` in `docker-PEER`.

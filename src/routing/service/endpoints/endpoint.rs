@@ -29,6 +29,7 @@ pub struct Endpoint<U> {
     /// Its server has SRV targets that take precedence.
     pub(super) is_backup: bool,
     pub(super) is_fenced: bool,
+    pub(super) is_standby: bool,
     /// It is on this machine, and its service prefers those.
     pub(super) is_preferred: bool,
     /// Its path, if only other peers own it.
@@ -53,6 +54,7 @@ pub(super) enum Location {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tier {
     Healthy,
+    Standby,
     Unverified,
     CoolingDown,
     Ejected,
@@ -155,6 +157,8 @@ impl<U: Upstream> Endpoint<U> {
             Tier::CoolingDown
         } else if self.health.is_unverified() {
             Tier::Unverified
+        } else if self.is_standby {
+            Tier::Standby
         } else {
             Tier::Healthy
         })

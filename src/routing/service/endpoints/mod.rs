@@ -83,12 +83,14 @@ pub struct Server<U> {
     pub weight: Option<i64>,
     /// It is about to end, so no session starts on it.
     pub fenced: bool,
+    /// It gets requests without a session only while no other server is available.
+    pub is_standby: bool,
     pub probe: Option<Arc<dyn Probe>>,
 }
 
 impl<U> Server<U> {
     pub fn new(name: Arc<str>, upstream: U) -> Self {
-        Self { name, upstream, weight: None, fenced: false, probe: None }
+        Self { name, upstream, weight: None, fenced: false, is_standby: false, probe: None }
     }
 }
 

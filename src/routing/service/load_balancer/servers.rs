@@ -69,6 +69,7 @@ pub(super) fn parse(
             Ok(upstream) => usable.push(Server {
                 weight: server.weight,
                 fenced: server.fenced,
+                is_standby: server.standby,
                 ..Server::new(upstream.url().clone(), upstream.charged_to(account.clone()))
             }),
             Err(error) => unusable.push(Unusable { url: url.clone(), problem: error.to_string() }),

@@ -62,7 +62,7 @@ impl LoadBalancer {
         let account = Account::of_service(&format!("tcp/{name}"));
         let mut servers = Vec::new();
         for configured in order {
-            let options::Server { address, tls, owner } = configured;
+            let options::Server { address, tls, owner, standby } = configured;
             let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let upstream = StreamServer::new(address, None, *tls, transport.stream.clone())
                 .map_err(|error| health::bad_server(address, &error))?;
@@ -71,6 +71,7 @@ impl LoadBalancer {
                 header,
             };
             let mut server = Server::new(configured.name().into(), upstream);
+            server.is_standby = *standby;
             if let (Some(check), Some(schedule)) = (check, &schedule) {
                 let probe = TcpProbe::new(check, schedule.timeout, configured, transport, header)?;
                 server.probe = Some(Arc::new(probe.with_path(server.upstream.server.path())));

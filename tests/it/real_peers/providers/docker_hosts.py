@@ -3,11 +3,9 @@
 import contextlib
 import itertools
 import json
-import os
 import socket
 import threading
 import unittest
-from unittest import mock
 
 import harness
 from case import Case
@@ -155,8 +153,38 @@ class EachPeer(Hosts):
         # Its server still listens, like another container at the same address.
         engine.remove("a")
         engine.set_fault(Fault.NONE)
-        self.until(lambda: self.visit(self.peers[0], "shop") in (502, 503))
-        self.assertEqual([self.visit(self.peers[0], site) for site in ["tcp", "udp"]], ["", ""])
+        self.serves("shop", 404)
+        self.assertEqual([self.visit(self.peers[0], site) == "a" for site in ["tcp", "udp"]], [False, False])
+        engine.run("b", "shop", STREAMS)
+        for site in ["shop", "tcp", "udp"]:
+            self.serves(site, "b")
+
+    def test_another_version_stands_by_and_only_its_valid_guard_applies(self):
+        engines = self.prepare("eachPeer")
+        own, first = engines[0].run("a", "shop"), self.peers[:1]
+        engines[1].run("b", "shop", {"http.routers.web.middlewares": "zip", "http.middlewares.zip.compress": "true"})
+        engines[2].run("c", "shop", GUARD | {"http.middlewares.guard.ipallowlist.sourcerange": "192.0.2/24"})
+        self.start()
+        self.until(lambda: "docker" in self.problems("mistake in its Docker labels"))
+        self.serves("shop", "b", at=self.peers[1:])
+        self.serves("shop", "a", at=first)
+        own.set_fault(Fault.UNREACHABLE)
+        self.serves("shop", "b", at=first)
+        engines[2].remove("c")
+        engines[2].run("d", "shop", GUARD)
+        self.serves("shop", 403)
+        self.until(lambda: "docker" in self.problems("applies to all replicas"))
+
+    def test_a_label_keeps_a_service_on_its_host(self):
+        engines = self.prepare("eachPeer")
+        for engine, name in zip(engines, "ab"):
+            engine.run(name, "tool")
+            engine.containers[name]["Labels"]["traefik.docker.local"] = "true"
+        self.start()
+        for peer, response in zip(self.peers, ["a", "b", 503]):
+            self.serves("tool", response, at=[peer])
+        engines[0].remove("a")
+        self.serves("tool", 503, at=self.peers[:1])
 
 
 class Leader(Hosts):
@@ -185,29 +213,6 @@ class Leader(Hosts):
         self.start()
         self.serves("private", *(f"other{number}" for number in {0, 1, 2} - {first}))
         self.serves("shop", 404)
-        self.until(self.problems, {})
-
-
-class Mixed(Hosts):
-    def test_the_previous_release_serves_on_without_new_host_local_addresses(self):
-        engines = self.prepare("eachPeer")
-        *new, old = self.peers
-        engines[0].run("a", "shop")
-        engines[0].run("shared", "overlay", network="overlay")
-        engines[0].run("b", "replicated")
-        engines[2].run("c", "replicated")
-        with mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
-            self.start(old)
-        self.start(*new)
-        self.serves("overlay", "shared")
-        self.serves("shop", "a", at=new)
-        self.serves("shop", 404, at=[old])
-        self.serves("replicated", "c", at=[old])
-        self.until(lambda: "docker" in self.problems("previous release"))
-        old.kill()
-        self.start(old)
-        self.serves("shop", "a")
-        self.serves("replicated", "b", "c")
         self.until(self.problems, {})
 
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use pontoon_cluster::{Document, Documents, is_internal};
-use pontoon_compile::{Source, Sources};
+use pontoon_compile::{Compiled, Settings, Source, Sources, compile};
+use sha2::{Digest as _, Sha256};
 
-use crate::providers::hosts::with_owned_entries;
+use super::{ActivePlan, Output};
+use crate::providers::hosts::{self, Trial, with_owned_entries};
 
 /// The documents that hold configuration.
 pub(super) fn configuration(
@@ -25,6 +27,32 @@ pub(super) fn same(a: &Documents, b: &Documents) -> bool {
             _ => return false,
         }
     }
+}
+
+/// Compiles `new`. `before` is the plan of `old`. Blocks.
+pub(super) fn compiled(
+    before: &ActivePlan,
+    [old, new]: [&Documents; 2],
+    engines: Option<hosts::Inputs>,
+    settings: &Settings,
+) -> Output {
+    // Docker comes last, because the other providers decide which of its labels are valid.
+    let halfway = before.hosts.applied_to(new);
+    let sources = updated(&before.sources, &before.hosts.applied_to(old), &halfway);
+    let trial = Trial { sources: &sources, settings, active: &before.compiled };
+    let hosts = before.hosts.updated(engines, &|step, objects| trial.examine(step, objects));
+    let sources = updated(&sources, &halfway, &hosts.applied_to(new));
+    let compiled = compile(&sources, settings, &before.compiled);
+    (Arc::new(sources), Arc::new(compiled), hosts)
+}
+
+/// What peers compare. Each merges Docker's objects for itself, so the replicated document stands for those.
+pub(super) fn digest(compiled: &Compiled, documents: &Documents) -> String {
+    let Some(docker) = documents.documents.get(hosts::PROVIDER) else {
+        return compiled.digest.to_string();
+    };
+    let both = format!("{} {}", compiled.digest, docker.revision);
+    pontoon_base::hex::lower(&Sha256::digest(both))
 }
 
 /// The sources with what has changed between two states of the documents.

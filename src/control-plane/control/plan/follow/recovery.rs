@@ -16,6 +16,7 @@ use super::last_good::{self, Snapshot};
 use super::marker::{Marker, Record};
 use super::retry::{BACKOFF, Evidence, Growth, Retry};
 use super::stale::Stale;
+use crate::providers::hosts;
 
 /// After this many crashes, the last good plan does not fit either.
 const FALLBACK_CRASHES_MAX: u32 = 2;
@@ -145,7 +146,9 @@ impl Recovery {
     }
 
     fn is_good(&self, documents: &Documents) -> bool {
-        self.good.as_ref().is_some_and(|good| same(good, documents))
+        self.good.as_ref().is_some_and(|good| {
+            same(good, documents) && !hosts::have_changed_since(documents, good.revision)
+        })
     }
 
     async fn load_good(&mut self, stored: &Arc<Documents>) {

@@ -8,22 +8,16 @@ use pontoon_base::clock;
 use pontoon_cluster::{Cluster, Documents, PeerStatus, Revision, Status};
 use pontoon_provider::replicas::inventory::Decoded;
 use pontoon_provider::replicas::{Conflicts, Context, Host, Liveness, merge};
-use pontoon_provider::retention::is_router;
 use pontoon_provider::{Entries, Update, entries_after};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{INVENTORY_PREFIX, Inventory, PROVIDER, State};
+use super::{INVENTORY_PREFIX, Inventory, POLL_INTERVAL, PROVIDER, State, has_lasted, of_peer};
 use crate::documents::{Edits, PublishError, Store};
 use crate::leadership::leader::Duty;
 use crate::providers::brake::Brake;
 use crate::providers::publish::{Publisher, edits};
-
-/// Between two checks of the peers.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a peer must be unreachable, or lack the provider or its first inventory, before that counts.
-const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 pub struct Merger {
     store: Store,
@@ -138,7 +132,7 @@ impl Term {
             members: status.peers.iter().map(|it| it.name.clone()).collect(),
             liveness: kept
                 .iter()
-                .map(|it| (it.peer.clone(), state.liveness(&it.peer, now, grace)))
+                .map(|it| (it.peer.clone(), state.liveness(it, now, grace)))
                 .collect(),
             revisions: revisions(&documents),
             state,
@@ -152,7 +146,7 @@ impl Term {
         let mut merged = task.await.map_err(|error| PublishError::Refused(error.to_string()))?;
         merged.conflicts.log_new(&previous.conflicts);
         inputs.state.conflicts = merged.conflicts;
-        let entries = if inputs.state.has_switched(&previous) {
+        let entries = if !inputs.state.each_peer.is_empty() {
             self.brake = Brake::new(self.store.clone(), self.publisher);
             merged.all
         } else {
@@ -218,17 +212,9 @@ impl Term {
     }
 
     fn hosts(&mut self, all: &[Inventory], inputs: &Inputs) -> Vec<Host> {
-        let host = |Inventory { peer, document, .. }: &Inventory| {
-            let is_source = inputs.state.source.as_ref() == Some(peer);
-            Some(Host {
-                name: peer.clone(),
-                liveness: (*inputs.liveness.get(peer)?)?,
-                disconnected: (all.iter().filter(|it| is_source && it.engine.is_failing))
-                    .map(|it| (it.peer.clone(), it.known_containers()))
-                    .collect(),
-                sharing: inputs.state.sharing.keys().filter(|_| is_source).cloned().collect(),
-                replicas: self.peers.get_mut(peer)?.decoded.update(document).clone(),
-            })
+        let host = |it: &Inventory| {
+            let (liveness, peer) = (inputs.liveness.get(&it.peer)?, self.peers.get_mut(&it.peer)?);
+            Some(inputs.state.host(it, (*liveness)?, all, &mut peer.decoded))
         };
         all.iter().filter_map(host).collect()
     }
@@ -264,7 +250,6 @@ impl Term {
 
 struct Merged {
     all: Entries,
-    /// The services and middlewares of each host, for references to `NAME@docker-PEER`.
     by_peer: BTreeMap<String, Entries>,
     conflicts: Conflicts,
 }
@@ -277,17 +262,16 @@ impl Merged {
             only_host: None,
             previous: &state.conflicts,
             now_seconds: clock::now().as_secs(),
+            home: None,
         };
-        let (all, conflicts) = merge(hosts, context);
-        let of_peer = |peer: &String| {
-            let context =
-                Context { only_host: Some(peer), previous: &Conflicts::default(), ..context };
-            let (mut objects, _) = merge(hosts, context);
-            objects.retain(|key, _| !is_router(key) && !key.starts_with("tls/"));
-            (peer.clone(), entries_after(&Entries::new(), objects))
-        };
-        let by_peer = state.each_peer.iter().map(of_peer).collect();
-        Self { all: entries_after(&Entries::new(), all), by_peer, conflicts }
+        let (merged, stored) = (merge(hosts, context), |it| entries_after(&Entries::new(), it));
+        let by_peer =
+            state.each_peer.iter().map(|it| (it.clone(), stored(of_peer(it, hosts, context))));
+        Self {
+            by_peer: by_peer.collect(),
+            all: stored(merged.entries),
+            conflicts: merged.conflicts,
+        }
     }
 }
 
@@ -302,10 +286,4 @@ fn revisions(documents: &Documents) -> BTreeMap<String, Revision> {
 /// A peer that is down, or reports no providers, may have it.
 fn lacks_provider(peer: &PeerStatus) -> bool {
     peer.reachable && !peer.providers.is_empty() && !peer.providers.contains(PROVIDER)
-}
-
-/// Whether `condition` has held in every call for [`SETTLING_TIME`].
-fn has_lasted(since: &mut Option<Instant>, condition: bool) -> bool {
-    *since = condition.then(|| since.unwrap_or_else(Instant::now));
-    since.is_some_and(|since| since.elapsed() >= SETTLING_TIME)
 }

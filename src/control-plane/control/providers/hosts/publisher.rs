@@ -1,138 +1,119 @@
-//! Publishes this peer's containers: as an inventory, or below feature level 5 as the document that older peers expect.
+//! Passes this peer's containers to its own plan, and then to the cluster. The first step never waits for the second.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_cluster::Cluster;
+use pontoon_cluster::{Cluster, PeerStatus};
 use pontoon_provider::docker::RunsOn;
-use pontoon_provider::replicas::inventory::Engine;
+use pontoon_provider::replicas::inventory::{self, Decoded, Engine};
+use pontoon_provider::replicas::{Host, own};
 use pontoon_provider::{Entries, Health, Intake, Update, Updates, source_errors};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{INVENTORY_PREFIX, LEVEL, PROVIDER, legacy};
+use super::{INVENTORY_PREFIX, LEVEL, PROVIDER};
 use crate::documents::Store;
 use crate::leadership::leader::Timing;
 use crate::providers::publish::{self, Publisher};
 
-/// Between two checks of the feature level and the leadership, while the level is too low for inventories.
+/// Between two checks of the feature level, while it is too low for inventories.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: CancellationToken) {
     let Some(cluster) = store.cluster().cloned() else { return };
     let peer = cluster.status().name;
     // Once for each start of the provider.
-    let inventory: &'static str = format!("{INVENTORY_PREFIX}{peer}").leak();
-    let mut own = OwnEngine { store, cluster, peer, inventory, timing, intake };
-    let run = async {
-        while own.cluster.level() < LEVEL {
-            own.publish_legacy(&stop).await;
+    let document: &'static str = format!("{INVENTORY_PREFIX}{peer}").leak();
+    let publisher =
+        Publisher { document, term: 0, throttle: Duration::ZERO, grace: Duration::ZERO };
+    let (updates, published) = Updates::channel();
+    let publishing = async {
+        while !all_read_inventories(&cluster) {
             sleep(POLL_INTERVAL).await;
         }
-        own.publish_inventory(&stop).await;
+        publish::publish(store.clone(), publisher, published, stop.clone()).await;
     };
-    stop.run_until_cancelled(Box::pin(run)).await;
+    let own = OwnEngine {
+        store: store.clone(),
+        peer,
+        document,
+        intake,
+        run: rand::random(),
+        sequence: 0,
+    };
+    let both = async { tokio::join!(publishing, own.follow(&updates, timing.throttle)) };
+    stop.run_until_cancelled(Box::pin(both)).await;
+}
+
+/// While `cluster.holdLevel` keeps the level below that of inventories, peers of 0.3.0 write the merged documents themselves.
+fn all_read_inventories(cluster: &Cluster) -> bool {
+    let peers = cluster.status().peers;
+    let is_uniform = |first: &PeerStatus| peers.iter().all(|it| it.release == first.release);
+    cluster.level() >= LEVEL || peers.first().is_some_and(is_uniform)
 }
 
 struct OwnEngine {
     store: Store,
-    cluster: Cluster,
     peer: String,
-    /// The name of its document.
-    inventory: &'static str,
-    timing: Timing,
+    /// The name of its inventory.
+    document: &'static str,
     intake: Intake,
+    run: u64,
+    /// Of the containers that have appeared last.
+    sequence: u64,
 }
 
 impl OwnEngine {
-    fn newest(&self) -> Option<Update> {
-        self.intake.newest.borrow().clone().inspect(|_| source_errors::spoke(PROVIDER))
-    }
-
-    async fn publish_inventory(&mut self, stop: &CancellationToken) {
-        let (document, throttle) = (self.inventory, self.timing.throttle);
-        // The merger retains routes instead.
-        let publisher = Publisher { document, term: 0, throttle, grace: Duration::ZERO };
-        let (updates, intake) = Updates::channel();
-        let publishing = publish::publish(self.store.clone(), publisher, intake, stop.clone());
-        let run = rand::random();
-        let forwarding = async {
-            let mut sent = None;
-            loop {
-                if let Some(entries) = self.inventory(run).filter(|it| sent.as_ref() != Some(it)) {
-                    drop(updates.send(entries.clone()));
-                    sent = Some(entries);
-                }
-                tokio::select! {
-                    Ok(()) = self.intake.newest.changed() => {}
-                    Ok(()) = self.intake.health.changed() => {}
-                    else => return,
-                }
+    async fn follow(mut self, updates: &Updates, throttle: Duration) {
+        let mut last = None;
+        loop {
+            if let Some(read) = self.read().filter(|it| last.as_ref() != Some(it)) {
+                let (engine, entries) = last.insert(read);
+                let mut entries = self.serve(*engine, entries);
+                engine.write(&mut entries);
+                drop(updates.send(entries));
+                sleep(throttle).await;
             }
-        };
-        tokio::join!(publishing, forwarding);
+            tokio::select! {
+                Ok(()) = self.intake.newest.changed() => {}
+                Ok(()) = self.intake.health.changed() => {}
+                else => return,
+            }
+        }
     }
 
     /// A provider that has never read its engine can only mark the inventory of its previous run as failing.
-    fn inventory(&self, run: u64) -> Option<Entries> {
+    fn read(&self) -> Option<(Engine, Entries)> {
         let is_failing = matches!(*self.intake.health.borrow(), Health::Failing(_));
-        if let Some(Update { mut entries, epoch }) = self.newest() {
-            Engine { is_failing, run, epoch, ..Engine::read(&entries)? }.write(&mut entries);
-            return Some(entries);
+        if let Some(Update { entries, epoch }) = self.intake.newest.borrow().clone() {
+            source_errors::spoke(PROVIDER);
+            let engine = Engine { is_failing, run: self.run, epoch, ..Engine::read(&entries)? };
+            return Some((engine, entries));
         }
-        let stored = self.store.document(self.inventory).filter(|_| is_failing)?;
-        let mut entries: Entries =
-            stored.entries.iter().map(|(key, entry)| (key.clone(), entry.bytes.clone())).collect();
-        Engine { is_failing, ..Engine::stored(&stored)? }.write(&mut entries);
-        Some(entries)
+        let stored = self.store.document(self.document).filter(|_| is_failing)?;
+        let entries = stored.entries.iter().map(|(key, entry)| (key.clone(), entry.bytes.clone()));
+        Some((Engine { is_failing, ..Engine::stored(&stored)? }, entries.collect()))
     }
 
-    /// The document that this peer writes below feature level 5, and its fence.
-    fn legacy_target(&self) -> Option<(&'static str, u64)> {
-        let engine =
-            Engine::read(&self.newest()?.entries).filter(|_| self.cluster.level() < LEVEL)?;
-        let leadership = self.cluster.leadership().borrow().clone();
-        match engine.runs_on {
-            RunsOn::EachPeer => Some((self.inventory.trim_start_matches('.'), 0)),
-            RunsOn::Leader => leadership.me.then_some((PROVIDER, leadership.term)),
+    /// Returns what the other peers get.
+    fn serve(&mut self, engine: Engine, entries: &Entries) -> Entries {
+        let live = self.store.own_engine();
+        if engine.runs_on != RunsOn::EachPeer {
+            live.send_replace(None);
+            return entries.clone();
         }
-    }
-
-    /// Returns when the target changes.
-    async fn publish_legacy(&self, stop: &CancellationToken) {
-        let target = self.legacy_target();
-        let Some((document, term)) = target else { return };
-        // A peer that has just joined knows neither the level nor the document yet.
-        if self.cluster.linearizable().await.is_err() {
-            return;
-        }
-        let (throttle, grace) = (self.timing.throttle, self.timing.grace);
-        let publisher = Publisher { document, term, throttle, grace };
-        let (updates, intake) = Updates::channel();
-        let forwarding = async {
-            let mut last: Option<Update> = None;
-            while let Some(update) = self.newest().filter(|_| self.legacy_target() == target) {
-                if last.as_ref().is_some_and(|last| last.epoch != update.epoch) {
-                    updates.begin_epoch();
-                    last = None;
-                }
-                if last.as_ref().is_none_or(|last| !last.entries.is_copy_of(&update.entries)) {
-                    let stored = self.store.document(document).unwrap_or_default();
-                    let is_shared =
-                        legacy::is_shared(&update.entries, &self.cluster.status().peers);
-                    drop(updates.send(legacy::entries(
-                        &update.entries,
-                        &self.peer,
-                        &stored,
-                        is_shared,
-                    )));
-                }
-                last = Some(update);
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = publish::publish(self.store.clone(), publisher, intake, stop.clone()) => {}
-            () = forwarding => {}
-        }
+        let previous = live.borrow().as_ref().map(|it| it.replicas.clone());
+        let previous = previous.unwrap_or_else(|| {
+            Decoded::default()
+                .update(&self.store.document(self.document).unwrap_or_default())
+                .clone()
+        });
+        self.sequence = self.sequence.max(self.store.documents().revision.0) + 1;
+        let replicas =
+            own::following(&previous, &inventory::replicas(entries), PROVIDER, self.sequence);
+        let published = inventory::published(&replicas);
+        let (name, is_failing) = (self.peer.clone(), engine.is_failing);
+        live.send_replace(Some(Arc::new(Host { name, is_failing, replicas, ..Host::default() })));
+        published
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use pontoon_cluster::Documents;
 use pontoon_provider::Entries;
-use pontoon_provider::replicas::{Conflicts, Liveness};
+use pontoon_provider::replicas::inventory::Decoded;
+use pontoon_provider::replicas::{Conflicts, Host, Liveness};
 use serde::{Deserialize, Serialize};
 
 use super::Inventory;
@@ -78,11 +79,11 @@ impl State {
     /// `None` if the peer's containers are not used.
     pub(super) fn liveness(
         &self,
-        peer: &str,
+        inventory: &Inventory,
         now_seconds: u64,
         grace: Duration,
     ) -> Option<Liveness> {
-        let is_each_peer = self.each_peer.contains(peer);
+        let (peer, is_each_peer) = (inventory.peer.as_str(), inventory.is_each_peer());
         let liveness = match self.lost.get(peer).map(|since| now_seconds.saturating_sub(*since)) {
             None => Liveness::Live,
             Some(seconds) if is_each_peer && seconds >= grace.as_secs() => Liveness::Expired,
@@ -91,11 +92,23 @@ impl State {
         (is_each_peer || self.source.as_deref() == Some(peer)).then_some(liveness)
     }
 
-    /// Whether the peer that had filled the document `docker` has switched to `runsOn: eachPeer` since `previous`.
-    pub(super) fn has_switched(&self, previous: &Self) -> bool {
-        match &previous.source {
-            Some(source) => self.each_peer.contains(source) && !previous.each_peer.contains(source),
-            None => previous.each_peer.is_empty() && !self.each_peer.is_empty(),
+    pub(super) fn host(
+        &self,
+        inventory: &Inventory,
+        liveness: Liveness,
+        all: &[Inventory],
+        decoded: &mut Decoded,
+    ) -> Host {
+        let is_source = self.source.as_ref() == Some(&inventory.peer);
+        Host {
+            name: inventory.peer.clone(),
+            liveness,
+            is_failing: inventory.engine.is_failing,
+            disconnected: (all.iter().filter(|it| is_source && it.engine.is_failing))
+                .map(|it| (it.peer.clone(), it.known_containers()))
+                .collect(),
+            sharing: self.sharing.keys().filter(|_| is_source).cloned().collect(),
+            replicas: decoded.update(&inventory.document).clone(),
         }
     }
 }

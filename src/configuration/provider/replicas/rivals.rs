@@ -1,0 +1,175 @@
+//! Decides between routers of different hosts that want the same requests: those with an equal rule, and the versions of one
+//! application. All others compete by priority.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Merge;
+use super::replica::{lookup, protocol};
+use super::route::{Route, priority};
+use super::routers::Router;
+use super::versions::{Version, set};
+
+/// What a router gives up.
+#[derive(Clone, Default, PartialEq)]
+struct Concession {
+    is_dropped: bool,
+    priority_max: Option<i64>,
+    /// Rules whose requests it no longer takes.
+    excluded: BTreeSet<String>,
+}
+
+impl<'a> Merge<'a> {
+    pub(super) fn settle_rivals(&mut self, routers: &[Router<'a>]) -> Vec<Router<'a>> {
+        let mut related = BTreeMap::<_, Vec<&Router<'a>>>::new();
+        for router in routers {
+            for topic in topics(&router.version) {
+                related.entry(topic).or_default().push(router);
+            }
+        }
+        let mut settled = Vec::new();
+        for router in routers {
+            let mut own = router.clone();
+            let is_dropped = self.was_displaced(&own.version);
+            if is_dropped {
+                self.notes.displaced.insert(displaced_name(&own.version), false);
+            }
+            let mut concession = Concession { is_dropped, ..Concession::default() };
+            let rivals = topics(&router.version).into_iter().filter_map(|it| related.get(&it));
+            for rival in rivals.flatten().map(|it| &it.version) {
+                // A host that has both routers has chosen their order.
+                if !router.group.iter().any(|it| rival.is_of(it.host)) {
+                    self.meet(&mut own.version, rival, &mut concession);
+                }
+            }
+            settled.push((own, concession));
+        }
+        self.close_detours(&mut settled);
+        settled.into_iter().filter_map(|(router, concession)| concession.apply(router)).collect()
+    }
+
+    fn meet(&mut self, own: &mut Version<'a>, rival: &Version<'a>, concession: &mut Concession) {
+        let (route, other) = (Route::of(own.lead.shape()), Route::of(rival.lead.shape()));
+        if !route.shares_port(&other) {
+            return;
+        }
+        if route.rule != other.rule {
+            if route.may_share_host(&other) && self.prevails(rival, own) {
+                self.meet_version(own, rival, concession);
+            }
+            return;
+        }
+        let yields = if own.lead.may_merge(rival.lead, &route) {
+            let is_renamed = own.lead.replica.application == rival.lead.replica.application
+                || own.shape.get("service") == rival.shape.get("service");
+            if is_renamed && route == other {
+                self.adopt(own, rival);
+            }
+            self.prevails(rival, own)
+        } else {
+            let yields = self.seniority(rival) > self.seniority(own);
+            if yields && route.is_within(&other) && own.lead.replica.serves {
+                self.notes.displaced.insert(displaced_name(own), true);
+            }
+            yields
+        };
+        if yields {
+            // 0 would mean the default.
+            let below = Some(priority(&rival.shape).saturating_sub(1)).filter(|it| *it != 0);
+            concession.is_dropped |= route.is_within(&other);
+            let limit = concession.priority_max.unwrap_or(i64::MAX);
+            concession.priority_max = Some(limit.min(below.unwrap_or(-1)));
+        }
+    }
+
+    /// `winner` is another version of the same application, with another rule.
+    fn meet_version(
+        &mut self,
+        own: &Version<'_>,
+        winner: &Version<'_>,
+        concession: &mut Concession,
+    ) {
+        for version in [own, winner] {
+            self.note_difference(own.lead.key, version);
+        }
+        let added = self.added_guards(winner, own);
+        if !added.is_empty() && self.may_stand_in(own, winner) {
+            self.note_guards(own, &added);
+        } else if lookup(&own.shape, "/tls/options") != lookup(&winner.shape, "/tls/options") {
+            // Conflicting options for one host would affect the winner's handshakes.
+            concession.is_dropped = true;
+        } else if priority(&own.shape) >= priority(&winner.shape) {
+            concession.excluded.insert(Route::of(&winner.shape).rule.to_owned());
+        }
+    }
+
+    fn prevails(&self, one: &Version<'_>, other: &Version<'_>) -> bool {
+        let standing = |own: &Version<'_>, rival: &Version<'_>| {
+            let is_home = own.lead.host.name == self.context.home_name();
+            let works = own.lead.replica.serves && self.is_valid(own);
+            (own.lead.is_live(), works || (is_home && !self.may_stand_in(rival, own)), is_home)
+        };
+        // A rule that cannot be parsed takes no requests.
+        Route::of(&one.shape).is_readable() && standing(one, other) > standing(other, one)
+    }
+
+    /// Of applications that only share a rule, a peer keeps to one, whether that works or not.
+    fn seniority(&self, version: &Version<'a>) -> impl Ord + use<'a> {
+        let (host, replica) = (version.lead.host, version.lead.replica);
+        let age = Reverse((replica.created, replica.sequence, &host.name));
+        (host.name == self.context.home_name(), !self.was_displaced(version), age)
+    }
+
+    fn was_displaced(&self, router: &Version<'_>) -> bool {
+        let displaced = self.context.home.map(|home| &home.previous.displaced);
+        displaced.is_some_and(|all| !all.is_empty() && all.contains_key(&displaced_name(router)))
+    }
+
+    /// Requests that a guarded router gives up must not reach its container through a less guarded one.
+    fn close_detours(&self, settled: &mut [(Router<'a>, Concession)]) {
+        let yielding = settled.iter().filter(|(_, it)| *it != Concession::default());
+        for guarded in yielding.map(|(it, _)| it.version.clone()).collect::<Vec<_>>() {
+            let route = Route::of(&guarded.shape);
+            for (Router { version, .. }, concession) in &mut *settled {
+                if version.lead.rank == guarded.lead.rank
+                    && protocol(&version.key) == protocol(&guarded.key)
+                    && priority(&version.shape) <= priority(&guarded.shape)
+                    && route.shares_port(&Route::of(&version.shape))
+                    && !self.lacking(&version.key, &version.shape, &guarded.shape).is_empty()
+                {
+                    concession.excluded.insert(route.rule.to_owned());
+                }
+            }
+        }
+    }
+}
+
+impl Concession {
+    fn apply(self, mut router: Router<'_>) -> Option<Router<'_>> {
+        let shape = &mut router.version.shape;
+        if self != Self::default() {
+            let limit = self.priority_max.unwrap_or(i64::MAX);
+            let kept = priority(shape).min(limit);
+            set(shape, "priority", kept.into());
+        }
+        if !self.excluded.is_empty() {
+            let excluded = Vec::from_iter(self.excluded).join(" || ");
+            let rule = format!("({}) && !({excluded})", Route::of(shape).rule);
+            set(shape, "rule", rule.into());
+        }
+        (!self.is_dropped).then_some(router)
+    }
+}
+
+/// Only routers with a common one can be rivals.
+fn topics<'a>(router: &Version<'a>) -> [[&'a str; 3]; 2] {
+    let (lead, protocol) = (router.lead, protocol(router.lead.key));
+    [
+        [protocol, "rule", Route::of(lead.shape()).rule],
+        [protocol, "application", &lead.replica.application],
+    ]
+}
+
+fn displaced_name(router: &Version<'_>) -> String {
+    format!("{} of {}", router.lead.key, router.lead.container())
+}

@@ -1,0 +1,188 @@
+//! What each peer makes of the same hosts.
+
+use pontoon_dynamic::references::{examples, read};
+
+use super::*;
+
+const DATABASE: &str = "tcp.routers.db.rule=HostSNI(`*`)";
+const USES_AUTH: &str = "http.routers.web.middlewares=auth";
+
+/// Of other providers' objects, only `sso@file` and `gzip@file` exist.
+fn examine(step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
+    match (step.name.as_str(), objects.get(&step.key())) {
+        ("gzip@file", _) => Usability::Open,
+        ("sso@file", _) => Usability::Guard,
+        (_, Some(object)) if object.get("mistake").is_none() => Usability::Guard,
+        _ => Usability::Broken,
+    }
+}
+
+impl Merged {
+    fn then_at(&self, name: &str, hosts: &[Host]) -> Self {
+        self.merged(hosts, 0, Some(Home { name, examine: &examine, previous: &self.notes }))
+    }
+
+    fn databases(&self) -> Vec<String> {
+        let services = self.objects.values().filter_map(|it| it["service"].as_str());
+        services.map(|it| self.servers(&format!("tcp/services/{it}"))).collect()
+    }
+}
+
+fn at(name: &str, hosts: &[Host]) -> Merged {
+    Merged::default().then_at(name, hosts)
+}
+
+fn login(id: u64, user: &str) -> (Arc<str>, Arc<Replica>) {
+    let users = format!("http.middlewares.auth.basicauth.users={user}:1");
+    container(id, "proxy/proxy", &[&users, &BLOG.replace("web", "proxy")])
+}
+
+#[test]
+fn of_another_version_only_an_added_valid_guard_applies() {
+    for (own, other, applied, reached) in [
+        ("gzip@file", "gzip@file", "gzip@file", "12"),
+        ("sso@file", "sso@file,gzip@file", "sso@file", "12?"),
+        ("gzip@file", "gzip@file,sso@file", "gzip@file,sso@file", "12?"),
+        ("gzip@file", "sso@file", "sso@file,gzip@file", "12?"),
+        ("gzip@file", "typo@file", "gzip@file", "1"),
+        ("gzip@file", "sso@file,typo@file", "gzip@file", "1"),
+        ("typo@file", "gzip@file", "gzip@file", "2"),
+        ("sso@file,typo@file", "sso@file", "sso@file", "2"),
+        ("sso@file,typo@file", "gzip@file", "sso@file,typo@file", "12?"),
+    ] {
+        let [ours, theirs] = [own, other].map(|it| format!("http.routers.web.middlewares={it}"));
+        let merged = at("a", &spread(&[&[SHOP, &ours], &[SHOP, &theirs]]));
+        let names: Vec<_> = replica::strings(merged.router("shop").get("middlewares")).collect();
+        assert_eq!([names.join(","), merged.reached("shop")], [applied, reached], "{own}; {other}");
+    }
+}
+
+#[test]
+fn a_changed_guard_stays_on_its_host() {
+    for guard in ["basicauth.users=user:", "ipallowlist.sourcerange=::"] {
+        let [old, new] = [1, 2].map(|it| format!("{USES_AUTH} http.middlewares.auth.{guard}{it}"));
+        let hosts = spread(&[&[SHOP, &old], &[SHOP, &new], &[SHOP, &new]]);
+        for (name, applied, reached) in [("a", [true, false], "1"), ("b", [false, true], "23")] {
+            let merged = at(name, &hosts);
+            assert_eq!([":1", ":2"].map(|it| merged.middlewares("shop").contains(it)), applied);
+            assert_eq!(merged.reached("shop"), reached);
+        }
+    }
+}
+
+#[test]
+fn a_host_that_has_missed_the_removal_of_a_guard_imposes_it_only_while_it_runs() {
+    let mut hosts = spread(&[&[SHOP, AUTH], &[SHOP]]);
+    assert_eq!(["a", "b"].map(|it| at(it, &hosts).notes.shared_guards.len()), [1, 1]);
+    hosts[0].liveness = Liveness::Lost;
+    assert_eq!(at("b", &hosts).middlewares("shop"), "");
+}
+
+#[test]
+fn a_longer_rule_of_another_version_takes_only_what_the_own_leaves() {
+    let rule = "Host(`shop`)||Host(`www`)";
+    let longer = SHOP.replace("Host(`shop`)", rule);
+    for (application, served) in
+        [("web", format!("({rule}) && !(Host(`shop`))")), ("other", rule.into())]
+    {
+        let hosts = [
+            host("a", &[container(1, "web", &[SHOP])]),
+            host("b", &[container(2, application, &[&longer])]),
+        ];
+        assert!(at("a", &hosts).objects.values().any(|it| it["rule"] == served), "{application}");
+    }
+}
+
+#[test]
+fn no_request_bypasses_a_guarded_path_of_another_version() {
+    let path =
+        "http.routers.admin.rule=Host(`shop`)&&Path(`/admin`) http.routers.admin.middlewares=";
+    for (guard, shared) in [("sso@file", 1), ("typo@file", 0)] {
+        let merged = at("a", &spread(&[&[SHOP], &[SHOP, &format!("{path}{guard}")]]));
+        assert_eq!(
+            (merged.reached("shop").as_str(), merged.notes.shared_guards.len()),
+            ("1", shared)
+        );
+    }
+}
+
+#[test]
+fn the_database_of_another_project_never_stands_in() {
+    let staging = |id| host("b", &[container(id, "staging/db", &[DATABASE])]);
+    let hosts = [host("a", &[container(1, "prod/db", &[DATABASE])]), staging(2)];
+    assert_eq!(["a", "b", "c"].map(|it| at(it, &hosts).databases()), [["1"], ["2"], ["1"]]);
+    for name in ["a", "c"] {
+        let stopped = at(name, &hosts).then_at(name, &[staging(2)]);
+        assert!(stopped.databases().is_empty());
+        assert_eq!(stopped.then_at(name, &[staging(3)]).databases(), ["3"]);
+    }
+}
+
+#[test]
+fn a_vanished_middleware_is_replaced_only_by_an_identical_one_or_after_a_deploy() {
+    let site = |id| container(id, "shop/web", &[SHOP, USES_AUTH]);
+    for (user, id, works) in [("bob", 3, false), ("ann", 3, true), ("bob", 4, true)] {
+        let mut hosts = [host("a", &[login(1, "ann"), site(3)]), host("b", &[login(2, user)])];
+        let before = ["a", "b", "c"].map(|name| (name, at(name, &hosts)));
+        for _ in 0..2 {
+            hosts[0].replicas = own::following(&hosts[0].replicas, &[site(id)].into(), "docker", 1);
+        }
+        for (name, before) in before {
+            assert!(before.middlewares("shop").contains("ann"));
+            let merged = before.then_at(name, &hosts);
+            let guard = merged.router("shop")["middlewares"][0].as_str().unwrap();
+            assert_eq!(
+                merged.objects.contains_key(&format!("http/middlewares/{guard}")),
+                works,
+                "{user} {id} {name}"
+            );
+            assert_eq!(merged.notes.vanished.is_empty(), works);
+        }
+    }
+}
+
+#[test]
+fn a_site_asks_the_authenticator_of_its_own_host() {
+    let labels = ["http.middlewares.auth.forwardauth.address=http://login", BLOG];
+    let hosts = [
+        host("a", &[container(1, "login", &labels), container(3, "shop", &[SHOP, USES_AUTH])]),
+        host("b", &[container(2, "login", &labels)]),
+    ];
+    for name in ["a", "b", "c"] {
+        assert!(at(name, &hosts).middlewares("shop").contains(r#""peers":["a"]"#), "{name}");
+    }
+}
+
+#[test]
+fn the_replicas_of_an_unreadable_engine_stand_by() {
+    let mut hosts = spread(&[&[SHOP], &[SHOP]]);
+    hosts[0].is_failing = true;
+    assert_eq!([2, 1].map(|count| at("a", &hosts[..count]).reached("shop")), ["21?", "1"]);
+}
+
+#[test]
+fn every_reference_follows_a_renamed_object() {
+    let is_renamable = |kind: &str| kind.ends_with("services") || kind.ends_with("middlewares");
+    for (kind, shape, target) in examples("same").filter(|(.., target)| is_renamable(target)) {
+        let hosts = ["a", "b"].map(|name| {
+            let object = |shape| replica::Object { shape, ..Default::default() };
+            let mut user = shape.clone();
+            user["entryPoints"] = json!([name]);
+            let objects = [
+                (format!("{kind}/{name}"), object(user)),
+                (format!("{target}/same"), object(json!({"of": name}))),
+            ];
+            let replica = Replica {
+                application: format!("{name}/app"),
+                objects: objects.into(),
+                ..Replica::default()
+            };
+            host(name, &[(name.into(), Arc::new(replica))])
+        });
+        let objects = at("a", &hosts).objects;
+        for name in ["a", "b"] {
+            let named = read(kind, &objects[&format!("{kind}/{name}")])[0].name;
+            assert_eq!(objects[&format!("{target}/{named}")]["of"], name, "{shape}");
+        }
+    }
+}

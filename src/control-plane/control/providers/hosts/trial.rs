@@ -1,0 +1,74 @@
+//! Compiles one object of a version of labels beside the active plan, without effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pontoon_compile::source::{qualify, split};
+use pontoon_compile::validation::judge;
+use pontoon_compile::{Compiled, Settings, Source, Sources};
+use pontoon_config::entry_key::entry_key;
+use pontoon_dynamic::references::{kind_of, rewrite};
+use pontoon_middleware::guard::Access;
+use pontoon_provider::replicas::usability::{Step, TLS_OPTIONS, Usability};
+use serde_json::Value as Json;
+
+use super::PROVIDER;
+
+/// Has the objects under trial, so that those of the active plan stay as they are.
+const TRIAL: &str = "trial of labels";
+
+pub(crate) struct Trial<'a> {
+    pub(crate) sources: &'a Sources,
+    pub(crate) settings: &'a Settings,
+    pub(crate) active: &'a Compiled,
+}
+
+impl Trial<'_> {
+    pub(crate) fn examine(&self, step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
+        let mut source = Source::default();
+        for (key, mut object) in objects.clone() {
+            rewrite(kind_of(&key), &mut object, |it| {
+                let (name, provider) = split(it.name);
+                (provider == PROVIDER).then(|| name.to_owned())
+            });
+            source = source.with([(key.as_str(), Some(object.to_string().as_bytes()))]);
+        }
+        let mut sources = self.sources.clone();
+        sources.insert(TRIAL.into(), Arc::new(source));
+        let qualified = qualify(&step.name, TRIAL);
+        let (name, provider) = split(&qualified);
+        let key = entry_key(&step.kind, name);
+        let has_options = sources.get(provider).is_some_and(|it| it.tls_options.contains_key(name));
+        match step.kind.as_str() {
+            TLS_OPTIONS if step.name == "default" => Usability::Open,
+            TLS_OPTIONS if !has_options => Usability::Broken,
+            _ if !judge(&sources, self.settings, self.active, provider, &[&key])
+                .faults
+                .is_empty() =>
+            {
+                Usability::Broken
+            }
+            "http/middlewares" if !self.is_guard(&sources, qualified.clone()) => Usability::Open,
+            _ => Usability::Guard,
+        }
+    }
+
+    /// A chain counts by its parts.
+    fn is_guard(&self, sources: &Sources, middleware: String) -> bool {
+        let (mut open, mut seen) = (vec![middleware], BTreeSet::new());
+        while let Some(qualified) = open.pop() {
+            let (name, provider) = split(&qualified);
+            let Some(options) = sources.get(provider).and_then(|it| it.middlewares.get(name))
+            else {
+                return true;
+            };
+            if let Some(chain) = &options.chain {
+                let parts = chain.middlewares.iter().map(|it| qualify(it, provider));
+                open.extend(parts.filter(|it| seen.insert(it.clone())));
+            } else if options.access(&self.settings.plugins) != Access::Open {
+                return true;
+            }
+        }
+        false
+    }
+}
