@@ -51,6 +51,14 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if *replaces {
         output::line(&format!("It replaces the unreachable peer {}.", output::one_line(name)));
     }
+    let is_remote = advertise.parse().is_ok_and(|it: SocketAddr| !it.ip().is_loopback());
+    if arguments.advertise.is_none() && is_remote && is_container() {
+        output::line(&format!(
+            "\nThis seems to be a container. If {advertise} is in a bridge network, other hosts cannot reach it.\n\
+             In that case, publish the port, and set `cluster.advertise` and `cluster.name` in {} to the host's before the start.",
+            path.display()
+        ));
+    }
     output::line(&format!(
         "\nStart this peer. It joins as {}, at {}:",
         output::one_line(name),
@@ -58,6 +66,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     ));
     output::line(&format!("  {}", place.start_command(path)));
     Ok(ExitCode::SUCCESS)
+}
+
+/// A container's command is process 1, and its default host name is its short id.
+fn is_container() -> bool {
+    let name = pontoon_base::host::name();
+    std::process::id() == 1 || (name.len() == 12 && name.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 /// Writes all files, and returns the path of the startup configuration. That comes last, so a failed join can be repeated.

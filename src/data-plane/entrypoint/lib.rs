@@ -99,7 +99,8 @@ fn remedy(error: &io::Error) -> &'static str {
         }
         io::ErrorKind::PermissionDenied => {
             "; ports below 1024 need the capability CAP_NET_BIND_SERVICE: use a higher one, or grant it with \
-             `setcap`, or with `AmbientCapabilities` in a systemd unit"
+             `setcap`, or with `AmbientCapabilities` in a systemd unit; a container in the host's \
+             network has it only as root: set `user: \"0\"`"
         }
         io::ErrorKind::AddrNotAvailable => {
             "; this machine does not have the address: `ip address` lists those that it has"
