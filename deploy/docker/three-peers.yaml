@@ -1,6 +1,5 @@
 # Three peers on one engine, to see what a cluster does: each serves what the labels say, and one may be lost. On three
-# machines each has an engine of its own; for that, see docs/guides/DOCKER-HOSTS.md. First build the image: see
-# Dockerfile.
+# machines each has an engine of its own; for that, see three-hosts.yaml. First build the image: see Dockerfile.
 #
 #   docker run --rm pontoon cluster secret > deploy/docker/cluster.secret
 #   chmod 644 deploy/docker/cluster.secret     # the peers are not root

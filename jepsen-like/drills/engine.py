@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
+import re
+import shlex
+import shutil
 import subprocess
+from pathlib import Path
 
-from .common import require, say, wait
+from .common import ROOT, WORK, require, say, shell, wait
 from .machine import Machine
 
 # In a PID namespace, so that one signal ends the engine with its containers. The loop is the service manager.
@@ -22,16 +27,30 @@ wait
 """
 
 
+def pack_proxy(binary: Path) -> str:
+    """Returns a command that imports the image `pontoon`: the Dockerfile's settings, with this binary and our CA."""
+    root = WORK / "image"
+    shell(f"""mkdir {root}; cd {root}; mkdir -p data usr/local/bin etc/ssl/certs
+        strip -o usr/local/bin/pontoon {binary}
+        ldd {binary} | grep -o '/[^ ]*' | xargs -r cp --parents -t .
+        cp {WORK}/ca.pem etc/ssl/certs/ca-certificates.crt; chown 65532:65532 data""")
+    stage = (ROOT / "deploy/docker/Dockerfile").read_text().rpartition("\nFROM ")[2]
+    changes = [f"--change={line}" for line in re.findall(r"\n(?!RUN|COPY)([A-Z]+ .*)", stage)]
+    return f"tar -C {root} -c . | docker import {shlex.join(changes)} - pontoon"
+
+
 class Engine:
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         require(machine.succeeds("which dockerd busybox"), "this drill needs docker.io and busybox-static")
-        # Debian 12 has only the separate program.
-        self.compose = "docker compose" if machine.succeeds("docker compose version") else "docker-compose"
+        if compose := os.environ.get("PONTOON_TEST_COMPOSE"):
+            machine.prepare("mkdir -p .docker/cli-plugins")
+            shutil.copy(ROOT / compose, machine.path(".docker/cli-plugins/docker-compose"))
+        require(machine.succeeds("docker compose version"), "install Compose v2, or name it in PONTOON_TEST_COMPOSE")
         machine.write("/etc/docker/daemon.json", json.dumps({"storage-driver": "vfs", "live-restore": True}))
         machine.write("image/bin/serve", SERVER)
         machine.prepare("""
-            mkdir -p /var/run; groupadd -f docker
+            mount -o remount,size=4g /var; mkdir -p /var/run; groupadd -f docker
             cd image/bin; chmod +x serve; cp "$(which busybox)" .
             for name in sh mkdir hostname httpd sleep wget; do ln -s busybox $name; done""")
         self.boot()

@@ -67,8 +67,9 @@ def perform(world: World, drill: registry.Drill, victim: int, leader: int) -> No
         world.elect(world.hosts[leader])
     say(f"=== {drill.name}: the victim is {host.name}, the leader {world.hosts[leader].name}")
     drill.steps(world, host)
-    say("=== everything must work again")
-    world.require_healthy(host)
+    if world.sites:
+        say("=== everything must work again")
+        world.require_healthy(host)
 
 
 def execute(job: Job, world: World, outcome: Outcome) -> None:

@@ -77,7 +77,7 @@ class Pebble:
         self._process = spawn("pebble", f"-config=pebble-{port}.json", "-dnsserver=127.0.0.1:8053", **variables)
         request = Request(f"https://{management}/roots/0", trust=visitors)
         wait("Pebble listens", lambda: request.send(AUTHORITY).status == 200)
-        root = request.send(AUTHORITY).body
+        self.root = root = request.send(AUTHORITY).body
         visitors.load_verify_locations(cadata=root)
         # Accepts only the certificates of this one.
         self.trust = ssl.create_default_context(cadata=root)
