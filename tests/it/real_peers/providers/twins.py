@@ -193,11 +193,9 @@ class Twins(Case):
         self.phase, self.attempts = phase, attempts
 
     def check_arrival(self, container, request):
-        # A peer's probe has no such header.
-        if visit := request.headers["Visit"]:
-            phase, visitor, address = visit.split()
-            if self.last_admitted.get((container, visitor), -1) < int(phase):
-                self.intrusions.append(f"invariant 2: {visitor} has reached {container} through {self.name(address)}")
+        phase, visitor, address = request.headers["Visit"].split()
+        if self.last_admitted.get((container, visitor), -1) < int(phase):
+            self.intrusions.append(f"invariant 2: {visitor} has reached {container} through {self.name(address)}")
 
     def name(self, address):
         host = next(it for it in self.hosts if address in (it.peer, it.twin))

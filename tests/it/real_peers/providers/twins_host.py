@@ -57,6 +57,11 @@ class Process(Mock):
         with self.listener, contextlib.suppress(OSError):
             super().accept()
 
+    def converse(self, connection):
+        # On a busy machine, a TCP router may pass on a peer's probe of the entry point, which is not HTTP.
+        with contextlib.suppress(IndexError):
+            super().converse(connection)
+
     def handle(self, request, connection):
         self.report(self.container, request)
         connection.respond(500 if self.container.is_broken else 200, "", f"Container: {self.container.serial}\r\n")
