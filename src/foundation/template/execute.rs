@@ -1,5 +1,8 @@
 //! Runs a template.
 
+use std::collections::BTreeSet;
+
+use super::Rendered;
 use super::functions::{self, Context, Dialect};
 use super::parse::{Base, Node, Operand, Pipeline, Templates};
 use super::value::Value;
@@ -20,7 +23,7 @@ pub(super) fn execute(
     templates: &Templates,
     dot: &Value,
     context: Context,
-) -> Result<String, String> {
+) -> Result<Rendered, String> {
     let mut run = Run {
         templates,
         context,
@@ -31,11 +34,13 @@ pub(super) fn execute(
         depth: 0,
         lookups: 0,
         is_in_string: false,
+        missing: None,
+        unset: BTreeSet::new(),
     };
     if let Some(nodes) = templates.get("") {
         run.nodes(nodes, dot).map_err(Error::into_message)?;
     }
-    Ok(run.out)
+    Ok(Rendered { text: run.out, unset: run.unset })
 }
 
 /// Why a template failed.
@@ -77,6 +82,9 @@ struct Run<'a> {
     lookups: usize,
     /// The template's own text has opened a string of JSON.
     is_in_string: bool,
+    /// An unset environment variable that the current action has read.
+    missing: Option<String>,
+    unset: BTreeSet<String>,
 }
 
 #[derive(PartialEq)]
@@ -117,7 +125,7 @@ impl Run<'_> {
                 }
             }
             Node::Action(pipeline) => {
-                let value = self.pipeline(pipeline, dot)?;
+                let value = self.action(pipeline, dot)?;
                 match value {
                     _ if !pipeline.variables.is_empty() => {}
                     Value::Nil => self.out.push_str("<no value>"),
@@ -333,7 +341,28 @@ impl Run<'_> {
         })
     }
 
+    /// Evaluates an action, and notes an unset variable that it prints.
+    fn action(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Error> {
+        self.missing = None;
+        let value = self.pipeline(pipeline, dot)?;
+        if let Some(variable) = self.missing.take()
+            && pipeline.variables.is_empty()
+            && !matches!(value, Value::Bool(_))
+            && !pipeline.has_fallback()
+        {
+            self.unset.insert(variable);
+        }
+        Ok(value)
+    }
+
     fn call(&mut self, name: &str, arguments: &[Value]) -> Result<Value, String> {
+        if let ("env", [argument]) = (name, arguments) {
+            let mut variable = String::new();
+            argument.print(&mut variable, OUTPUT_BYTES_MAX)?;
+            if pontoon_config::machine::variable(&variable).is_none() {
+                self.missing = Some(variable);
+            }
+        }
         if name == "getHostByName" {
             self.lookups += 1;
             if self.lookups > LOOKUPS_MAX {

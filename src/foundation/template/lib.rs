@@ -18,7 +18,7 @@ mod parse;
 mod tests;
 mod value;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_base::clock;
@@ -60,6 +60,7 @@ impl Template {
 
     fn render_body(&self, body: serde_json::Value, dialect: Dialect) -> Result<String, String> {
         execute::execute(&self.0, &functions::from_json(body)?, Context::new(dialect, clock::now()))
+            .map(|it| it.text)
     }
 
     /// Renders it with `texts` and one map of texts as the fields of `.`.
@@ -76,14 +77,22 @@ impl Template {
         let members = map.iter().map(|(key, text)| Ok((key.clone(), Value::text(text)?)));
         fields.insert(name.to_owned(), Value::map(members.collect::<Result<_, String>>()?)?);
         execute::execute(&self.0, &Value::map(fields)?, Context::new(Dialect::Rule, clock::now()))
+            .map(|it| it.text)
     }
+}
+
+/// The output of a template.
+pub struct Rendered {
+    pub text: String,
+    /// The environment variables that it has printed without a fallback, although they are not set.
+    pub unset: BTreeSet<String>,
 }
 
 /// Renders `text` of `file`. A text without actions is returned as it is. Errors name the file and mostly the line. `now`
 /// is what time it is for the template, since the epoch.
-pub fn render(file: &str, text: String, now: Duration) -> Result<String, decode::Error> {
+pub fn render(file: &str, text: String, now: Duration) -> Result<Rendered, decode::Error> {
     if !text.contains("{{") {
-        return Ok(text);
+        return Ok(Rendered { text, unset: BTreeSet::new() });
     }
     let rendered = parse::parse(&text).and_then(|templates| {
         execute::execute(&templates, &NOTHING, Context::new(Dialect::File, now))

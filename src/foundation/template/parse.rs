@@ -35,6 +35,19 @@ pub(super) struct Pipeline {
     pub(super) commands: Vec<Vec<Operand>>,
 }
 
+impl Pipeline {
+    /// Whether it calls a function that replaces an empty value.
+    pub(super) fn has_fallback(&self) -> bool {
+        self.commands.iter().flatten().any(|operand| match &operand.base {
+            Base::Function(name) => {
+                matches!(name.as_str(), "default" | "coalesce" | "or" | "ternary")
+            }
+            Base::Pipeline(inner) => inner.has_fallback(),
+            Base::Dot | Base::Variable(_) | Base::Literal(_) => false,
+        })
+    }
+}
+
 /// A value and the fields that are taken of it.
 #[derive(Debug)]
 pub(super) struct Operand {

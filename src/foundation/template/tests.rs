@@ -10,11 +10,11 @@ use super::value::Value;
 const NOW: Duration = Duration::from_secs(1_700_000_000);
 
 fn rendered(text: &str) -> String {
-    render("dynamic.yml", text.to_owned(), NOW).unwrap()
+    render("dynamic.yml", text.to_owned(), NOW).unwrap().text
 }
 
 fn error(text: &str) -> String {
-    render("dynamic.yml", text.to_owned(), NOW).unwrap_err().to_string()
+    render("dynamic.yml", text.to_owned(), NOW).err().unwrap().to_string()
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn functions_give_what_they_give_in_traefik() {
     for line in include_str!("sprig.txt").lines() {
         let (expression, expected) = line.split_once(" => ").unwrap();
         let expected = serde_json::from_str::<String>(expected).ok();
-        let found = render("f", format!("{{{{ print ({expression}) }}}}"), NOW);
+        let found = render("f", format!("{{{{ print ({expression}) }}}}"), NOW).map(|it| it.text);
         if found.as_ref().ok() != expected.as_ref() {
             wrong.push(format!("{expression}: {found:?} instead of {expected:?}"));
         }

@@ -94,6 +94,12 @@ impl FileProvider {
         Ok((paths, self.known.lock().look(&self.source).map_err(ProviderError::Source)?.entries))
     }
 
+    /// What it would publish if it started while `active` is served. `None` if it would leave that as it is.
+    pub async fn preview(self, active: &Arc<Document>) -> Option<Entries> {
+        self.resume(active).await;
+        self.look().await.ok().filter(|found| !found.unknown).map(|found| found.entries)
+    }
+
     fn start_watch(&self) -> watch::Watch {
         watch::Watch::new(&[match &self.source {
             Source::File(file) => (watch::folder_of(file), RecursiveMode::NonRecursive),

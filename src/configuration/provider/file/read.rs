@@ -1,5 +1,6 @@
 //! One file to a configuration: templated, decoded, with the contents of the files that it names.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -100,12 +101,13 @@ pub struct Looked {
     /// Of objects that cannot be used; the others can.
     pub mistakes: Vec<decode::Error>,
     pub document: Document,
+    /// See [`template::Rendered::unset`].
+    pub unset: BTreeSet<String>,
 }
 
 /// Reads a file.
 pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<Looked, Vec<decode::Error>> {
-    understand(&Text::of_file(path, |_| clock::now())?)
-        .map(|read| read.checked(unknown_keys).into())
+    Looked::at(Text::of_file(path, |_| clock::now())?, unknown_keys)
 }
 
 /// Reads `text` as if it stood in the file `name`.
@@ -115,8 +117,7 @@ pub fn read_as_file(
     format: Format,
     unknown_keys: UnknownKeys,
 ) -> Result<Looked, Vec<decode::Error>> {
-    understand(&Text::new(name.to_owned(), text, format, |_| clock::now())?)
-        .map(|read| read.checked(unknown_keys).into())
+    Looked::at(Text::new(name.to_owned(), text, format, |_| clock::now())?, unknown_keys)
 }
 
 impl Read {
@@ -127,9 +128,11 @@ impl Read {
     }
 }
 
-impl From<Read> for Looked {
-    fn from(Read { configuration, warnings, mistakes, document, .. }: Read) -> Self {
-        Self { configuration, warnings, mistakes, document }
+impl Looked {
+    fn at(text: Text, unknown_keys: UnknownKeys) -> Result<Self, Vec<decode::Error>> {
+        let Read { configuration, warnings, mistakes, document, .. } =
+            understand(&text)?.checked(unknown_keys);
+        Ok(Self { configuration, warnings, mistakes, document, unset: text.unset })
     }
 }
 
@@ -152,6 +155,7 @@ pub(super) struct Text {
     /// As it is written, if that is a template.
     pub(super) template: Option<String>,
     pub(super) rendered: String,
+    unset: BTreeSet<String>,
 }
 
 impl Text {
@@ -184,11 +188,17 @@ impl Text {
         now: impl FnOnce(&str) -> Duration,
     ) -> Result<Self, Vec<decode::Error>> {
         if !text.contains("{{") {
-            return Ok(Self { shown, format, template: None, rendered: text });
+            return Ok(Self {
+                shown,
+                format,
+                template: None,
+                rendered: text,
+                unset: BTreeSet::new(),
+            });
         }
-        let rendered =
+        let template::Rendered { text: rendered, unset } =
             template::render(&shown, text.clone(), now(&text)).map_err(|error| vec![error])?;
-        Ok(Self { shown, format, template: Some(text), rendered })
+        Ok(Self { shown, format, template: Some(text), rendered, unset })
     }
 }
 
