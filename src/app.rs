@@ -22,6 +22,7 @@ pub(crate) mod socket;
 mod sources;
 pub(crate) mod startup_file;
 pub(crate) mod systemd;
+pub(crate) mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -141,7 +142,7 @@ async fn serve(
     let ends = watch_signals(&loaded.startup)?;
     let tasks = Group::new(tokio::runtime::Handle::current());
     log_startup(&loaded);
-    let (startup, origin) = (Arc::new(loaded.startup), loaded.origin);
+    let (startup, origin) = (Arc::new(loaded.startup.clone()), loaded.origin.clone());
     let source = arguments.map(|it| Source { arguments: it.to_vec(), origin: origin.clone() });
     let (applied, current) = watch::channel(startup.clone());
     let (draining, entry_points) = (Draining::default(), EntryPoints::default());
@@ -167,7 +168,8 @@ async fn serve(
     }
     let base = Base { startup: applied, plane, features, observers, log, tasks: tasks.clone() };
     let mut components = Components::new(base)?;
-    let ports = start_serving(&mut components, entry_points, shown, cores, predecessor.as_mut());
+    let takeover = predecessor.as_mut().map(|it| (it, &loaded));
+    let ports = start_serving(&mut components, entry_points, shown, cores, takeover);
     let ports = Box::pin(ports).await?;
     handover::start_steering(steering.as_mut(), predecessor.as_mut()).await;
     let (main_tasks, (upgrades, requests)) =
@@ -201,7 +203,7 @@ async fn start_serving<'a>(
     entry_points: EntryPoints,
     shown: follow::ViewWriter,
     cores: &'a Cores,
-    predecessor: Option<&mut Predecessor>,
+    mut takeover: Option<(&mut Predecessor, &Loaded)>,
 ) -> Result<Ports<'a>> {
     let startup = components.startup();
     let prepared = components.prepare(startup.clone())?;
@@ -211,6 +213,7 @@ async fn start_serving<'a>(
     components.resolvers.commit(resolvers).await;
     let Base { plane, tasks, .. } = &components.base;
     let (store, view) = (&plane.store, &plane.readiness.view);
+    control::plan::own_ports::start(&startup, store.cluster(), view, tasks);
     let settings = components.settings.borrow().clone();
     start_observers(components, &settings);
     follow_identity(&startup, &settings, tasks);
@@ -223,13 +226,16 @@ async fn start_serving<'a>(
     // What the store holds is served before a leader is known.
     follower.first().await;
     tasks.spawn(follower.run());
+    if let Some((predecessor, loaded)) = &mut takeover {
+        predecessor.compare_routes(components, loaded).await?;
+    }
     let providers = start_control_loops(components);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(store, view, &providers).await;
     }
     let mut ports =
         Ports::new(cores, bound.shared().clone(), view.clone(), tasks.clone(), entry_points);
-    if let Some(predecessor) = predecessor {
+    if let Some((predecessor, _)) = takeover {
         predecessor.await_turn(&plane.readiness).await?;
     }
     ports.commit(bound).await?;

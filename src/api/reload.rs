@@ -6,7 +6,7 @@ use http::StatusCode;
 use pontoon_cluster::Cluster;
 use pontoon_feature::api::{Problem, json_response};
 use pontoon_http::Response;
-use pontoon_peers::Topic;
+use pontoon_peers::{Codec, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -15,7 +15,16 @@ use tracing::info;
 
 use crate::parts::{ApiState, RequestHead};
 
-const TOPIC: Topic<(), Outcome> = Topic::query("reload", Duration::from_secs(30));
+/// The request says whether the reload is forced. 0.3.0 sends an empty one, and ignores what it gets.
+const TOPIC: Topic<bool, Outcome> = Topic {
+    name: "reload",
+    timeout: Duration::from_secs(30),
+    request: Codec {
+        encode: |is_forced| vec![u8::from(*is_forced)],
+        decode: |bytes| Some(bytes == [1]),
+    },
+    response: Codec::JSON,
+};
 const ATTEMPTS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Requests that wait for their turn; further ones are rejected.
@@ -35,38 +44,48 @@ pub struct ReloadedPeer {
     /// The options that keep their values until a restart.
     pub need_restart: Vec<String>,
     pub warnings: Vec<String>,
-    /// A router that the reload has disabled, although it has closed no port.
+    /// A router that the reload has disabled by an error: it was forced, or the peer runs 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broken_router: Option<String>,
 }
 
 /// The error is text for an administrator.
 pub type Outcome = Result<ReloadedPeer, String>;
+
 /// A request for a reload.
-pub type Reply = oneshot::Sender<Outcome>;
+pub struct Request {
+    /// It may cost working routers.
+    pub is_forced: bool,
+    pub reply: oneshot::Sender<Outcome>,
+}
 
 /// Passes requests to the task that owns the entry points.
 #[derive(Clone)]
-pub struct Reloader(mpsc::Sender<Reply>);
+pub struct Reloader(mpsc::Sender<Request>);
 
 impl Reloader {
-    pub fn channel() -> (Self, mpsc::Receiver<Reply>) {
+    pub fn channel() -> (Self, mpsc::Receiver<Request>) {
         let (sender, requests) = mpsc::channel(WAITING_MAX);
         (Self(sender), requests)
     }
 
-    fn request(&self) -> oneshot::Receiver<Outcome> {
+    fn request(&self, is_forced: bool) -> oneshot::Receiver<Outcome> {
         let (reply, outcome) = oneshot::channel();
         // A rejected request drops `reply`, which its receiver sees.
-        drop(self.0.try_send(reply));
+        drop(self.0.try_send(Request { is_forced, reply }));
         outcome
     }
 
     pub(crate) fn serve_peers(&self, cluster: &Cluster) {
         let reloader = self.clone();
-        TOPIC.serve(cluster, move |peer, ()| {
+        TOPIC.serve(cluster, move |peer, is_forced| {
             info!(peer, "reload requested");
-            Some(reloader.request().blocking_recv().unwrap_or_else(|_| Err(UNAVAILABLE.to_owned())))
+            Some(
+                reloader
+                    .request(is_forced)
+                    .blocking_recv()
+                    .unwrap_or_else(|_| Err(UNAVAILABLE.to_owned())),
+            )
         });
     }
 }
@@ -75,7 +94,7 @@ impl ApiState {
     /// This peer goes first, and those that are down last.
     pub(super) async fn reload(&self, head: &RequestHead) -> Result<Response, Problem> {
         info!(author = head.author, "reload requested");
-        let own = &self.parts.name;
+        let (own, is_forced) = (&self.parts.name, head.query.get("force") == Some("true"));
         let cluster =
             self.parts.store.cluster().filter(|_| head.query.get("cluster") == Some("true"));
         let mut others = cluster.map(|it| it.status().peers).unwrap_or_default();
@@ -86,11 +105,12 @@ impl ApiState {
         let (mut waiting, mut reloaded) = (names.into_iter(), Vec::new());
         while let Some(name) = waiting.next() {
             let outcome = match cluster.filter(|_| name != *own) {
-                Some(cluster) => reload_peer(cluster, &name).await.ok_or(NO_RESPONSE),
-                None => self.parts.reloader.request().await.or(Err(UNAVAILABLE)),
+                Some(cluster) => reload_peer(cluster, &name, is_forced).await.ok_or(NO_RESPONSE),
+                None => self.parts.reloader.request(is_forced).await.or(Err(UNAVAILABLE)),
             };
             match outcome.unwrap_or_else(|reason| Err(reason.to_owned())) {
-                Ok(ReloadedPeer { broken_router: Some(router), .. }) if waiting.len() > 0 => {
+                // 0.3.0 does not compile first.
+                Ok(ReloadedPeer { broken_router: Some(router), .. }) if !is_forced => {
                     let reason = format!(
                         "reloaded, but that has disabled the router {router}: `pontoon problems` has the reason"
                     );
@@ -105,10 +125,10 @@ impl ApiState {
 }
 
 /// A reload may be repeated, so a broken connection is no failure yet.
-async fn reload_peer(cluster: &Cluster, name: &str) -> Option<Outcome> {
+async fn reload_peer(cluster: &Cluster, name: &str, is_forced: bool) -> Option<Outcome> {
     let attempts = async {
         for _ in 0..ATTEMPTS {
-            if let Some(outcome) = TOPIC.call(cluster, name.to_owned(), &()).await {
+            if let Some(outcome) = TOPIC.call(cluster, name.to_owned(), &is_forced).await {
                 return Some(outcome);
             }
             sleep(RETRY_DELAY).await;

@@ -188,7 +188,7 @@ static ROWS: &[Row] = &[
     })
     .returns::<NamedSet>(),
     Row {
-        parameters: &["takeOver", "watch", "probe"],
+        parameters: &["takeOver", "force", "watch", "probe"],
         body_bytes_max: DOCUMENT_BYTES_MAX,
         ..row("PUT", "/api/sets/{name}", WRITE, |inner, request| {
             Box::pin(async move {
@@ -237,7 +237,7 @@ static ROWS: &[Row] = &[
         .returns::<members::Joined>()
     },
     Row {
-        parameters: &["cluster"],
+        parameters: &["cluster", "force"],
         ..for_owner("POST", "/api/reload", ADMIN, |inner, request| {
             Box::pin(async move { inner.reload(&request.head).await })
         })

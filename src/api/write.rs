@@ -1,5 +1,6 @@
 //! Endpoints that change the document: precondition, validation, proposal, response.
 
+mod losses;
 mod owners;
 mod permission;
 mod response;
@@ -18,8 +19,9 @@ use pontoon_cluster::{
     Refusal, Reply, RestoreAuthor, Revision,
 };
 use pontoon_compile::Source;
+use pontoon_compile::losses::{Clues, Loss, between};
 use pontoon_compile::named_files::named_files;
-use pontoon_compile::validation::{Verdict, judge};
+use pontoon_compile::validation::{Verdict, trial};
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_http::url::redact_in_text;
@@ -52,6 +54,8 @@ enum Strict<'a> {
     Changed,
     /// Those, and all routers of the document as it is wanted.
     Whole(&'a Desired),
+    /// As `Whole`, and no working router may be lost by an error, unless the write is forced.
+    Set(&'a Desired),
     /// None: mistakes are warnings.
     Nothing,
 }
@@ -411,7 +415,7 @@ impl ApiState {
         let difference = change.difference;
         let templates = secrets::reject_templates(&self.masker(None), &difference.set)?;
         let mut keys: Vec<String> = difference.set.keys().cloned().collect();
-        if let Strict::Whole(wanted) = strict {
+        if let Strict::Whole(wanted) | Strict::Set(wanted) = strict {
             let routers = wanted.keys().filter(|key| key.starts_with("http/routers/"));
             keys.extend(routers.filter(|key| !difference.set.contains_key(*key)).cloned());
         }
@@ -423,19 +427,23 @@ impl ApiState {
             let deleted = changes.deleted.iter().map(|key| (key.as_str(), None));
             base.with(set.chain(deleted))
         };
-        let mut verdict = self.validate(prepare, keys).await?;
+        let (mut verdict, lost) = self.validate(prepare, keys, losses::clues(change.head)).await?;
         match strict {
             Strict::Nothing => verdict.warnings.extend(
                 verdict.faults.iter().map(|fault| format!("{}: {}", fault.key, fault.reason)),
             ),
-            Strict::Changed | Strict::Whole(_) => {
+            Strict::Changed | Strict::Whole(_) | Strict::Set(_) => {
                 let mistakes = mistakes(&verdict);
                 if !mistakes.is_empty() {
                     return Err(Problem::invalid(&mistakes));
                 }
             }
         }
+        if let Strict::Set(_) = strict {
+            losses::refuse_unless_forced(change.head, &lost)?;
+        }
         verdict.warnings.extend(templates);
+        verdict.warnings.extend(permission::uses_of_limited_sets(change));
         if let Some(cluster) = self.parts.store.cluster() {
             verdict.warnings.extend(owners::unknown_owners(cluster, &difference.set));
         }
@@ -449,7 +457,7 @@ impl ApiState {
             let set = wanted.iter().map(|(key, bytes)| (key.as_str(), Some(&**bytes)));
             Source::default().with(set)
         };
-        self.validate(prepare, keys).await
+        Ok(self.validate(prepare, keys, Clues::default()).await?.0)
     }
 
     /// Compiles on a thread that may be busy for long.
@@ -457,7 +465,8 @@ impl ApiState {
         &self,
         prepare: impl FnOnce() -> Source + Send + 'static,
         keys: Vec<String>,
-    ) -> Result<Verdict, Problem> {
+        clues: Clues,
+    ) -> Result<(Verdict, Vec<Loss>), Problem> {
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
         let work = move || {
             let mut sources = (*now.sources).clone();
@@ -466,7 +475,9 @@ impl ApiState {
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
             let named = named_files(&document, &keys);
             let reported: HashSet<&str> = named.iter().map(|fault| fault.key.as_str()).collect();
-            let mut verdict = judge(&sources, &settings, &now.compiled, PROVIDER, &keys);
+            let (mut verdict, after) = trial(&sources, &settings, &now.compiled, PROVIDER, &keys);
+            let lost = between(&now.compiled, &after, &clues);
+            losses::warn(&lost, &mut verdict);
             verdict.faults.retain(|fault| !reported.contains(fault.key.as_str()));
             verdict.faults.extend(named);
             for fault in &mut verdict.faults {
@@ -475,7 +486,7 @@ impl ApiState {
             for warning in &mut verdict.warnings {
                 *warning = redact_in_text(warning).into_owned();
             }
-            verdict
+            (verdict, lost)
         };
         tokio::task::spawn_blocking(work).await.map_err(|_error| {
             let detail = "the document could not be compiled; nothing was stored";

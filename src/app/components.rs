@@ -69,7 +69,7 @@ pub(super) struct Prepared {
     startup: Arc<Startup>,
     log: Option<log::Prepared>,
     observers: observe::Prepared,
-    settings: Settings,
+    pub(super) settings: Settings,
     commands: Commands,
     resolvers: acme::Prepared,
     work: leader_work::Prepared,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use pontoon_api::reload::{ReloadedPeer, Reply};
-use pontoon_compile::impact::disabled_router;
+use pontoon_api::reload::{ReloadedPeer, Request};
+use pontoon_compile::losses::Loss;
 use pontoon_control::providers::orphaned_documents;
 use pontoon_entrypoint as entrypoint;
-use pontoon_startup::{Startup, not_built};
+use pontoon_startup::{Loaded, Startup, not_built};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 
@@ -18,6 +18,7 @@ use super::components::{Components, Prepared};
 use super::ports::Ports;
 use super::services::own_name;
 use super::startup_file::Source;
+use super::trial::{Baseline, Trial};
 use crate::app::with_causes;
 
 /// How long new entry points wait for their routes.
@@ -29,11 +30,11 @@ pub(super) struct Running<'a> {
     pub(super) ports: Ports<'a>,
     /// `None` where a command has generated the configuration.
     pub(super) source: Option<Source>,
-    pub(super) reloads: mpsc::Receiver<Reply>,
+    pub(super) reloads: mpsc::Receiver<Request>,
 }
 
 pub(super) enum Event {
-    Reload(Reply),
+    Reload(Request),
     Ports,
 }
 
@@ -41,7 +42,7 @@ impl Running<'_> {
     /// It is cancel-safe.
     pub(super) async fn next_event(&mut self) -> Event {
         tokio::select! {
-            Some(reply) = self.reloads.recv() => Event::Reload(reply),
+            Some(request) = self.reloads.recv() => Event::Reload(request),
             () = self.ports.due() => Event::Ports,
         }
     }
@@ -50,8 +51,9 @@ impl Running<'_> {
     pub(super) async fn handle(&mut self, event: Event) {
         match event {
             Event::Ports => self.ports.maintain().await,
-            Event::Reload(reply) => {
-                let outcome = Box::pin(self.reload()).await.map_err(|error| with_causes(&error));
+            Event::Reload(Request { is_forced, reply }) => {
+                let outcome =
+                    Box::pin(self.reload(is_forced)).await.map_err(|error| with_causes(&error));
                 match &outcome {
                     Ok(done) => info!(applied = ?done.applied, "startup configuration reloaded"),
                     Err(error) => error!("reload failed: {error}"),
@@ -66,9 +68,10 @@ impl Running<'_> {
         while self.reloads.try_recv().is_ok() {}
     }
 
-    async fn reload(&mut self) -> Result<ReloadedPeer> {
+    async fn reload(&mut self, is_forced: bool) -> Result<ReloadedPeer> {
         let base = &self.components.base;
         base.observers.reopen(&base.log);
+        super::handover::reopen_old_logs();
         let source = self
             .source
             .as_ref()
@@ -76,22 +79,18 @@ impl Running<'_> {
         let loaded = source.load().context(UNCHANGED)?;
         let (next, changes) = self.components.startup().reloaded(&loaded.startup);
         let next = Arc::new(next);
-        let (prepared, entry_points) = self.prepare(&next).context(UNCHANGED)?;
+        let (prepared, entry_points, lost) =
+            self.prepare(&next, &loaded, is_forced).await.context(UNCHANGED)?;
         let ineffective = loaded.warnings.iter().chain(&loaded.unserved);
         let mut warnings: Vec<_> = ineffective.map(pontoon_config::decode::Error::line).collect();
         warnings.extend(
             not_built(&next).iter().map(|line| format!("unsupported option, ignored: {line}")),
         );
         let peer = own_name(&base.plane.store);
-        let closes_port = (self.components.startup().entry_points.values())
-            .any(|old| !next.entry_points.values().any(|new| new.address == old.address));
-        let before = base.plane.readiness.view.load();
         self.commit(next, prepared, entry_points)
             .await
             .context("the file was applied only in part")?;
-        let after = self.components.base.plane.readiness.view.load();
-        let disabled = disabled_router(&before.compiled, &after.compiled);
-        if let Some(name) = &disabled {
+        if let Some(name) = lost.first().map(|it| &it.route.name) {
             warnings.push(format!("the router {name} is now disabled: `pontoon problems` has the reason, and any others"));
         }
         super::log_startup(&loaded);
@@ -101,17 +100,33 @@ impl Running<'_> {
             applied: changes.live,
             need_restart: changes.need_restart,
             warnings,
-            broken_router: disabled.filter(|_| !closes_port).map(|name| name.to_string()),
+            broken_router: lost.into_iter().find(|it| it.error.is_some()).map(|it| it.route.name),
         })
     }
 
     /// Ports come last, because clients can connect as soon as they are bound.
-    fn prepare(&self, next: &Arc<Startup>) -> Result<(Prepared, entrypoint::Prepared)> {
+    async fn prepare(
+        &self,
+        next: &Arc<Startup>,
+        loaded: &Loaded,
+        is_forced: bool,
+    ) -> Result<(Prepared, entrypoint::Prepared, Vec<Loss>)> {
         let prepared = self.components.prepare(next.clone())?;
         let errors = self.components.new_errors(&prepared);
         ensure!(errors.is_empty(), "{}", errors.join("; "));
+        let (plane, running) = (&self.components.base.plane, self.components.startup());
+        let baseline = Baseline::new(&running, &plane.readiness.view.load().compiled);
+        let publishes_files = running.providers.file != next.providers.file;
+        let trial = Trial {
+            plane,
+            baseline: &baseline,
+            loaded,
+            settings: &prepared.settings,
+            publishes_files,
+        };
+        let lost = trial.run(is_forced).await?;
         let entry_points = self.ports.configured.prepare(&next.entry_points, &prepared.shared)?;
-        Ok((prepared, entry_points))
+        Ok((prepared, entry_points, lost))
     }
 
     async fn commit(

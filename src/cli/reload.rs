@@ -11,8 +11,9 @@ use super::client::Api;
 use super::output;
 
 const HINT: &str = "\
-Open connections stay open, and log files are reopened in any case. An invalid file or a busy port changes nothing, and the \
-exit status is 1. Changed options that need a restart are named, and the others are applied.";
+Open connections stay open, and log files are reopened in any case. An invalid file, a busy port or an error that would \
+disable a working router changes nothing, and the exit status is 1. Changed options that need a restart are named, \
+and the others are applied.";
 
 #[derive(Args)]
 #[command(after_help = HINT)]
@@ -20,13 +21,18 @@ pub(super) struct Arguments {
     /// Reload all peers in turn, each from its own file, and stop at the first failure
     #[arg(long)]
     all: bool,
+    /// Reload even if an error or a misspelled section takes working routers down
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     api: Api,
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let response =
-        arguments.api.json(&Call::new("POST", format!("/api/reload?cluster={}", arguments.all)))?;
+    // 0.3.0 rejects the parameter.
+    let force = if arguments.force { "&force=true" } else { "" };
+    let path = format!("/api/reload?cluster={}{force}", arguments.all);
+    let response = arguments.api.json(&Call::new("POST", path))?;
     let peers: Vec<ReloadedPeer> =
         serde_json::from_value(response).context("reading the response")?;
     for ReloadedPeer { peer, source, applied, need_restart, warnings, .. } in peers {

@@ -1,5 +1,7 @@
 //! `pontoon upgrade`: has the running proxy hand over to the binary that is installed now.
 
+mod baseline;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use super::call::{Call, Client};
 use super::local::{self, Proxies};
 use super::output;
 use crate::app::handover::PATH;
+use crate::app::handover::baseline::offer;
 
 /// The Debian package restarts the service after this status.
 const NEEDS_RESTART: u8 = 3;
@@ -21,7 +24,7 @@ First replace the file that the proxy was started from:
   install pontoon /usr/local/bin/pontoon && pontoon upgrade
 
 The new process reads the startup configuration and takes over the sockets. Open connections go on in the old process for \
-`upgrade.drainTimeout`.
+`upgrade.drainTimeout`. It does not take over if it would lose working routers by an error.
 
 Exit status:
   0  the new binary serves
@@ -34,6 +37,9 @@ pub(super) struct Arguments {
     /// Upgrade this process, if several proxies run on this machine
     #[arg(long)]
     pid: Option<u32>,
+    /// Upgrade even if an error or a misspelled section takes working routers down
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
@@ -52,7 +58,12 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Ok(socket) => socket,
         Err(error) => return Ok(needs_restart(&error.to_string())),
     };
+    let pid = socket.pid;
     let client = Client { socket: Some(socket), ..Client::plain("localhost", READ_TIMEOUT)? };
+    let _offer = (!arguments.force)
+        .then(|| offer(pid, &baseline::read(&client)?))
+        .transpose()
+        .context("cannot learn which routers work (`--force` skips this)")?;
     let response =
         client.send(&Call::new("POST", PATH)).context("no response from the proxy: see its log")?;
     let status = response.status;

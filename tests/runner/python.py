@@ -61,6 +61,9 @@ WITH_PROGRAMS = {
     "edge::full_disk::": Requirements("root", "--mount"),
     "edge::site_health::Certificates::": Requirements(),  # pebble, openssl, faketime
     "edge::site_health::Dashboard::": Requirements(),  # chromium, pebble
+    "edge::compile_first::PreviousPeer::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::compile_first::PreviousTakeover::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::sets::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::site_health::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::ldap::": Requirements(),
     "edge::lemonldap::": Requirements(stage="release"),

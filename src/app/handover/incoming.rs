@@ -1,5 +1,6 @@
 //! The new process's side of an upgrade.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
@@ -17,14 +18,21 @@ use pontoon_entrypoint::registry::{self, SocketSet};
 use pontoon_presence::Service;
 use pontoon_presence::helper::Helper;
 use pontoon_provider::Entries;
-use pontoon_startup::{Loaded, Origin, Startup};
+use pontoon_startup::{Cluster, Loaded, Origin, Startup};
+use rustix::process::{Pid, Signal, getppid, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
+use super::baseline;
 use super::protocol::{Channel, Message, Offer, VARIABLE, VERSION};
+use crate::app::components::Components;
+use crate::app::trial::{Baseline, Trial};
 
 const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long this process tries to become ready, if it may take over without that.
 const READINESS_WAIT: Duration = Duration::from_secs(5);
+/// How long it waits for its first health checks, so that it sends nothing to servers that the old process avoids.
+const HEALTH_WAIT: Duration = Duration::from_secs(2);
 /// The ports of gateways are opened after the start.
 const CLAIM_TIME: Duration = Duration::from_secs(2);
 
@@ -39,7 +47,7 @@ pub(crate) struct Inherited {
 impl Inherited {
     /// `None` unless an upgrade has started this process. It starts no thread.
     pub(crate) fn receive() -> Result<Option<Self>> {
-        let received = has_predecessor().then(|| block_on(Self::negotiate()));
+        let received = predecessor().map(|_| block_on(Self::negotiate()));
         received.transpose().context("taking over from the running process")
     }
 
@@ -78,6 +86,7 @@ impl Inherited {
             deprecated: Vec::new(),
             warnings: Vec::new(),
             unserved: Vec::new(),
+            ignored_names: BTreeSet::new(),
         };
         Some(
             serde_json::from_str(&fallback.startup)
@@ -110,6 +119,17 @@ impl Inherited {
             "`pontoon cluster init` or `pontoon join` has been run, which needs a restart"
         );
         check_files(startup)?;
+        let baseline = if is_fallback {
+            None
+        } else {
+            baseline::receive().await.context("learning which routers work")?
+        };
+        let mut rotations = signal(SignalKind::user_defined1())?;
+        tasks.spawn_until_stopped(async move {
+            while rotations.recv().await.is_some() {
+                reopen_old_logs();
+            }
+        });
         let mut channel = channel()?;
         channel.send(&Message::Prepared).await?;
         let state = channel.receive_frame().await.context("waiting for the store")?;
@@ -124,7 +144,14 @@ impl Inherited {
         tasks.spawn_until_stopped(store.replica().serve_predecessor(Channel::new(self.link)?.0));
         Ok((
             store,
-            Predecessor { channel, executable, is_fallback, must_be_ready, must_have_leader },
+            Predecessor {
+                channel,
+                executable,
+                is_fallback,
+                must_be_ready,
+                must_have_leader,
+                baseline,
+            },
         ))
     }
 }
@@ -136,9 +163,30 @@ pub(crate) struct Predecessor {
     pub(super) is_fallback: bool,
     must_be_ready: bool,
     must_have_leader: bool,
+    baseline: Option<Baseline>,
 }
 
 impl Predecessor {
+    /// Fails if this process would lose working routers by an error. Providers must not run yet, because they write.
+    pub(in crate::app) async fn compare_routes(
+        &mut self,
+        components: &Components,
+        loaded: &Loaded,
+    ) -> Result<()> {
+        let Some(mut baseline) = self.baseline.take() else { return Ok(()) };
+        let (plane, settings) = (&components.base.plane, components.settings.borrow().clone());
+        let view = &plane.readiness.view;
+        self.wait_until(|| view.load().plans > 0).await?;
+        let compiled = view.load().compiled.clone();
+        for route in &mut baseline.routes {
+            route.strip_copy_prefix(&compiled);
+        }
+        let publishes_files = loaded.startup.cluster.as_ref().is_none_or(Cluster::is_alone);
+        let trial =
+            Trial { plane, baseline: &baseline, loaded, settings: &settings, publishes_files };
+        trial.run(false).await.map(drop)
+    }
+
     /// Waits until this process is ready, and may read the sockets. The old process bounds the wait.
     pub(crate) async fn await_turn(&mut self, readiness: &Readiness) -> Result<()> {
         let Self { must_be_ready, must_have_leader, .. } = *self;
@@ -149,17 +197,25 @@ impl Predecessor {
                 !must_be_ready && Instant::now() >= deadline && readiness.view.load().plans > 0;
             (has_leader || !must_have_leader) && (is_excused || readiness.check().is_ok())
         };
-        let ready = async {
-            while !may_serve() {
+        self.wait_until(may_serve).await?;
+        let deadline = Instant::now() + HEALTH_WAIT;
+        let is_probed =
+            || readiness.view.load().compiled.checkers.iter().all(|it| it.has_first_results());
+        self.wait_until(|| Instant::now() >= deadline || is_probed()).await?;
+        self.channel.send(&Message::Ready).await?;
+        self.channel.expect(&Message::Proceed).await
+    }
+
+    async fn wait_until(&mut self, condition: impl Fn() -> bool) -> Result<()> {
+        let holds = async {
+            while !condition() {
                 sleep(READINESS_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
-            () = ready => {}
+            () = holds => Ok(()),
             () = self.exited() => bail!("the old process has exited during the upgrade"),
         }
-        self.channel.send(&Message::Ready).await?;
-        self.channel.expect(&Message::Proceed).await
     }
 
     /// Becomes the main process, also if the old one has died. Returns the state of its presence service.
@@ -217,8 +273,16 @@ pub(crate) async fn start_steering(
 
 /// Lets `pontoon upgrade` say why this process exits, if it has started it.
 pub(crate) fn report_failure(error: String) {
-    if has_predecessor() {
+    if predecessor().is_some() {
         drop(block_on(async { Ok(channel()?.send(&Message::Failed { error }).await?) }));
+    }
+}
+
+/// Makes a draining process reopen its log files. It passes that on to its own predecessor.
+pub(crate) fn reopen_old_logs() {
+    if let Some(pid) = predecessor() {
+        // It fails only if the process has just exited.
+        kill_process(pid, Signal::USR1).unwrap_or(());
     }
 }
 
@@ -244,9 +308,10 @@ async fn empty_orphaned_documents(startup: &Startup, store: &Store) {
     }
 }
 
-fn has_predecessor() -> bool {
-    let parent = std::os::unix::process::parent_id();
-    std::env::var(VARIABLE).is_ok_and(|pid| pid == parent.to_string())
+/// The old process, for as long as it runs.
+fn predecessor() -> Option<Pid> {
+    let named = std::env::var(VARIABLE).ok()?;
+    getppid().filter(|parent| parent.as_raw_nonzero().to_string() == named)
 }
 
 fn channel() -> io::Result<Channel> {

@@ -4,6 +4,7 @@
 //! (`draining.rs`). Raft cannot restart within a process. So if the new one fails after it has got the storage, the old process
 //! hands over to its own binary instead.
 
+pub(crate) mod baseline;
 mod draining;
 mod incoming;
 mod outgoing;
@@ -26,7 +27,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info};
 
-pub(crate) use self::incoming::{Inherited, Predecessor, report_failure, start_steering};
+pub(crate) use self::incoming::{
+    Inherited, Predecessor, reopen_old_logs, report_failure, start_steering,
+};
 use self::outgoing::{Attempt, Successor, Unsupported};
 use super::running::Running;
 use super::services::own_name;

@@ -1,6 +1,6 @@
 //! The dynamic configuration of all files and labels, and where in them something is written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_compile::source::split;
@@ -19,6 +19,8 @@ use super::findings::{Findings, add};
 #[derive(Default)]
 pub(crate) struct Files {
     pub(crate) configuration: Configuration,
+    /// The environment variables that templates have printed, although they are not set.
+    pub(crate) unset: BTreeSet<String>,
     /// A file cannot be used at all, so a start uses none.
     pub(super) has_unusable: bool,
     documents: Vec<Document>,
@@ -32,13 +34,14 @@ impl Files {
     /// Adds what was read of a file.
     pub(super) fn add(&mut self, looked: Result<Looked, Vec<Error>>, findings: &mut Findings) {
         self.has_unusable |= looked.is_err();
-        let Looked { configuration, warnings, mistakes, document } = match looked {
+        let Looked { configuration, warnings, mistakes, document, unset } = match looked {
             Ok(looked) => looked,
             Err(problems) => {
                 return add(&mut findings.errors, problems.into_iter().map(with_template_line));
             }
         };
         add(&mut findings.errors, mistakes);
+        self.unset.extend(unset);
         let placed =
             |it: Error| if it.line == 0 { at_option(Some(&document), it.message) } else { it };
         add(&mut findings.warnings, warnings.into_iter().map(placed));
@@ -81,6 +84,11 @@ impl Files {
         findings.warnings.append(&mut discovered.warnings);
         findings.notes.append(&mut discovered.notes);
         self.discovered.insert(provider, discovered);
+    }
+
+    /// What misspelled sections were meant to define.
+    pub(crate) fn ignored_names(&self) -> BTreeSet<String> {
+        self.documents.iter().flat_map(pontoon_startup::ignored_names).collect()
     }
 
     /// What the compiler gets.

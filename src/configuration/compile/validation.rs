@@ -46,6 +46,17 @@ pub fn judge(
     provider: &str,
     keys: &[&str],
 ) -> Verdict {
+    trial(sources, settings, current, provider, keys).0
+}
+
+/// As [`judge`], with the compilation, which also has the routers of probes.
+pub fn trial(
+    sources: &Sources,
+    settings: &Settings,
+    current: &Compiled,
+    provider: &str,
+    keys: &[&str],
+) -> (Verdict, Compiled) {
     let mut with_probes = sources.clone();
     with_probes.insert(PROBE.into(), Arc::new(probes(settings, provider, keys)));
     let after = compile(&with_probes, settings, current);
@@ -96,7 +107,6 @@ pub fn judge(
     }
     tls(provider, keys, current, &after, &mut verdict);
     displaced(provider, keys, current, &after, &mut verdict);
-    others(current, &after, &mut verdict);
     let objects = keys.iter().filter_map(|key| key.rsplit_once('/'));
     let objects = objects
         .map(|(kind, name)| (kind, percent_decode_str(name).decode_utf8_lossy().into_owned()));
@@ -107,7 +117,7 @@ pub fn judge(
             advice.reason
         ));
     }
-    verdict
+    (verdict, after)
 }
 
 impl Verdict {
@@ -252,25 +262,6 @@ fn displaced(
         let text = format!("{key} of provider {provider} would be rejected: {reason}");
         verdict.fault(first, text.into(), after);
     }
-}
-
-/// Routers elsewhere that would no longer work.
-fn others(current: &Compiled, after: &Compiled, verdict: &mut Verdict) {
-    let told = verdict.faults.iter().filter_map(|fault| fault.key.strip_prefix("http/routers/"));
-    let told: HashSet<_> = told.map(|name| percent_decode_str(name).decode_utf8_lossy()).collect();
-    let mut warnings = Vec::new();
-    for (name, router) in after.report.faulty.iter() {
-        let works = |report: &super::report::Report| {
-            report.routers.get(name).is_some_and(|one| one.status != Status::Disabled)
-        };
-        if router.status == Status::Disabled && works(&current.report) {
-            let errors = Reason::all(&router.errors);
-            if !told.contains(split(name).0) {
-                warnings.push(format!("router `{name}` is disabled by this: {errors}"));
-            }
-        }
-    }
-    verdict.warnings.extend(warnings);
 }
 
 /// What may help where a name leads nowhere.

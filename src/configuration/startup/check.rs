@@ -1,5 +1,6 @@
 //! What a start is refused for, and what is only warned of.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use pontoon_config::decode::empty::may_be_empty;
@@ -84,13 +85,7 @@ pub(super) fn deprecated(document: &Document) -> Vec<String> {
 /// anchors, as in compose files.
 pub fn unknown(document: &Document) -> Vec<Error> {
     let entries = document.root.entries().unwrap_or_default().iter();
-    let found = entries.filter(|entry| !entry.key.starts_with("x-")).filter_map(|entry| {
-        let dynamic = foreign::<Configuration>(document, entry)?;
-        let startup = foreign::<Startup>(document, entry)?;
-        let message = format!("`{}` is not an option, and is ignored", entry.key);
-        let hint = startup.hint.or(dynamic.hint);
-        Some(Error { hint, ..Error::of_source(&document.source, entry.position, message) })
-    });
+    let found = entries.filter_map(|entry| unknown_key(document, entry));
     let second = document.second.map(|position| {
         let message = "a second document begins here: only the first one of a file is read";
         Error::of_source(&document.source, position, message)
@@ -120,6 +115,32 @@ pub fn misplaced(document: &Document) -> Vec<Error> {
         error.hint.is_none() && here.any(|entry| decode::nearest(&entry.key, &KINDS).is_none())
     };
     unknown(document).into_iter().filter(|error| !(has_options && is_data(error))).collect()
+}
+
+/// The names of what the sections of [`unknown`] were probably meant to define: routers, entry points and providers.
+/// Sections for anchors or for other programs contribute only their own name.
+pub fn ignored_names(document: &Document) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for entry in document.root.entries().unwrap_or_default() {
+        let Some(Error { hint, .. }) = unknown_key(document, entry) else { continue };
+        let is_misspelled = hint.is_some() || decode::nearest(&entry.key, &["routers"]).is_some();
+        let section = entry.node.get("routers").or(is_misspelled.then_some(&entry.node));
+        let members = section.and_then(Node::entries).unwrap_or_default();
+        names.extend(members.iter().chain([entry]).map(|it| it.key.clone()));
+        names.extend(hint.map(String::from));
+    }
+    names
+}
+
+fn unknown_key(document: &Document, entry: &Entry) -> Option<Error> {
+    if entry.key.starts_with("x-") {
+        return None;
+    }
+    let dynamic = foreign::<Configuration>(document, entry)?;
+    let startup = foreign::<Startup>(document, entry)?;
+    let message = format!("`{}` is not an option, and is ignored", entry.key);
+    let hint = startup.hint.or(dynamic.hint);
+    Some(Error { hint, ..Error::of_source(&document.source, entry.position, message) })
 }
 
 /// Errors for dynamic configuration in a startup file, unless the file provider reads that, too.

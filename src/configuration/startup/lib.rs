@@ -29,7 +29,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use arguments::is_switch;
-pub use check::{is_startup, misplaced, unknown};
+pub use check::{ignored_names, is_startup, misplaced, unknown};
 
 pub use cluster::{Backups, Cluster};
 pub use dns_records::{DnsRecord, RecordData, StaticRecord};

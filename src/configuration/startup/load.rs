@@ -4,6 +4,7 @@
 //! Traefik v3: install configuration. Differs: a file that `--configFile` names must be there; without it Traefik looks
 //! into the usual folders, and then takes flags.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -36,6 +37,8 @@ pub struct Loaded {
     pub warnings: Vec<Error>,
     /// Routes and the like, which nobody reads from here.
     pub unserved: Vec<Error>,
+    /// See [`check::ignored_names`].
+    pub ignored_names: BTreeSet<String>,
 }
 
 impl Loaded {
@@ -225,7 +228,14 @@ fn finish(
         .chain(warnings.into_iter().map(Error::unplaced))
         .chain(unheard)
         .collect();
-    Ok(Loaded { startup, origin, deprecated: check::deprecated(document), warnings, unserved })
+    Ok(Loaded {
+        startup,
+        origin,
+        deprecated: check::deprecated(document),
+        warnings,
+        unserved,
+        ignored_names: check::ignored_names(document),
+    })
 }
 
 /// The options, and a warning about each that is ignored.

@@ -187,6 +187,12 @@ impl Checker {
         Self { service, schedule, source, permits: Semaphore::new(PROBES_MAX) }
     }
 
+    /// Whether each endpoint has had its first probe, or is avoided until it passes one.
+    pub fn has_first_results(&self) -> bool {
+        let (endpoints, _outdated) = self.source.watch();
+        endpoints.iter().all(|it| it.health.is_unverified() || it.health.checked().is_some())
+    }
+
     /// Probes until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         while !stop.is_cancelled() {

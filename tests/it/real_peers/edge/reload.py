@@ -71,9 +71,9 @@ class Reloads(Case):
         self.assertEqual(ran.returncode, status, ran.stdout + ran.stderr + self.peer.log())
         return ran.stdout + ran.stderr
 
-    def reload(self, **sections):
+    def reload(self, *flags, **sections):
         self.edit(**sections)
-        return self.run_reload()
+        return self.run_reload(*flags)
 
     def kinds(self):
         return set(re.findall(r"startup_\w+|restart_needed", self.api("GET", "problems").raw.decode()))
@@ -142,7 +142,7 @@ class One(Reloads):
     def test_a_router_that_loses_its_entry_point_is_named(self):
         self.assertNotIn("disabled", self.reload(entryPoints={"one": {"address": FIRST}}))
         self.site({"bound": {**EVERYTHING, "entryPoints": ["one"], "priority": 99}})
-        output = self.reload(entryPoints={"one": None, "two": {"address": FIRST}})
+        output = self.reload(entryPoints={"one": None, "two": {"address": SECOND}})
         self.assertRegex(output, r"the router bound@\w+ is now disabled")
 
     def test_tcp_and_udp_sessions_outlast_their_entry_points(self):
@@ -341,7 +341,7 @@ class One(Reloads):
         self.assertEqual(self.get("/b").status, 200)
         self.reload(core={"defaultRuleSyntax": "v2"})
         self.assertEqual(self.get("/b").status, 418)
-        self.reload(core=None, providers={"rest": {"insecure": True}})
+        self.reload("--force", core=None, providers={"rest": {"insecure": True}})
         rival = {"http": {"routers": {"all": {**EVERYTHING, "service": "noop@internal"}}}}
         self.assertEqual(self.api("PUT", "providers/rest", rival).status, 200)
         self.assertEqual(self.get("/b").status, 200)
@@ -353,7 +353,7 @@ class One(Reloads):
             service={"weighted": {"services": [{"name": "a"}]}},
             services={"a": {"weighted": {"services": [{"name": "b"}]}}, "b": APP},
         )
-        self.reload(plan={"maxDepth": 1})
+        self.reload("--force", plan={"maxDepth": 1})
         self.assertNotEqual(self.get().status, 200)
         self.reload(plan=None)
         self.assertEqual(self.get().status, 200)
@@ -428,12 +428,14 @@ class Three(Reloads):
         self.assertRegex(self.run_reload("--all", status=1), "no response.*\nedge-1: reloaded")
         self.assertNotEqual(request(self.peer.api, "/ping").body, b"OK")
 
-    def test_all_stops_after_a_peer_whose_routers_break(self):
+    def test_all_stops_at_a_peer_whose_routers_would_break(self):
         for peer in range(3):
             self.edit(peer, entryPoints={"web": {"http": {"middlewares": ["mistyped@file"]}}})
         printed = self.run_reload("--all", status=1)
-        self.assertRegex(printed, "edge-1: .* has disabled the router .*\nedge-2: skipped")
-        self.assertEqual(request(self.peers[1].web, "/").status, 200)
+        self.assertRegex(printed, "(?s)edge-1: nothing was changed.*router all@file.*\nedge-2: skipped")
+        self.assertEqual(self.statuses(), [200] * 3)
+        self.run_reload("--all", "--force")
+        self.assertEqual(self.statuses(), [503] * 3)
 
     def test_route_files_move_go_and_return(self):
         def reload_all(file):

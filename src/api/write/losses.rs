@@ -1,0 +1,42 @@
+//! What a write says of the working routers that it would cost: a set is refused, and other writes warn.
+
+use std::collections::HashSet;
+
+use http::StatusCode;
+use percent_encoding::percent_decode;
+use pontoon_compile::losses::{Clues, Loss, Protocol, refusal};
+use pontoon_compile::source::split;
+use pontoon_compile::validation::Verdict;
+use pontoon_config::entry_key::entry_key;
+use pontoon_feature::api::problem::Problem;
+
+use crate::parts::RequestHead;
+
+/// Only the client has seen the files. It uses a header, because 0.3.0 rejects unknown parameters.
+pub(super) fn clues(head: &RequestHead) -> Clues {
+    let lists = head.headers.get_all("pontoon-ignored").iter();
+    let names = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+    let ignored = names.map(|name| percent_decode(name).decode_utf8_lossy().into_owned());
+    Clues { ignored: ignored.collect(), ..Clues::default() }
+}
+
+pub(super) fn refuse_unless_forced(head: &RequestHead, lost: &[Loss]) -> Result<(), Problem> {
+    match refusal(lost).filter(|_| head.query.get("force") != Some("true")) {
+        Some(reason) => {
+            Err(Problem::new(StatusCode::CONFLICT, format!("nothing was stored: {reason}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Only of HTTP routers: a warning changes the status of a deletion from 204 to 200.
+pub(super) fn warn(lost: &[Loss], verdict: &mut Verdict) {
+    let faulty: HashSet<&str> = verdict.faults.iter().map(|fault| fault.key.as_str()).collect();
+    for Loss { route, error } in lost {
+        if let (Protocol::Http, Some(error)) = (route.protocol, error)
+            && !faulty.contains(entry_key("http/routers", split(&route.name).0).as_str())
+        {
+            verdict.warnings.push(format!("router `{}` is disabled by this: {error}", route.name));
+        }
+    }
+}

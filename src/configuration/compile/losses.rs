@@ -1,0 +1,214 @@
+//! Which working routers a change would cost, and whether by an error. Reloads, upgrades and sets are refused for errors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use pontoon_config::reason::Reason;
+use pontoon_http::url::redact_in_text;
+use serde::{Deserialize, Serialize};
+
+use super::compilation::Compiled;
+use super::hint::HINTS_MAX;
+use super::object_report::{RouterReport, Status};
+use super::source::split;
+
+/// Stands for the entry points of a child router, which has none of its own.
+const PARENTS: &str = "";
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Protocol {
+    Http,
+    Tcp,
+    Udp,
+}
+
+/// A router, or the copy that an entry point has made of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    pub protocol: Protocol,
+    /// Qualified, and without the prefix of a copy.
+    pub name: String,
+    pub rule: String,
+    /// The entry points on which it listens.
+    pub using: Vec<String>,
+    pub is_child: bool,
+}
+
+/// What tells a mistake from a deletion.
+#[derive(Default)]
+pub struct Clues {
+    /// The routers, entry points and providers that stand in a misspelled section.
+    pub ignored: BTreeSet<String>,
+    /// The new names of entry points that keep their address, by their old ones.
+    pub renamed: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    pub route: Route,
+    /// `None` if all its ports are closed.
+    pub error: Option<String>,
+}
+
+/// A router and, if it is disabled, its errors.
+type Outcome<'a> = (Route, Option<&'a [Reason]>);
+
+/// The routers of `working` that `after` loses, each once. Those that are simply deleted are not among them.
+pub fn losses(working: Vec<Route>, after: &Compiled, clues: &Clues) -> Vec<Loss> {
+    let mut successors = BTreeMap::<_, Vec<_>>::new();
+    for outcome in outcomes(after) {
+        successors.entry((outcome.0.protocol, outcome.0.name.clone())).or_default().push(outcome);
+    }
+    let mut found = BTreeMap::new();
+    for route in working {
+        let key = (route.protocol, route.name.clone());
+        let copies = successors.get(&key).map_or(&[][..], Vec::as_slice);
+        let reason = route.places().find_map(|place| clues.error(&route, place, copies, after));
+        if let Some(reason) = reason {
+            let hint = if found.len() < HINTS_MAX { after.hint(&reason) } else { None };
+            let hint = hint.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+            let error = Some(format!("{}{hint}", redact_in_text(&reason)));
+            found.insert(key, Loss { route, error });
+        } else if !copies.is_empty() && copies.iter().all(|(_, errors)| errors.is_some()) {
+            found.entry(key).or_insert(Loss { route, error: None });
+        }
+    }
+    found.into_values().collect()
+}
+
+/// [`losses`] under the same startup configuration. It visits all routers only if some may be lost.
+pub fn between(before: &Compiled, after: &Compiled, clues: &Clues) -> Vec<Loss> {
+    if clues.ignored.is_empty() && disabled(after).is_subset(&disabled(before)) {
+        return Vec::new();
+    }
+    losses(working(before), after, clues)
+}
+
+/// The routers that are not disabled.
+pub fn working(compiled: &Compiled) -> Vec<Route> {
+    outcomes(compiled).filter(|(_, errors)| errors.is_none()).map(|(route, _)| route).collect()
+}
+
+/// Why a change with these losses is refused, if it is.
+pub fn refusal(losses: &[Loss]) -> Option<String> {
+    let errors: Vec<_> = losses.iter().filter(|loss| loss.error.is_some()).collect();
+    let mut lines: Vec<_> = errors.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    if errors.len() > NAMED_MAX {
+        lines.push(format!("and {} more", errors.len() - NAMED_MAX));
+    }
+    (!lines.is_empty()).then(|| {
+        format!(
+            "these sites would stop working; correct that, or pass `--force`:\n  {}",
+            lines.join("\n  ")
+        )
+    })
+}
+
+impl Route {
+    /// Removes the prefix of a copy from a name that the API has shown, if `compiled` has the original.
+    pub fn strip_copy_prefix(&mut self, compiled: &Compiled) {
+        let is_written = |name: &str| {
+            let (name, provider) = split(name);
+            compiled.memory.sources.get(provider).is_some_and(|it| it.routers.contains_key(name))
+        };
+        if let (Protocol::Http, [entry_point]) = (self.protocol, self.using.as_slice())
+            && let Some(original) = self.name.strip_prefix(&format!("{entry_point}-"))
+            && !is_written(&self.name)
+            && is_written(original)
+        {
+            self.name = original.to_owned();
+        }
+    }
+
+    fn places(&self) -> impl Iterator<Item = &str> {
+        self.using.iter().map(String::as_str).chain(self.is_child.then_some(PARENTS))
+    }
+}
+
+impl Clues {
+    /// The mistake by which `route` would leave the entry point `old`. `copies` are what becomes of it.
+    fn error(
+        &self,
+        route: &Route,
+        old: &str,
+        copies: &[Outcome<'_>],
+        after: &Compiled,
+    ) -> Option<Reason> {
+        let new = self.renamed.get(old).map_or(old, String::as_str);
+        if let Some((_, errors)) = copies.iter().find(|(it, _)| it.places().any(|it| it == new)) {
+            return errors.map(Reason::all);
+        }
+        let ignored = |name: &str| {
+            self.ignored.contains(name).then(|| {
+                Reason::from(format!(
+                    "`{name}` is in a section that is misspelled or misplaced, and ignored"
+                ))
+            })
+        };
+        if copies.is_empty() {
+            let (name, provider) = split(&route.name);
+            // A namespace or a peer may follow the kind of provider.
+            return ignored(name).or_else(|| ignored(provider.split('-').next()?));
+        }
+        if after.plan.entry_points.contains_key(old) {
+            let errors: Option<Vec<_>> = copies.iter().map(|(_, errors)| *errors).collect();
+            return Some(Reason::all(&errors?.concat()));
+        }
+        ignored(old).or_else(|| {
+            (new != old)
+                .then(|| format!("its entry point `{old}` would be renamed to `{new}`").into())
+        })
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Route { protocol, name, rule, using, .. } = &self.route;
+        match protocol {
+            Protocol::Http => write!(f, "router {name}, {rule}")?,
+            Protocol::Tcp => write!(f, "TCP router {name}, {rule}")?,
+            Protocol::Udp => write!(f, "UDP router {name}, on {}", using.join(", "))?,
+        }
+        write!(f, ": {}", self.error.as_deref().unwrap_or("its ports are closed"))
+    }
+}
+
+fn outcomes(compiled: &Compiled) -> impl Iterator<Item = Outcome<'_>> {
+    let streams = &compiled.report.streams;
+    let shown =
+        compiled.memory.routers.iter().filter(|it| compiled.report.routers.contains_key(&it.name));
+    let http = shown.map(|router| {
+        let options = &router.report.options;
+        let (route, errors) =
+            outcome(Protocol::Http, router.origin(), &options.rule, &router.report);
+        (Route { is_child: !options.parent_refs.is_empty(), ..route }, errors)
+    });
+    let tcp = streams.tcp.routers.iter();
+    let tcp =
+        tcp.map(|(name, it)| outcome(Protocol::Tcp, name, &it.report.options.rule, &it.report));
+    let udp = streams.udp.routers.iter().map(|(name, it)| outcome(Protocol::Udp, name, "", it));
+    http.chain(tcp).chain(udp)
+}
+
+fn outcome<'a, O>(
+    protocol: Protocol,
+    name: &str,
+    rule: &str,
+    report: &'a RouterReport<O>,
+) -> Outcome<'a> {
+    let using = report.using.iter().map(ToString::to_string).collect();
+    let route =
+        Route { protocol, name: name.to_owned(), rule: rule.to_owned(), using, is_child: false };
+    (route, (report.status == Status::Disabled).then_some(&*report.errors))
+}
+
+fn disabled(compiled: &Compiled) -> BTreeSet<(Protocol, &str)> {
+    let report = &compiled.report;
+    let http = report.faulty.iter().map(|(name, it)| (Protocol::Http, name, it.status));
+    let tcp =
+        report.streams.tcp.routers.iter().map(|(name, it)| (Protocol::Tcp, name, it.report.status));
+    let udp = report.streams.udp.routers.iter().map(|(name, it)| (Protocol::Udp, name, it.status));
+    let all = http.chain(tcp).chain(udp).filter(|(.., status)| *status == Status::Disabled);
+    all.map(|(protocol, name, _)| (protocol, &**name)).collect()
+}
