@@ -422,7 +422,7 @@ def serve_docker(_machine, connection):
 
 def host_local(program, directory):
     """Only b has a program at these addresses."""
-    local, ordinary = ["172.17.0.1", "10.88.0.1", "host.docker.internal", "home"], ["172.31.4.1", "db"]
+    local, ordinary = ["172.17.0.1", "10.88.0.1", "host.docker.internal", "home"], ["172.31.4.1", "db", "wiki"]
     lab = prepare(program, directory, {host.replace(".", "-"): at(f"{host}:9005") for host in local + ordinary})
     docker = f"docker: {{endpoint: 'tcp://{SHARED[0]}:2375', watch: false, runsOn: eachPeer}}"
     configure(directory, "providers: {", f"providers: {{{docker}, ")
@@ -431,8 +431,15 @@ def host_local(program, directory):
     for address in ["172.17.0.1", "10.88.0.1", "172.31.4.1"]:
         run(f"ip -n b address add {address}/32 dev lo")
     Path("hosts").write_text("172.31.4.1 host.docker.internal db\n10.88.0.1 home\n")
+    # Only the engine of b resolves the name of its container. Each peer keeps the mounts that it starts with.
+    Path("hosts-of-b").write_text(Path("hosts").read_text() + "10.88.0.1 wiki\n")
+    run("mount --bind hosts-of-b /etc/hosts")
+    lab.start("b")
+    wait("the start of b", lambda: api("b", "/api/version"))
     run("mount --bind hosts /etc/hosts")
-    start(lab)
+    lab.start("a", "c")
+    lab.wait_ready()
+    wait("the routes", lambda: all(servers(peer, "wiki") for peer in PEERS))
     wait("the container", lambda: all("box@docker" in api(peer, "/api/http/services") for peer in PEERS))
     for host in ordinary + local:
         seen = [fetch(peer, host.replace(".", "-")) for peer in "ba"]

@@ -36,7 +36,7 @@ pub(super) fn is_local_here(ip: IpAddr) -> bool {
     is_local_ip(ip, &ENGINE_SUBNETS.read())
 }
 
-fn is_local_ip(ip: IpAddr, subnets: &[IpNet]) -> bool {
+pub(super) fn is_local_ip(ip: IpAddr, subnets: &[IpNet]) -> bool {
     let ip = ip.to_canonical();
     let is_reserved = match ip {
         // A proxy in a container reaches its host at a bridge's gateway, even if it cannot ask the engine.
