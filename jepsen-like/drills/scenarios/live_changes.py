@@ -22,7 +22,7 @@ SECURE = {"address": ":443", "http": {"tls": {}}}
 
 def reload(world: World, section: str, **options: object) -> None:
     for host in world.hosts:
-        if f"\n{section}:\n" in host.read(STARTUP):
+        if f"{section}:" in host.read(STARTUP).splitlines():
             host.configure(section, **options)
         else:
             setups.append(host, {section: options})
@@ -154,3 +154,22 @@ def new_binary_fails(world: World, victim: Host) -> None:
     world.watch(15)
     clients.close()
     wait("only the new binary runs", lambda: processes(victim) == ["/var/pontoon"])
+
+
+@drill(setup=setups.previous_release, chain=False)
+def takeover_from_previous_release(world: World, victim: Host) -> None:
+    """The first attempt has a mistake in the startup file, and is refused."""
+    clients = connect(world, victim)
+    valid = victim.read(STARTUP)
+    victim.configure("entryPoints", web={"address": ":80", "http": {"middlewares": ["mistyped@file"]}})
+    victim.install(CURRENT)
+    victim.upgrade(status=1)
+    victim.write(STARTUP, valid)
+    for host in world.starting_with(victim):
+        host.install(CURRENT)
+        host.upgrade()
+        clients.require_working()
+        host.run("pontoon reload --all")
+    world.edit("api", "files")
+    clients.close()
+    everywhere(world, "only the new binary runs", lambda host: processes(host) == [str(CURRENT)])
