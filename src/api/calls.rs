@@ -87,6 +87,7 @@ impl NativeApi {
             watches,
             summary: super::summary::cache::Shared::default(),
         });
+        inner.parts.diagnosis.add_api(&inner);
         drop(inner.parts.control.spawn(share_token_digest(Arc::downgrade(&inner))));
         Ok(Self(inner))
     }

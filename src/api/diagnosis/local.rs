@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::finding::{Finding, Findings, Onsets};
 use super::{
     certificates, engines, features, objects, peers, process, providers, resolvers, servers, sets,
-    sites,
+    sites, tokens,
 };
 use crate::ControlPlane;
 use crate::parts::DeferredSettings;
@@ -157,6 +157,7 @@ impl Inspector {
         all.extend(process::inspect(plane));
         all.extend(features::inspect(plane));
         all.extend(sets::inspect(plane));
+        all.extend(tokens::inspect(plane));
         for source in &*self.sources.lock() {
             all.extend(source().into_iter().map(|it| features::finding(plane, it)));
         }

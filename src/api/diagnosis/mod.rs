@@ -19,6 +19,7 @@ mod resolvers;
 mod servers;
 mod sets;
 mod sites;
+mod tokens;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -52,6 +53,8 @@ pub(super) const CACHE_TTL: Duration = Duration::from_millis(700);
 #[derive(Clone, Default)]
 pub struct Diagnosis {
     sources: Sources,
+    /// They hold the tokens of `api.tokenFile`. Each reload builds another.
+    apis: Arc<Mutex<Vec<Weak<ApiState>>>>,
     unusable_providers: Arc<Mutex<Vec<(&'static str, String)>>>,
     /// Its task owns it, because it holds the control plane, which holds this handle.
     collector: Arc<OnceLock<Weak<Collector>>>,
@@ -66,6 +69,12 @@ impl Diagnosis {
     /// The providers that are configured but could not be built, each with its error.
     pub fn set_unusable_providers(&self, errors: Vec<(&'static str, String)>) {
         *self.unusable_providers.lock() = errors;
+    }
+
+    pub(super) fn add_api(&self, api: &Arc<ApiState>) {
+        let mut apis = self.apis.lock();
+        apis.retain(|known| known.strong_count() > 0);
+        apis.push(Arc::downgrade(api));
     }
 
     pub fn start(&self, plane: &ControlPlane, settings: DeferredSettings, tasks: &Group) {
