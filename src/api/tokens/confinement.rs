@@ -1,21 +1,25 @@
 //! Proves that a set affects only the hosts of a limited token, or says why it cannot.
 //!
 //! Requests enter a set only through its own routers, which require those hosts, because nothing outside refers to its
-//! objects. They stay within it, because its objects refer only to each other. Priorities therefore need no rule.
+//! objects, except where an operator has chosen to use a team's service. They stay within it, because its objects refer only to
+//! each other. Priorities therefore need no rule.
 
 mod object;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_cluster::PEOPLE;
+use pontoon_compile::Settings;
+use pontoon_compile::limited::{Disturbance, disturbance};
 use pontoon_dynamic::references::{self, Reference, kind_of};
 use pontoon_feature::api::problem::FieldError;
 use serde_json::Value;
 
 use super::TokenLimits;
 use crate::document::{name_of, path_of};
+use crate::selection::texts;
 
 #[derive(Debug, thiserror::Error)]
 enum Violation {
@@ -37,10 +41,20 @@ enum Violation {
     Outside(String),
     #[error("`{0}` is not in the set: define it there, or ask for a token with `--middleware {0}`")]
     OutsideMiddleware(String),
-    #[error("{0} refers to this name, and is not in the set: choose another name")]
+    #[error(
+        "{0} refers to this name, and is not in the set: choose another name, or ask an operator to remove the reference"
+    )]
     Referenced(String),
     #[error("this name could collide with an entry point's copy of a router: choose another name")]
     Collision,
+    #[error(
+        "a router with TLS would stall the TCP router of the entry point `{0}`: set `entryPoints` to others"
+    )]
+    FirstTls(String),
+    #[error(
+        "`{0}` would change the order of others' routers at that address: name the whole entry point"
+    )]
+    Address(String),
 }
 
 /// A set, and the limits that it must stay within.
@@ -130,6 +144,27 @@ impl<'a> Confinement<'a> {
         let routers = self.objects.keys().filter(|key| kind_of(key) == "http/routers");
         let colliding = routers.filter(|key| collides(&name_of(key)));
         colliding.map(|key| error(key, &Violation::Collision)).collect()
+    }
+
+    /// The routers that would change how an entry point treats others' connections.
+    pub(crate) fn disturbances(
+        &self,
+        settings: &Settings,
+        plain: &BTreeSet<&str>,
+    ) -> Vec<FieldError> {
+        let outermost = self.objects.iter().filter(|(key, router)| {
+            kind_of(key).ends_with("/routers") && texts(router, "parentRefs.*").next().is_none()
+        });
+        let check = |(key, router): (&&str, &Value)| {
+            let entry_points = texts(router, "entryPoints.*").map(str::to_owned).collect();
+            let has_tls = router.get("tls").is_some_and(Value::is_object);
+            let violation = match disturbance(settings, plain, entry_points, has_tls)? {
+                Disturbance::FirstTls(name) => Violation::FirstTls(name),
+                Disturbance::Address(name) => Violation::Address(name),
+            };
+            Some(error(key, &violation))
+        };
+        outermost.filter_map(check).collect()
     }
 
     pub(crate) fn probe(&self, url: &str) -> Option<FieldError> {

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use pontoon_cluster::{PEOPLE, is_internal};
 use pontoon_config::entry_key::entry_key;
-use pontoon_dynamic::references::Reference;
+use pontoon_control::plan::limited_sets::is_limited;
+use pontoon_dynamic::references::{self, Reference, kind_of};
 use pontoon_feature::api::problem::{FieldError, Problem};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::document::{Difference, Stored, path_of};
 use crate::parts::{ApiState, RequestHead};
@@ -67,16 +68,29 @@ impl ApiState {
         let mut after = before.clone();
         after.extend(difference.set.iter().map(|(key, bytes)| (key.as_str(), &**bytes)));
         // Nobody else may depend on an object that is deleted either.
-        let all = Confinement::new(limits, after.clone());
+        let mut all = after.clone();
         for key in &difference.deleted {
             after.remove(key.as_str());
         }
+        // Nobody else used these when the set became limited, so an operator has since chosen to trust the team's servers.
+        if change.set.is_some_and(|set| is_limited(stored, set)) {
+            all.retain(|key, _| {
+                !(is_service(key) && before.contains_key(key) && after.contains_key(key))
+            });
+        }
+        let (all, after) = (Confinement::new(limits, all), Confinement::new(limits, after));
+        let (settings, active) = (self.parts.settings()?, self.parts.readiness.view.load());
+        let plain = active.compiled.plain_entry_points(&settings, &|kind, name| {
+            let (name, provider) = pontoon_compile::source::split(name);
+            provider == PEOPLE && before.contains_key(&*entry_key(kind, name))
+        });
         let mut errors = Confinement::new(limits, before).inside();
         for error in &mut errors {
             error.message.insert_str(0, "the stored set already exceeds the limits: ");
         }
         if errors.is_empty() {
-            errors = Confinement::new(limits, after).inside();
+            errors = after.inside();
+            errors.extend(after.disturbances(&settings, &plain));
         }
         errors.extend(change.probes.iter().filter_map(|url| all.probe(url)));
         errors.extend(self.outside_uses(&all, &foreign)?);
@@ -110,4 +124,36 @@ impl ApiState {
         }
         Ok(errors)
     }
+}
+
+fn is_service(key: &str) -> bool {
+    kind_of(key).ends_with("/services")
+}
+
+/// Warns about written objects that name an object of another, limited set.
+pub(super) fn uses_of_limited_sets(change: &ProposedChange<'_>) -> Vec<String> {
+    let stored = change.stored;
+    let mut warnings = Vec::new();
+    if change.head.limits.is_some() || !pontoon_sets::all(stored).any(|set| is_limited(stored, set))
+    {
+        return warnings;
+    }
+    for (key, bytes) in &change.difference.set {
+        let object: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let own = change.set.or_else(|| pontoon_sets::owner(stored, key));
+        warnings.extend(references::read(kind_of(key), &object).iter().filter_map(|reference| {
+            let used =
+                reference.key(PEOPLE, PEOPLE).filter(|it| !change.transferred.contains(it))?;
+            let set = pontoon_sets::owner(stored, &used)
+                .filter(|set| Some(*set) != own && is_limited(stored, set))?;
+            let effect = if is_service(&used) {
+                "decides where these requests go"
+            } else {
+                "cannot apply the set while other hosts use that: define a copy"
+            };
+            let (user, used) = (path_of(key), path_of(&used));
+            Some(format!("{user} uses {used} of the set `{set}`, whose limited token {effect}"))
+        }));
+    }
+    warnings
 }

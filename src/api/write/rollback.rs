@@ -14,6 +14,7 @@ use crate::sets::unknown_set;
 use crate::watch;
 
 const SCOPE_HINT: &str = "To restore what the API had at that moment instead, pass `--set NAME`, or `--all` for all of it.";
+const GONE_HINT: &str = "The history keeps the last 1,000 changes of all writers together. Apply the earlier files instead.";
 
 /// What a rollback restores.
 enum Scope {
@@ -38,7 +39,8 @@ impl ApiState {
         if replica.has_skipped(revision) {
             return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
         }
-        let gone = |compacted: Compacted| watch::gone(compacted.floor);
+        let gone =
+            |compacted: Compacted| watch::gone(compacted.floor).with("hint", json!(GONE_HINT));
         let then = replica.document_at(PEOPLE, revision).map_err(gone)?;
         let scope = self.scope(head, revision)?;
         let derive = |now: &Document| -> Result<edits::Edits, Problem> {

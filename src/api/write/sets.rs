@@ -83,7 +83,7 @@ impl ApiState {
                 is_watched && edits.is_empty() && watch::unresolved(&now.entries, set).is_some();
             Ok(if is_repeated { edits } else { recorded(head, now, set, edits) })
         };
-        let strict = Strict::Whole(&wanted);
+        let strict = Strict::Set(&wanted);
         self.write_derived(pending, &Derived { set: Some(set), strict, watch, edits: &derive })
             .await
     }
@@ -212,6 +212,9 @@ impl ApiState {
 
 /// `edits` with the record of who has written the set.
 pub(super) fn recorded(head: &RequestHead, now: &Document, set: &str, mut edits: Edits) -> Edits {
+    if head.limits.is_some() {
+        edits::limit(&now.entries, set, &mut edits);
+    }
     let write = LastWrite { author: head.author.clone(), time_ms: clock::now_ms() };
     edits::record(now, set, &write, &mut edits);
     edits

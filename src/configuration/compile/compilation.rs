@@ -168,7 +168,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     let same_streams = Arc::ptr_eq(&streams, &memory.streams);
     let routed =
         tables::Routed { routers: &routers, streams: &streams, tls: &tls, same_streams, same_tls };
-    let (plan, tables) = tables::make(&routed, settings, &memory.tables, generation);
+    let (plan, tables) = tables::make(&routed, &sources, settings, &memory.tables, generation);
     let [certificates, listed_certificates] = certificates(&tls, same_tls.then_some(previous));
     Compiled {
         plan: Arc::new(plan),

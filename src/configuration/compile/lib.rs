@@ -26,6 +26,8 @@ pub mod hosts;
 pub mod impact;
 mod intern;
 mod layers;
+pub mod limited;
+pub mod losses;
 mod models;
 pub mod named_files;
 mod notes;

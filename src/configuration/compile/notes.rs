@@ -7,6 +7,8 @@ use pontoon_middleware::effect::Effect;
 
 use super::advice::{Advice, Severity};
 use super::compilation::Compiled;
+use super::limited::has_tls_router;
+use super::source::split;
 
 impl Compiled {
     /// They are not part of [`Self::advice`].
@@ -50,7 +52,34 @@ impl Compiled {
                 retry = retry.or(options.retry.is_some().then_some(name));
             }
         }
+        notes.extend(self.stalled_tcp_routers());
         notes
+    }
+
+    /// Those without TLS on an entry point that a router with TLS has joined only by default.
+    fn stalled_tcp_routers(&self) -> Vec<Advice> {
+        let memory = &self.memory;
+        let is_everywhere = |kind: &str, name: &str| {
+            let (name, provider) = split(name);
+            memory.sources.get(provider).is_some_and(|source| match kind {
+                "tcp/routers" => {
+                    source.tcp_routers.get(name).is_some_and(|it| it.entry_points.is_empty())
+                }
+                _ => source.routers.get(name).is_some_and(|it| it.entry_points.is_empty()),
+            })
+        };
+        let plain =
+            memory.streams.tcp.routers.iter().filter(|(_, it)| it.report.options.tls.is_none());
+        let notes = plain.filter_map(|(name, router)| {
+let mut places = router.report.using.iter();
+let place = places.find(|it| has_tls_router(&memory.routers, &memory.streams, it, &is_everywhere))?;
+            let text = format!(
+                "routers with TLS make the entry point `{place}` wait for the client: if the server speaks first, set their `entryPoints`"
+            );
+let (severity, kind) = (Severity::Warning, "tcp/routers");
+Some(Advice { severity, kind, name: name.clone(), reason: text.into() })
+});
+        notes.collect()
     }
 }
 

@@ -16,6 +16,7 @@ use pontoon_upstream::Transport;
 
 use super::change::{Key, Kind};
 use super::hint::enabling_option;
+use super::limited::{guarded, is_limited};
 use super::settings::Settings;
 use super::source::{Source, Sources, abridged, is_rejected, over_budget, qualify, split};
 
@@ -176,7 +177,7 @@ impl<'a> Objects<'a> {
 
     fn make_service(&self, name: &str) -> (Result<Arc<dyn Service>, Reason>, Vec<Key>) {
         if let Some(handler) = self.settings.internal_services.get(name) {
-            return (Ok(Arc::new(service::Endpoint(handler.clone()))), Vec::new());
+            return (Ok(Arc::new(service::Endpoint(guarded(name, handler)))), Vec::new());
         }
         let (short, provider) = split(name);
         let options = self.source(provider).and_then(|source| source.services.get(short));
@@ -186,7 +187,7 @@ impl<'a> Objects<'a> {
         };
         let user: Arc<str> = service_user(name).into();
         self.begin(&user);
-        let lookup = Recorder { objects: self, provider, seen: RefCell::default() };
+        let lookup = Recorder::new(self, Kind::Service, name);
         let before = self.previous.services.get(name);
         let before = before.and_then(|record| record.result.as_ref().ok());
         let transport = options.load_balancer.as_ref().and_then(|balancer| {
@@ -252,10 +253,16 @@ impl<'a> Objects<'a> {
 struct Recorder<'a, 'b> {
     objects: &'b Objects<'a>,
     provider: &'b str,
+    is_limited: bool,
     seen: RefCell<Vec<Key>>,
 }
 
-impl Recorder<'_, '_> {
+impl<'a, 'b> Recorder<'a, 'b> {
+    fn new(objects: &'b Objects<'a>, kind: Kind, name: &'b str) -> Self {
+        let is_limited = is_limited(objects.sources, kind.place(), name);
+        Self { objects, provider: split(name).1, is_limited, seen: RefCell::default() }
+    }
+
     fn note(&self, kind: Kind, name: &str) {
         self.seen.borrow_mut().push(Key::new(kind, name));
     }
@@ -270,11 +277,12 @@ impl ServiceLookup for Recorder<'_, '_> {
 
     fn transport(&self, name: &str) -> Result<Arc<Transport>, service::BuildError> {
         if name.is_empty() {
-            return Ok(self.objects.settings.default_transport.clone());
+            return Ok(self.objects.settings.default_transport.clone().limited_if(self.is_limited));
         }
         let name = qualify(name, self.provider);
         self.note(Kind::Transport, &name);
-        self.objects.transport(&name).map_err(service::BuildError::Other)
+        let transport = self.objects.transport(&name).map_err(service::BuildError::Other)?;
+        Ok(transport.limited_if(self.is_limited))
     }
 
     fn ai(&self) -> Option<&dyn service::ai::Builder> {
@@ -287,6 +295,10 @@ impl ServiceLookup for Recorder<'_, '_> {
 }
 
 impl MiddlewareLookup for Recorder<'_, '_> {
+    fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
     fn middleware_options(
         &self,
         name: &str,

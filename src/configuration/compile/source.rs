@@ -29,6 +29,8 @@ macro_rules! source {
             pub errors: BTreeMap<Arc<str>, Arc<str>>,
             /// The keys of those that exceed the budget.
             pub(crate) rejected: BTreeSet<Arc<str>>,
+            /// The keys of the objects in limited tokens' sets.
+            pub(crate) limited: Map<Arc<str>, ()>,
         }
 
         impl Source {
@@ -58,6 +60,19 @@ impl Source {
             }
         }
         next
+    }
+
+    /// Notes whether the entry `key`, which holds `bytes`, belongs to a limited token's set.
+    pub fn set_limited(&mut self, key: &str, bytes: Option<&[u8]>, is_limited: bool) {
+        if self.limited.contains_key(key) != is_limited {
+            if is_limited {
+                self.limited.insert(key.into(), ());
+            } else {
+                self.limited.remove(key);
+            }
+            // A new identity makes the compiler build the object again. Its error, if any, is known already.
+            drop(self.put(key, bytes));
+        }
     }
 
     /// True if there is such an object, of a kind such as `http/middlewares`, that cannot be used.

@@ -9,10 +9,11 @@ use pontoon_router::Entry;
 use pontoon_router::tcp::Table;
 use pontoon_tls::{Acceptance, Tables};
 
+use super::limited::{has_tls_router, is_for_https, is_limited};
 use super::routers::all::Outcome;
 use super::routers::compiled::Kept as Router;
 use super::settings::Settings;
-use super::source::INTERNAL;
+use super::source::{INTERNAL, Sources};
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
 
@@ -65,6 +66,7 @@ pub(crate) struct Routed<'a> {
 /// Makes the plan from the last one; an entry point whose routes and handshakes are the same stays the same.
 pub(super) fn make(
     routed: &Routed<'_>,
+    sources: &Sources,
     settings: &Settings,
     previous: &Kept,
     generation: u64,
@@ -81,7 +83,8 @@ pub(super) fn make(
         } else {
             (Vec::new(), on(place, routers.all.iter()))
         };
-        let change = Change { place, removed, added, routers, tls, same_streams };
+        let change =
+            Change { place, sources, settings, removed, added, routers, tls, same_streams };
         let same_routers = match place.whole {
             None => change.removed.is_empty() && change.added.is_empty(),
             Some(_) => routers.removed.is_empty() && routers.added.is_empty(),
@@ -134,6 +137,8 @@ fn on<'a>(place: Place<'_>, routers: impl IntoIterator<Item = &'a Arc<Router>>) 
 /// What changes on one entry point.
 struct Change<'a> {
     place: Place<'a>,
+    sources: &'a Sources,
+    settings: &'a Settings,
     removed: Vec<&'a Router>,
     added: Vec<&'a Router>,
     routers: &'a Outcome,
@@ -206,7 +211,11 @@ impl<'a> Change<'a> {
             router.tls().is_some() && router.entry.is_some() && place.has(&router.report.using)
         });
         let hosts = https.filter_map(|router| Some(router.rule.as_ref()?.hosts()));
+        let counts = |kind: &str, name: &str| {
+            is_for_https(self.settings, place.name) || !is_limited(self.sources, kind, name)
+        };
         Some(Arc::new(plan::Streams {
+            awaits_tls: has_tls_router(&self.routers.all, streams, place.name, &counts),
             plain: Table::new(plain),
             secure: Table::new(secure),
             https: Https::of(hosts),

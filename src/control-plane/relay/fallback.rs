@@ -280,7 +280,7 @@ pub(crate) async fn connect(path: &Path, via: Option<Arc<Peer>>) -> std::io::Res
     let server = path.server();
     match (via, server.protocol) {
         (Some(peer), _) => path.connect_via(peer, server.port, None).await.map(drop),
-        (None, Protocol::Tcp) => path.connect_directly(server.port, None).await.map(drop),
+        (None, Protocol::Tcp) => path.connect_directly(server.port, None, false).await.map(drop),
         (None, Protocol::Udp) => path.udp_socket(None).await.map(drop),
     }
 }

@@ -239,9 +239,14 @@ impl Relay {
         let account = service.account();
         let descriptors = [account.try_acquire()?, account.try_acquire()?];
         let server = match destination.server.protocol {
-            Protocol::Tcp => {
-                Server::Tcp(path.connect_directly(destination.port, destination.address).await?)
-            }
+            Protocol::Tcp => Server::Tcp(
+                path.connect_directly(
+                    destination.port,
+                    destination.address,
+                    destination.is_limited,
+                )
+                .await?,
+            ),
             Protocol::Udp => Server::Udp(path.udp_socket(destination.address).await?, path.clone()),
         };
         Ok((server, descriptors))

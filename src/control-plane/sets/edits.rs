@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_cluster::{Change, Document, Value, is_internal};
+use pontoon_control::plan::limited_sets::{is_limited, mark_key};
 
 use crate::metadata::{SETS, VERDICTS, WATCHES, WRITER, below, encode, owner_key};
 use crate::{Entries, LastWrite, last_write, objects, owned_key, owner, watch, written_by};
@@ -62,9 +63,17 @@ pub fn delete(document: &Document, set: &str) -> Edits {
     let entries = &document.entries;
     let owned = objects(entries, set).flat_map(|key| [key.to_owned(), owner_key(key)]);
     let watches = [WATCHES, VERDICTS].into_iter().flat_map(|prefix| keys_of(entries, prefix, set));
-    let mut edits = owned.chain(watches).map(|key| (key, None)).collect();
+    let mark = is_limited(entries, set).then(|| mark_key(set));
+    let mut edits = owned.chain(watches).chain(mark).map(|key| (key, None)).collect();
     sign(document, set, None, &mut edits);
     edits
+}
+
+/// Marks `set` as that of a limited token, unless it is already.
+pub fn limit(entries: &Entries, set: &str, edits: &mut Edits) {
+    if !is_limited(entries, set) {
+        edits.insert(mark_key(set), Some(encode(&true)));
+    }
 }
 
 /// Records a write of `set` in its `edits`, and drops the reports of its earlier watches. Without edits, only those that are
@@ -119,6 +128,9 @@ pub fn restore_set(
     }
     for key in objects(then, set) {
         copy(then, then, key, &mut edits);
+    }
+    if is_limited(then, set) {
+        limit(entries, set, &mut edits);
     }
     Ok(effective(entries, edits))
 }

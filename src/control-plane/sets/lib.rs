@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `.owners/OBJECT` | the name of the set that owns the object |
 //! | `.sets/SET` | its [`LastWrite`] |
+//! | `.limited/SET` | present from the first write by a limited token until the set is deleted |
 //! | `.writer/SET` | changes with each write of a set, so that the history names the set; only the last one is kept |
 //! | `.watches/SET/ID` | a running [`watch::Watch`]; the entry has the revision of the watched change |
 //! | `.verdicts/SET/REVISION` | the [`watch::WatchReport`] of one that has ended, until the next write of the set |

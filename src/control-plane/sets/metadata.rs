@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use pontoon_cluster::{Change, ChangeKind, Entry, Map, Revision, Value};
+use pontoon_control::plan::limited_sets::OWNERS;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const OWNERS: &str = ".owners/";
 pub(crate) const SETS: &str = ".sets/";
 pub(crate) const WRITER: &str = ".writer/";
 pub(crate) const WATCHES: &str = ".watches/";

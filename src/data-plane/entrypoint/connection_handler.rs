@@ -1,14 +1,18 @@
-//! Makes the requests of an open connection follow a reload.
+//! Makes the requests of an open connection follow a reload, and ends those that loop.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::http::header::HOST;
 use ::http::request::Parts;
 use ::http::{StatusCode, Version};
 use parking_lot::Mutex;
+use pontoon_base::log_throttle;
+use pontoon_http::passes::Passes;
 use pontoon_http::{Body, Deadline, Deadlines, Informational, Response, h1};
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::Entry;
 use crate::exchange::{Endpoints, RequestHandler};
@@ -22,12 +26,14 @@ pub(super) struct ConnectionHandler {
     /// The addresses of the socket, if a PROXY header has named others.
     socket: Option<Box<Endpoints>>,
     renewed: Mutex<Option<Arc<RequestHandler>>>,
+    /// That of the last request that had passed the proxy before.
+    returning: Mutex<Option<Arc<RequestHandler>>>,
 }
 
 impl ConnectionHandler {
     pub(super) fn new(first: RequestHandler, socket: Endpoints) -> Self {
         let socket = (!first.is_between(socket)).then(|| Box::new(socket));
-        Self { first, socket, renewed: Mutex::default() }
+        Self { first, socket, renewed: Mutex::default(), returning: Mutex::default() }
     }
 
     /// The settings with which the connection was opened.
@@ -38,14 +44,21 @@ impl ConnectionHandler {
     #[inline]
     pub(super) fn exchange(
         &self,
-        parts: Box<Parts>,
+        mut parts: Box<Parts>,
         body: Body,
         interim: Option<Informational>,
     ) -> impl Future<Output = Response> + Send + use<> {
-        let renewed = self.renewed();
-        let refusal = renewed
+        let mut renewed = self.renewed();
+        let mut refusal = renewed
             .as_ref()
             .and_then(|it| apply_limits(self.entry(), it.entry(), &parts, interim.as_ref()));
+        if let Some(passes) = Passes::take(&mut parts.headers) {
+            refusal = refusal.or_else(|| passes.is_loop().then(|| end_loop(self.entry(), &parts)));
+            let mut last = self.returning.lock();
+            renewed =
+                Some(renewed.as_deref().unwrap_or(&self.first).with_passes(passes, last.as_ref()));
+            last.clone_from(&renewed);
+        }
         renewed.as_deref().unwrap_or(&self.first).exchange(parts, body, interim, refusal)
     }
 
@@ -86,6 +99,20 @@ impl h1::Service for ConnectionHandler {
             settings.clone_from(&renewed.entry().h1);
         }
     }
+}
+
+#[cold]
+fn end_loop(entry: &Entry, parts: &Parts) -> StatusCode {
+    if let Some(left_out) = log_throttle::due(&entry.name, "loop") {
+        let host = parts.uri.host().or_else(|| parts.headers.get(HOST)?.to_str().ok());
+        warn!(
+            entry_point = %entry.name,
+            host,
+            left_out,
+            "a request loops through the proxy: name the server's address instead of an entry point's"
+        );
+    }
+    StatusCode::LOOP_DETECTED
 }
 
 /// HTTP/2 and HTTP/3 settle their limits when a connection opens, so changed ones are applied to each request. Returns the

@@ -39,7 +39,7 @@ pub(super) fn decide(
         streams.plain.find(&target).map(|(route, _)| Step::Stream(route.clone()))
     };
     // Where nobody waits for TLS, the server may be the one that speaks first.
-    let nobody_waits = streams.secure.is_empty() && !streams.https.any && !starttls;
+    let nobody_waits = !streams.awaits_tls && !starttls;
     if nobody_waits && let Some(step) = plain() {
         return step;
     }
@@ -118,7 +118,8 @@ mod tests {
     fn streams(plain: &[&str], secure: &[&str], https: &[&str]) -> Streams {
         let hosts = https.iter().map(|host| Some((*host).to_owned()).filter(|host| host != "*"));
         let hosts = hosts.map(|host| host.into_iter().collect::<Vec<_>>());
-        Streams { plain: table(plain), secure: table(secure), https: Https::of(hosts) }
+        let awaits_tls = !(secure.is_empty() && https.is_empty());
+        Streams { plain: table(plain), secure: table(secure), https: Https::of(hosts), awaits_tls }
     }
 
     /// The router's name, or what else is done.

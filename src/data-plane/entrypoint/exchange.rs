@@ -15,6 +15,7 @@ use http_body::Body as _;
 use pontoon_base::core_local::Local;
 use pontoon_base::prefetch::Region;
 use pontoon_http::outcomes::Subject;
+use pontoon_http::passes::Passes;
 use pontoon_http::{
     Body, CapturedFields, Connection, Exchange, Informational, ProxyError, Request, Response,
     TlsSession, has_failed, plain_text, upload_progress,
@@ -112,6 +113,18 @@ impl RequestHandler {
             Connection::new(remote, entry.name.clone(), self.connection.tls.as_deref().cloned());
         connection.own = latest.connection.own.clone();
         Self::of(entry, connection, local, self.is_quic)
+    }
+
+    /// For the requests that have passed the proxy before. `last` is the previous result, whose pinned connections stay.
+    pub(super) fn with_passes(&self, passes: Passes, last: Option<&Arc<Self>>) -> Arc<Self> {
+        let fits =
+            |it: &&Arc<Self>| it.connection.passes == passes && Arc::ptr_eq(&it.entry, &self.entry);
+        if let Some(last) = last.filter(fits) {
+            return last.clone();
+        }
+        let mut handler = self.renew(self.entry.clone(), None, last.map_or(self, Arc::as_ref));
+        Arc::get_mut(&mut handler.connection).expect("it has just been created").passes = passes;
+        Arc::new(handler)
     }
 
     pub(super) fn is_between(&self, ends: Endpoints) -> bool {

@@ -3,6 +3,7 @@
 //! A socket comes from the previous process, from systemd ([`inherited`]), or is bound here. Both processes share a socket that
 //! is passed on, with its queue, so no connection is refused in between.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use socket2::{SockRef, Type};
 
+use crate::probe::Acceptors;
 use crate::{inherited, listen};
 
 static OPEN: Mutex<Vec<Weak<SocketSet>>> = Mutex::new(Vec::new());
@@ -135,6 +137,16 @@ pub fn release_retained() {
 /// The sockets that are open now.
 pub fn all() -> Vec<Arc<SocketSet>> {
     OPEN.lock().iter().filter_map(Weak::upgrade).collect()
+}
+
+/// The name of the entry point at each TCP address, including those that do not accept yet.
+pub fn tcp_entry_points() -> BTreeMap<SocketAddr, Arc<str>> {
+    let sets = all().into_iter().filter(|set| set.label.kind == Kind::Stream);
+    let bound = sets.filter_map(|set| Some((set.local_addr().ok()?, Arc::from(&*set.label.owner))));
+    let mut found: BTreeMap<_, _> = bound.collect();
+    // A reload may have given a socket to another entry point.
+    found.extend(Acceptors::current().listeners);
+    found
 }
 
 /// Offers sockets of the previous process to whoever opens their address.

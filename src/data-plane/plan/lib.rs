@@ -74,13 +74,13 @@ pub struct Streams {
     /// Routes of connections with TLS.
     pub secure: router::tcp::Table<Arc<tcp::Route>>,
     pub https: Https,
+    /// The client's first bytes are read before a route without TLS gets the connection.
+    pub awaits_tls: bool,
 }
 
 /// What has to be known of HTTPS routers where TCP routers are, too.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Https {
-    /// There are some.
-    pub any: bool,
     /// One of them takes any host.
     pub catch_all: bool,
     exact: HashSet<String>,
@@ -96,7 +96,6 @@ impl Https {
     pub fn of(routers: impl Iterator<Item = Vec<String>>) -> Self {
         let mut https = Self::default();
         for hosts in routers {
-            https.any = true;
             https.catch_all |= hosts.is_empty();
             for host in hosts {
                 if let Some(parent) = host.strip_prefix("**.") {

@@ -137,7 +137,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         ));
     }
     let own = (!options.jwks_url.is_empty()).then_some((&options.issuer, &options.jwks_url));
-    let mut issuers = Vec::new();
+    let (mut issuers, is_limited) = (Vec::new(), context.core.lookup.is_limited());
     for (name, url) in
         options.trusted_issuers.iter().map(|one| (&one.issuer, &one.jwks_url)).chain(own)
     {
@@ -149,7 +149,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         };
         issuers.push(Arc::new(Issuer::new(
             name.clone(),
-            Client::new("jwksUrl", &url, options.client_config.clone())?,
+            Client::limited_if("jwksUrl", &url, options.client_config.clone(), is_limited)?,
         )));
     }
     let keys = keys(&options)?;

@@ -8,6 +8,7 @@ use ::http::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
 use super::client_resources::ClientResources;
+use super::passes::Passes;
 
 /// A client's connection.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub struct Connection {
     pub noted: CapturedFields,
     /// Connections to servers that know this client by its connection.
     pub own: ClientResources,
+    /// Requests that have passed the proxy before get a copy of the connection, which their subrequests share.
+    pub passes: Passes,
     /// The host and the port that its first request has named: the next ones nearly always name the same.
     host: CachedValue,
     port: CachedValue,
@@ -49,6 +52,7 @@ impl Connection {
             read_timeout: None,
             noted: CapturedFields::default(),
             own: ClientResources::default(),
+            passes: Passes::default(),
             host: CachedValue::default(),
             port: CachedValue::default(),
         }

@@ -19,7 +19,7 @@ static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-static FORWARDED_SERVER: HeaderName = HeaderName::from_static("x-forwarded-server");
+pub(super) static FORWARDED_SERVER: HeaderName = HeaderName::from_static("x-forwarded-server");
 static FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
 static SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -289,7 +289,7 @@ fn join_forwarded_for(headers: &mut HeaderMap) {
 }
 
 /// The machine's name, read once.
-fn host_name() -> Option<&'static HeaderValue> {
+pub(super) fn host_name() -> Option<&'static HeaderValue> {
     static NAME: OnceLock<Option<HeaderValue>> = OnceLock::new();
     NAME.get_or_init(|| {
         HeaderValue::from_str(&pontoon_base::host::name())

@@ -42,6 +42,7 @@ pub mod networks;
 mod original;
 pub mod outcomes;
 mod pages;
+pub mod passes;
 pub mod path;
 pub mod pattern;
 pub mod ranges;

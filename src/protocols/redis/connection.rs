@@ -71,6 +71,13 @@ impl Connector {
         })
     }
 
+    pub(super) fn limited_if(mut self, is_limited: bool) -> Self {
+        if is_limited {
+            self.transport = self.transport.limited();
+        }
+        self
+    }
+
     pub fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Connection, Error>> {
         Box::pin(async move {
             let (server, stream) = self.dial(address).await?;

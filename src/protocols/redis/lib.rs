@@ -138,9 +138,9 @@ impl Route {
 }
 
 impl Redis {
-    /// Builds a client, which connects on its first use.
-    pub fn build(options: &RedisOptions<'_>) -> Result<Self, BuildError> {
-        let connector = Connector::new(options, REPLY_BYTES_MAX)?;
+    /// Builds a client, which connects on its first use. `is_limited`: it belongs to a limited token's set.
+    pub fn build(options: &RedisOptions<'_>, is_limited: bool) -> Result<Self, BuildError> {
+        let connector = Connector::new(options, REPLY_BYTES_MAX)?.limited_if(is_limited);
         let endpoints = options.endpoints.to_vec();
         if let Some(address) = endpoints.iter().find(|address| connector.target(address).is_err()) {
             return Err(BuildError::option("endpoints", format!("`{address}` is not `host:port`")));
@@ -251,7 +251,8 @@ mod tests {
         let endpoints = [listener.local_addr().unwrap().to_string()];
         let short = Duration::from_millis(50);
         let redis =
-            Redis::build(&RedisOptions { write_timeout: short, ..options(&endpoints) }).unwrap();
+            Redis::build(&RedisOptions { write_timeout: short, ..options(&endpoints) }, false)
+                .unwrap();
         // More than the buffers between the two hold.
         let error = redis.run(&Script::new(""), &vec![b'x'; 32 << 20], &[]).await.err().unwrap();
         assert!(error.to_string().ends_with("it does not accept commands"), "{error}");
@@ -291,7 +292,8 @@ mod tests {
 
     #[test]
     fn refuses_what_cannot_work() {
-        let refused = |options: &RedisOptions<'_>| Redis::build(options).err().unwrap().to_string();
+        let refused =
+            |options: &RedisOptions<'_>| Redis::build(options, false).err().unwrap().to_string();
         let (none, odd) = (addresses(&[]), addresses(&["localhost"]));
         let two = addresses(&["a:1", "[::1]:2"]);
         assert_eq!(refused(&options(&none)), "option `endpoints`: cannot be empty");

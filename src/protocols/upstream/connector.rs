@@ -25,6 +25,7 @@ use super::dial::Dialer;
 use super::handshake_error::HandshakeError;
 use super::io_timeout::TimeoutStream;
 use super::outbound::Proxy;
+use super::own_ports::Reach;
 use super::peer::sockets::Watched;
 use super::peer::{self, PeerStream};
 use super::resolver::{self, Listing, Name, Registration, Subscription};
@@ -90,6 +91,8 @@ pub struct Claim {
     #[expect(dead_code, reason = "holding it keeps the name refreshed")]
     pub(super) subscription: Option<Subscription>,
     pub(super) validity: Validity,
+    /// Its server is an entry point of this peer or another.
+    pub(super) leads_back: bool,
 }
 
 /// Whether a connection may get further requests.
@@ -99,6 +102,8 @@ pub(super) struct Validity {
     pub(super) remote: Option<Listing>,
     /// New connections would still take the same path.
     pub(super) path: Option<Listing>,
+    /// The ports that a limited set must not use are still the same.
+    pub(super) ports: Option<Listing>,
 }
 
 impl Validity {
@@ -106,18 +111,26 @@ impl Validity {
     pub(super) fn has_ended(&self) -> bool {
         self.remote.as_ref().is_some_and(Listing::is_removed)
             || self.path.as_ref().is_some_and(Listing::is_removed)
+            || self.ports.as_ref().is_some_and(Listing::is_removed)
     }
 }
 
 impl Stream {
     pub(super) fn validity(&self) -> &Validity {
+        &self.claim().validity
+    }
+
+    fn claim(&self) -> &Claim {
         match self {
-            Self::Plain(_, claim) | Self::Unix(_, claim) | Self::Relayed(_, claim) => {
-                &claim.validity
-            }
-            Self::Tls(stream) => stream.get_ref().0.stream.validity(),
-            Self::Limited(limited) => limited.stream.validity(),
+            Self::Plain(_, claim) | Self::Unix(_, claim) | Self::Relayed(_, claim) => claim,
+            Self::Tls(stream) => stream.get_ref().0.stream.claim(),
+            Self::Limited(limited) => limited.stream.claim(),
         }
+    }
+
+    /// Whether its server is an entry point of this peer or another.
+    pub fn leads_back(&self) -> bool {
+        self.claim().leads_back
     }
 
     /// Keeps `permit` until the connection is closed.
@@ -165,6 +178,7 @@ pub(super) struct Target {
     pub(super) socket: Option<Box<Path>>,
     pub(super) proxy: Option<Arc<Proxy>>,
     pub(super) path: Option<peer::Path>,
+    pub(super) reach: Reach,
 }
 
 impl Target {
@@ -188,6 +202,7 @@ impl Target {
             socket: None,
             proxy: None,
             path: None,
+            reach: Reach::Any,
         }
     }
 
@@ -272,14 +287,18 @@ impl Target {
     }
 
     pub(super) async fn open(&self, permit: &Permit) -> io::Result<(TcpStream, Claim)> {
+        let mut claim = Claim::default();
+        claim.validity.ports = self.reach.listing();
         let Some(name) = &self.name else {
             let address = self.address.ok_or(io::ErrorKind::InvalidInput)?;
-            return Ok((TcpStream::connect(address).await?, Claim::default()));
+            let (tcp, leads_back) = self.reach.connect(address).await?;
+            return Ok((tcp, Claim { leads_back, ..claim }));
         };
-        let dialer = Dialer { name, bound: self.address, permit };
-        let (tcp, Registration { subscription, listing }) = dialer.connect().boxed().await?;
-        let validity = Validity { remote: Some(listing), path: None };
-        Ok((tcp, Claim { subscription: Some(subscription), validity, ..Claim::default() }))
+        let dialer = Dialer { name, bound: self.address, permit, reach: self.reach };
+        let ((tcp, leads_back), Registration { subscription, listing }) =
+            dialer.connect().boxed().await?;
+        claim.validity.remote = Some(listing);
+        Ok((tcp, Claim { subscription: Some(subscription), leads_back, ..claim }))
     }
 }
 

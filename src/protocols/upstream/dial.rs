@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::descriptors::{self, Permit};
 use super::hedged_connect::{Dial, race};
+use super::own_ports::{Reach, is_refusal};
 use super::resolver::{Name, Registration};
 
 /// More addresses of one name are not tried for one connection.
@@ -22,16 +23,20 @@ const SLOW_CONNECT: Duration = Duration::from_millis(200);
 /// How often the name is checked while a connect is pending.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The result of [`Reach::connect`].
+type Connected = (TcpStream, bool);
+
 pub(super) struct Dialer<'a> {
     pub(super) name: &'a Name,
     /// The address to use for as long as the name has it.
     pub(super) bound: Option<SocketAddr>,
     /// Covers the first attempt. Concurrent ones need their own.
     pub(super) permit: &'a Permit,
+    pub(super) reach: Reach,
 }
 
 impl Dialer<'_> {
-    pub(super) async fn connect(&self) -> io::Result<(TcpStream, Registration)> {
+    pub(super) async fn connect(&self) -> io::Result<(Connected, Registration)> {
         let addresses = match self.bound {
             Some(address) => [address].into_iter().chain(self.name.fallback(address)).collect(),
             None => self.name.addresses().await?,
@@ -54,7 +59,7 @@ impl Dialer<'_> {
         Ok((stream, self.name.register(address)))
     }
 
-    async fn follow_move(&self, tried: &[SocketAddr]) -> io::Result<(SocketAddr, TcpStream)> {
+    async fn follow_move(&self, tried: &[SocketAddr]) -> io::Result<(SocketAddr, Connected)> {
         loop {
             if let Some(moved) = self.new_addresses(tried).await {
                 let _permit = self.permit.try_clone()?;
@@ -77,25 +82,28 @@ impl Dialer<'_> {
         (!addresses.is_empty()).then_some(addresses)
     }
 
-    /// Staggered attempts, as in RFC 8305. If all fail, the error is that of the first address.
+    /// Staggered attempts, as in RFC 8305. If all fail, the error is that of a reserved port, or of the first address.
     async fn connect_to_any(
         &self,
         addresses: &[SocketAddr],
-    ) -> io::Result<(SocketAddr, TcpStream)> {
+    ) -> io::Result<(SocketAddr, Connected)> {
         let first = addresses.first().copied();
         let mut remaining = addresses.iter().take(ADDRESSES_MAX);
         let next = || {
             let address = *remaining.next()?;
             let permit = (Some(address) != first).then(|| self.permit.try_clone());
-            let dial: Dial<'static, TcpStream, io::Error> = Box::pin(async move {
+            let reach = self.reach;
+            let dial: Dial<'static, Connected, io::Error> = Box::pin(async move {
                 let _permit = permit.transpose()?;
-                TcpStream::connect(address).await
+                reach.connect(address).await
             });
             Some((address, dial))
         };
-        let mut failure = None;
+        let mut failure: Option<io::Error> = None;
         let lost = |address: SocketAddr, error: Option<io::Error>| {
-            if Some(address) == first {
+            if (Some(address) == first && failure.is_none())
+                || error.as_ref().is_some_and(is_refusal)
+            {
                 failure = error;
             }
         };

@@ -18,6 +18,7 @@ use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, uri};
 use http_body::Body as _;
 use pontoon_base::core_local;
 use pontoon_http::attempts::{Attempt, Outcome, ServerId};
+use pontoon_http::passes::Passes;
 use pontoon_http::{
     Body, Connection as Client, Exchange, Failure, Informational, KeepForwardedFor, OnUpgrade,
     ProxyError, Record, Response, SuppressInterim, TunnelGuards, Upgraded,
@@ -55,6 +56,7 @@ pub(super) struct SendOptions<'a> {
     /// A new connection may be made.
     pub(super) dials: bool,
     pub(super) allows_repeat: bool,
+    pub(super) passes: Passes,
 }
 
 impl<'a> SendOptions<'a> {
@@ -70,6 +72,7 @@ impl<'a> SendOptions<'a> {
             defers_forwarded: false,
             dials: true,
             allows_repeat: true,
+            passes: client.map(|client| client.passes).unwrap_or_default(),
         }
     }
 }
@@ -453,6 +456,7 @@ impl Server {
             defers_forwarded,
             dials,
             allows_repeat: *allows_repeat,
+            passes: exchange.connection.passes,
         };
         let span = self.span(parts);
         if is_first {

@@ -109,7 +109,8 @@ impl Server {
         request: ::http::Request<Bytes>,
         exchange: &Exchange,
     ) -> Result<::http::Response<Body>, ProxyError> {
-        let ((mut parts, body), way) = (request.into_parts(), SendOptions::internal(None));
+        let (mut parts, body) = request.into_parts();
+        let way = SendOptions { passes: exchange.connection.passes, ..SendOptions::internal(None) };
         self.record_attempt(&mut exchange.record(), way.started);
         let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut record = exchange.record();
@@ -135,9 +136,13 @@ impl Server {
         way: SendOptions<'a>,
     ) -> BoxFuture<'a, Result<RawResponse, ProxyError>> {
         pinned(move || async move {
-            let Target { proxy, scheme, .. } = self.target();
+            let Target { proxy, scheme, reach, .. } = self.target();
             if let Some(proxy) = proxy {
                 proxy.prepare(*scheme, self.address(), parts);
+                // Only the egress proxy sees which address it connects to.
+                if reach.is_limited() {
+                    self.write_passes(parts, way.passes);
+                }
             }
             let reply = self.round_trip(parts, &mut Body::from(body), way, None).await?;
             if let Some(proxy) = proxy {
@@ -166,8 +171,8 @@ impl Server {
                 return Ok((server, response));
             };
             let refused = |problem| FetchError::Redirect { location: location.to_owned(), problem };
-            let (origin, target) =
-                resolve(parts.uri.path(), location).ok_or_else(|| refused("it is invalid"))?;
+            let (origin, target) = resolve_location(parts.uri.path(), location)
+                .ok_or_else(|| refused("it is invalid"))?;
             if let Some(origin) = origin {
                 let next = Self::new(&origin, false, true, server.transport().clone())
                     .map_err(|_error| refused("it is not a valid server URL"))?;
@@ -273,7 +278,7 @@ fn from_proxy_error(error: ProxyError) -> FetchError {
 }
 
 /// The `Location` of a response that redirects.
-fn redirected_to(status: StatusCode, headers: &HeaderMap) -> Option<&str> {
+pub fn redirected_to(status: StatusCode, headers: &HeaderMap) -> Option<&str> {
     if !matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308) {
         return None;
     }
@@ -281,7 +286,7 @@ fn redirected_to(status: StatusCode, headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Where a `Location` leads from `path`: another origin if it names one, and path with query.
-fn resolve(path: &str, location: &str) -> Option<(Option<String>, PathAndQuery)> {
+pub fn resolve_location(path: &str, location: &str) -> Option<(Option<String>, PathAndQuery)> {
     let location = location.split('#').next().unwrap_or_default();
     let scheme_end = location.find("://").filter(|&end| {
         location.get(..end).is_some_and(|scheme| scheme.chars().all(|c| c.is_ascii_alphanumeric()))
@@ -320,11 +325,11 @@ mod tests {
             ("https://b.test:8443/c?d", Some("https://b.test:8443"), "/c?d"),
             ("http://b.test", Some("http://b.test"), "/"),
         ] {
-            let (got, path) = resolve("/a/here", location).unwrap();
+            let (got, path) = resolve_location("/a/here", location).unwrap();
             assert_eq!((got.as_deref(), path.as_str()), (origin, target), "{location}");
         }
         for location in ["//b.test/c", "http://", "/a b"] {
-            assert_eq!(resolve("/a/here", location), None, "{location}");
+            assert_eq!(resolve_location("/a/here", location), None, "{location}");
         }
     }
 

@@ -18,6 +18,7 @@ mod options;
 pub mod outbound;
 mod outgoing;
 mod outlet;
+pub mod own_ports;
 pub mod peer;
 mod pinned;
 mod pool;
@@ -42,7 +43,7 @@ pub use connector::Stream as ServerStream;
 
 pub use exchange::Server;
 
-pub use fetch::{FetchError, OUR_NAME, Trailers};
+pub use fetch::{FetchError, OUR_NAME, Trailers, redirected_to, resolve_location};
 
 pub use options::{Certificate, ForwardingTimeouts, Options, PeerCertSan};
 

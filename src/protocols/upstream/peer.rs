@@ -82,6 +82,9 @@ pub struct Destination {
     pub port: u16,
     /// The preferred address of the server's name.
     pub address: Option<SocketAddr>,
+    /// The connection is for a limited token's set.
+    #[serde(default)]
+    pub is_limited: bool,
 }
 
 /// A connection to another peer.

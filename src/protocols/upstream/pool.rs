@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -54,6 +55,8 @@ pub(super) struct Pool {
     /// One per core, and the last for threads that are none: health probes and the like keep their connections to
     /// themselves, since a connection wakes the runtime on which it was made.
     cells: Box<[Arc<LocalPool>]>,
+    /// One of its connections has led to an entry point of the cluster.
+    leads_back: AtomicBool,
 }
 
 /// The kind of connection that a request needs.
@@ -79,7 +82,7 @@ pub(super) enum Lease {
 impl Pool {
     pub(super) fn new(target: Target, settings: Settings) -> Self {
         let cells = (0..=cores::count()).map(|_| LocalPool::new(&settings)).collect();
-        Self { cells, target: Arc::new(target), settings }
+        Self { cells, target: Arc::new(target), settings, leads_back: false.into() }
     }
 
     /// A pool for the same server that never reuses connections.
@@ -88,8 +91,14 @@ impl Pool {
         Self {
             cells: Box::new([LocalPool::new(&settings)]),
             target: Arc::clone(&self.target),
+            leads_back: false.into(),
             settings,
         }
+    }
+
+    #[inline]
+    pub(super) fn leads_back(&self) -> bool {
+        self.leads_back.load(Relaxed)
     }
 
     /// A connection of the calling core that is there already: an idle one, or a stream on a shared one.
@@ -192,6 +201,9 @@ impl Pool {
         let started = Instant::now();
         let (stream, protocol) =
             self.target.connect(permit, settings.dial_timeout, &settings.tls, http1_only).await?;
+        if stream.leads_back() {
+            self.leads_back.store(true, Relaxed);
+        }
         let stream = settings.silence.wrap(stream);
         home.lock().opened += 1;
         if !http1_only {

@@ -17,6 +17,7 @@ use super::Options;
 use super::connector::{Scheme, Stream, Target};
 use super::descriptors::{Account, Wait};
 use super::handshake_error::HandshakeError;
+use super::own_ports::Reach;
 use super::peer::{Path, Placement};
 use super::resolver::{Name, server_address, srv_domain};
 use super::spiffe::Identity;
@@ -28,7 +29,9 @@ use super::transport::BuildError;
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How connections to TCP servers are made.
+#[derive(Clone)]
 pub struct StreamTransport {
+    reach: Reach,
     /// `None`: as long as the system tries.
     dial_timeout: Option<Duration>,
     /// Time between two probes; `None`: none are sent.
@@ -64,7 +67,12 @@ impl StreamTransport {
         };
         let mut config = ClientConfig::clone(&Configs::build(tls, identity)?.http1);
         config.alpn_protocols.clear();
-        Ok(Self { dial_timeout, keep_alive, tls: Arc::new(config), server_name })
+        Ok(Self { reach: Reach::Any, dial_timeout, keep_alive, tls: Arc::new(config), server_name })
+    }
+
+    /// The variant for an object of a limited token's set, which avoids the proxy's [own ports](super::own_ports).
+    pub fn limited(&self) -> Arc<Self> {
+        Arc::new(Self { reach: Reach::LimitedStream, ..self.clone() })
     }
 
     fn prepare(&self, tcp: &TcpStream) -> io::Result<()> {
@@ -108,7 +116,10 @@ impl StreamServer {
                 )?)
             }
         };
-        let target = Arc::new(Target::new(Scheme::Http, host, port, server_name));
+        let target = Arc::new(Target {
+            reach: transport.reach,
+            ..Target::new(Scheme::Http, host, port, server_name)
+        });
         Ok(Self { target, account: None, transport })
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use tracing::error;
 
 use super::connector::{Scheme, Target};
 use super::outbound::Route;
+use super::own_ports::Reach;
 use super::pool::{Pool, Settings};
 use super::resolver::srv_domain;
 use super::spiffe::Identity;
@@ -48,6 +49,9 @@ impl BuildError {
 pub struct Transport {
     settings: Settings,
     route: Route,
+    reach: Reach,
+    /// See [`Self::limited_if`].
+    limited: OnceLock<Arc<Self>>,
     /// For SNI and certificates, in place of the server's host.
     server_name: Option<ServerName<'static>>,
     response_header_timeout: Option<Duration>,
@@ -111,6 +115,8 @@ impl Transport {
         Ok(Arc::new(Self {
             settings,
             route,
+            reach: Reach::Any,
+            limited: OnceLock::new(),
             server_name,
             response_header_timeout: timeouts.response_header_timeout.positive(),
             pools: Mutex::default(),
@@ -176,8 +182,22 @@ impl Transport {
 
     /// A transport with these settings and its own pools, whose connections take `route`.
     pub fn with_route(&self, route: Route) -> Arc<Self> {
+        self.variant(route, self.reach)
+    }
+
+    /// For an object of a limited token's set, the variant that avoids the proxy's [own ports](super::own_ports).
+    pub fn limited_if(self: Arc<Self>, is_limited: bool) -> Arc<Self> {
+        if !is_limited {
+            return self;
+        }
+        self.limited.get_or_init(|| self.variant(self.route.clone(), Reach::LimitedHttp)).clone()
+    }
+
+    fn variant(&self, route: Route, reach: Reach) -> Arc<Self> {
         Arc::new(Self {
             settings: self.settings.clone(),
+            reach,
+            limited: OnceLock::new(),
             route,
             server_name: self.server_name.clone(),
             response_header_timeout: self.response_header_timeout,
@@ -207,7 +227,7 @@ impl Transport {
         };
         Ok(self.shared_pool((scheme, host.to_owned(), port, None, None), || {
             let proxy = self.route.proxy(scheme, host, port);
-            Target { proxy, ..Target::new(scheme, host, port, server_name) }
+            Target { proxy, reach: self.reach, ..Target::new(scheme, host, port, server_name) }
         }))
     }
 

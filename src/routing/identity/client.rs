@@ -102,9 +102,20 @@ pub struct Client {
 
 impl Client {
     pub fn new(option: &str, url: &str, options: Options) -> Result<Self, String> {
+        Self::limited_if(option, url, options, false)
+    }
+
+    /// For a middleware that limited tokens can define: see [`Transport::limited_if`].
+    pub fn limited_if(
+        option: &str,
+        url: &str,
+        options: Options,
+        is_limited: bool,
+    ) -> Result<Self, String> {
+        let transport = options.transport()?.limited_if(is_limited);
         let wrong = || format!("`{option}` must be a URL that begins with `http://` or `https://`");
-        let http = outbound::Client::with_transport(url.trim(), options.transport()?)
-            .map_err(|_invalid| wrong())?;
+        let http =
+            outbound::Client::with_transport(url.trim(), transport).map_err(|_invalid| wrong())?;
         Ok(Self { http, headers: headers(&options.headers)?, options })
     }
 

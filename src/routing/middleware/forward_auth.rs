@@ -119,10 +119,10 @@ impl Build for ForwardAuth {
             if self.owner.is_some() {
                 return Err(BuildError::option("owner", "needs an address without variables"));
             }
-            return Ok(Arc::new(Elsewhere::new(self, context.name)?));
+            return Ok(Arc::new(Elsewhere::new(self, context)?));
         }
         let gate = self.gate(context.name)?;
-        match Authenticator::new(&self.address, self.transport()?, self.path().as_ref()) {
+        match Authenticator::new(&self.address, self.transport(context)?, self.path().as_ref()) {
             Ok(authenticator) => Ok(Arc::new(Here { gate, authenticator })),
             Err(error @ BuildError::Option { option: ADDRESS, .. }) => {
                 context.warn(format!("all requests are rejected: {error}"));
@@ -223,12 +223,13 @@ impl ForwardAuth {
         })
     }
 
-    fn transport(&self) -> Result<Arc<Transport>, BuildError> {
+    fn transport(&self, context: &BuildContext<'_>) -> Result<Arc<Transport>, BuildError> {
         let tls = self.tls.clone().unwrap_or_default();
         if tls.cert.is_empty() != tls.key.is_empty() {
             return Err(BuildError::option("tls", "`cert` and `key` must be set together"));
         }
         Transport::of_client(&tls, IDLE_CONNECTIONS_MAX)
+            .map(|transport| transport.limited_if(context.lookup.is_limited()))
             .map_err(|error| BuildError::option("tls", error.to_string()))
     }
 }

@@ -207,6 +207,10 @@ pub trait Lookup {
     fn middleware(&self, name: &str) -> Result<Shared, BuildError>;
     /// A service, built. It refuses circles.
     fn service(&self, name: &str) -> Result<SharedHandler, BuildError>;
+    /// Whether the middleware belongs to a limited token's set, and so must use limited transports.
+    fn is_limited(&self) -> bool {
+        false
+    }
 }
 
 /// Why a middleware cannot be built. The router that uses it is disabled.

@@ -135,7 +135,7 @@ impl Build for RateLimit {
             context.warn("nothing is limited: set `average` to 1 or more");
         }
         let shared = match &self.redis {
-            Some(redis) => Some(SharedBuckets::new(context.name, redis, self.rate())?),
+            Some(redis) => Some(SharedBuckets::new(context, redis, self.rate())?),
             None => None,
         };
         let store = match shared {

@@ -59,6 +59,8 @@ pub enum Error {
     Connect { server: Arc<str>, source: io::Error },
     #[error("server `{server}` does not begin TLS as PostgreSQL does")]
     StartTls { server: Arc<str> },
+    #[error("the connection loops through the proxy")]
+    Loop,
 }
 
 impl From<&Error> for Failure {
@@ -66,7 +68,7 @@ impl From<&Error> for Failure {
         let kind = match error {
             Error::NoServer => FailureKind::NoHealthyServer,
             Error::Overloaded(_) | Error::Local(_) => FailureKind::Overloaded,
-            Error::Dead { .. } => FailureKind::ConnectionLost,
+            Error::Dead { .. } | Error::Loop => FailureKind::ConnectionLost,
             Error::Connect { source, .. } => {
                 FailureKind::from_connect_stage(stage_of(source), source.kind())
             }

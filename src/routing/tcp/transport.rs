@@ -65,6 +65,11 @@ impl Transport {
             header: header.map(|header| Version::new(header.version)).transpose()?,
         }))
     }
+
+    /// The variant for a service of a limited token's set.
+    pub fn limited(&self) -> Arc<Self> {
+        Arc::new(Self { stream: self.stream.limited(), ..*self })
+    }
 }
 
 fn tls(options: &TransportTls) -> upstream::Options {

@@ -14,7 +14,7 @@ use crate::tokens::TokenLimits;
 /// Without `files` and `ai`, which use the peer's files and its cloud identity.
 pub(super) const SERVICES: &str =
     "failover highestRandomWeight loadBalancer middlewares mirroring respond weighted";
-/// Without `ban`, whose bans apply to all hosts.
+/// Without `ban`, whose bans apply to all hosts. One that opens connections must honor `Lookup::is_limited`.
 pub(super) const MIDDLEWARES: &str = "addPrefix basicAuth buffering chain circuitBreaker compress \
     contentType digestAuth encodedCharacters errors fixedStatus forwardAuth geoIP grpcWeb headers \
     inFlightReq ipAllowList ipDenyList ipWhiteList passTLSClientCert plugin rateLimit \

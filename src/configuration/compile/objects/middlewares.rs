@@ -159,8 +159,7 @@ impl<'a> Objects<'a> {
         user: &str,
         options: &middleware::Options,
     ) -> (Result<Shared, Reason>, Vec<Key>) {
-        let (_, provider) = split(name);
-        let lookup = Recorder { objects: self, provider, seen: RefCell::default() };
+        let lookup = Recorder::new(self, Kind::Middleware, name);
         let (limits, warnings) = (&self.settings.limits, &RefCell::default());
         let context = BuildContext {
             name,

@@ -78,6 +78,7 @@ pub(super) fn same(old: &Sources, new: &Sources) -> bool {
         let after = new.get(provider).unwrap_or(&nothing);
         Arc::ptr_eq(before, after)
             || before.errors == after.errors
+                && before.limited.is_copy_of(&after.limited)
                 && before.tcp_routers.is_copy_of(&after.tcp_routers)
                 && before.tcp_services.is_copy_of(&after.tcp_services)
                 && before.tcp_middlewares.is_copy_of(&after.tcp_middlewares)

@@ -13,6 +13,7 @@ use pontoon_tcp::options::ServersTransport;
 use pontoon_tcp::{self as tcp, Transport};
 use pontoon_udp as udp;
 
+use super::super::limited::is_limited;
 use super::super::settings::Settings;
 use super::super::source::{
     Objects, Source, Sources, abridged, is_rejected, over_budget, qualify, split,
@@ -143,7 +144,8 @@ impl<'a, P: Protocol> Services<'a, P> {
             let needs = needs.iter().map(Need::copied).collect();
             Kept::<P> { options: options.clone(), needs, service: service.clone() }
         } else {
-            let lookup = Lookup { services: self, provider, needs: RefCell::default() };
+            let is_limited = is_limited(self.sources, P::KIND, name);
+            let lookup = Lookup { services: self, provider, is_limited, needs: RefCell::default() };
             let before = previous.map(|kept| &kept.service);
             let service = P::build(options, name, &lookup, before)?;
             Kept { options: options.clone(), needs: lookup.needs.into_inner(), service }
@@ -178,6 +180,7 @@ impl Need {
 pub(super) struct Lookup<'a, 'b, P: Protocol> {
     services: &'b Services<'a, P>,
     provider: &'b str,
+    is_limited: bool,
     needs: RefCell<Vec<Need>>,
 }
 
@@ -231,7 +234,8 @@ impl tcp::service::Lookup for Lookup<'_, '_, OverTcp> {
         let result = self.services.transports.get(&name);
         let address = result.as_ref().map_or(0, address);
         self.needs.borrow_mut().push(Need::Transport(name, address));
-        result.map_err(tcp::service::BuildError::Other)
+        let transport = result.map_err(tcp::service::BuildError::Other)?;
+        Ok(if self.is_limited { transport.limited() } else { transport })
     }
 }
 

@@ -2,5 +2,7 @@
 
 pub mod advice;
 pub mod follow;
+pub mod limited_sets;
 pub mod maintenance;
+pub mod own_ports;
 pub mod servers;

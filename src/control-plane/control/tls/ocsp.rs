@@ -17,6 +17,7 @@ use pontoon_base::clock;
 use pontoon_startup::Current;
 use pontoon_tls::Pair;
 use pontoon_tls::ocsp::{Error, Good, Question};
+use pontoon_upstream::Transport;
 use pontoon_upstream::outbound::{Client, Route};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
@@ -292,7 +293,10 @@ async fn fetch_one(question: &Question, responder: &str) -> Outcome {
 }
 
 async fn fetch(question: &Question, responder: &str) -> Result<Bytes, String> {
-    let client = Client::new(responder, Route::Environment).map_err(|error| error.to_string())?;
+    // The certificate that names the responder may come from a limited token.
+    let client = Transport::outbound(&pontoon_upstream::Options::default(), Route::Environment)
+        .and_then(|transport| Client::with_transport(responder, transport.limited_if(true)))
+        .map_err(|error| error.to_string())?;
     let mut request =
         client.request(Method::POST, HeaderMap::new(), question.request.clone().into());
     let kind = HeaderValue::from_static("application/ocsp-request");

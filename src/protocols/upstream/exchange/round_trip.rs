@@ -6,6 +6,7 @@ use ::http::Method;
 use ::http::header::HOST;
 use ::http::request::Parts;
 use pontoon_http::attempts::Attempts;
+use pontoon_http::passes::{self, Passes};
 use pontoon_http::{Body, ProxyError};
 use tokio::time::Instant;
 
@@ -113,6 +114,9 @@ impl Server {
                 None if !way.dials => break,
                 None => *self.dial(want).await?.0,
             };
+            if self.pool.leads_back() || way.passes.is_indirect() {
+                self.write_passes(parts, way.passes);
+            }
             let was_reused;
             let failure = match lease {
                 Lease::Http2(lease) => {
@@ -141,6 +145,10 @@ impl Server {
                     }
                 }
             };
+            // The next attempt may go to another server.
+            if self.pool.leads_back() {
+                parts.headers.remove(&passes::HEADER);
+            }
             match failure {
                 Failure::NotSent(whole, why) => (*body, reason, want) = (whole, why, fresh(want)),
                 Failure::Interrupted(whole, cause, why) => {
@@ -153,6 +161,12 @@ impl Server {
             }
         }
         Err(self.connect_error(reason).into())
+    }
+
+    #[cold]
+    pub(crate) fn write_passes(&self, parts: &mut Parts, mut passes: Passes) {
+        passes.is_limited |= self.target().reach.is_limited();
+        passes.write(&mut parts.headers, self.pool.leads_back() && self.target().proxy.is_none());
     }
 
     async fn send_http2(

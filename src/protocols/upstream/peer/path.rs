@@ -14,11 +14,12 @@ use pontoon_base::cores::is_sweep_due;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
-use super::locality::{is_host_local, is_local_here};
+use super::locality::{is_host_local, is_local_here, is_local_ip};
 use super::sockets::{Remote, Watched};
 use super::{Destination, NETWORK, Peer, Placement, Protocol, ServerKey, container_check};
 use crate::connector::{Claim, Scheme, Stream, Target, Validity, prepare, within};
 use crate::descriptors::{self, Permit};
+use crate::own_ports::{self, Reach};
 use crate::resolver::{Listing, Name};
 
 /// A direct connection attempt that takes this long makes its path suspect.
@@ -146,9 +147,14 @@ impl Path {
 
     /// Whether its address, or one that its name has here, stands for a different server on another peer.
     pub fn is_host_local(&self) -> bool {
+        self.has_local_address(is_local_here)
+    }
+
+    /// `is_local` judges the addresses of a name.
+    fn has_local_address(&self, is_local: fn(IpAddr) -> bool) -> bool {
         let ServerKey { host, port, .. } = &self.0.server;
         match Name::new(host, *port) {
-            Some(name) => name.peek().targets.iter().any(|it| is_local_here(it.address.ip())),
+            Some(name) => name.peek().targets.iter().any(|it| is_local(it.address.ip())),
             None => host.parse().is_ok_and(is_local_here),
         }
     }
@@ -160,7 +166,8 @@ impl Path {
         }
         // This waits until the name is resolved.
         self.target(self.0.server.port, None).await?;
-        if self.is_host_local() {
+        // The name of a container is not ambiguous: a peer that has its own of that name does not ask.
+        if self.has_local_address(|ip| is_local_ip(ip, &[])) {
             return Err(io::Error::other(
                 "the address stands for a different server on each machine",
             ));
@@ -273,7 +280,9 @@ impl Path {
     ) -> io::Result<Stream> {
         self.renew_detour();
         let mut stream = match self.via() {
-            Some(peer) => within(limit, self.connect_via(peer, target.port, target.address)).await,
+            Some(peer) => {
+                within(limit, self.relay(peer, target.port, target.address, target.reach)).await
+            }
             None if self.has_owner() => within(limit, self.connect_verified(target, &permit)).await,
             None => self.connect_or_detour(target, &permit, limit).await,
         }?;
@@ -313,7 +322,9 @@ impl Path {
                     claim,
                 ));
             }
-            Err(error) if descriptors::is_local(&error) => return Err(error),
+            Err(error) if descriptors::is_local(&error) || own_ports::is_refusal(&error) => {
+                return Err(error);
+            }
             Err(error) => error,
         };
         if self.via().is_none()
@@ -322,7 +333,7 @@ impl Path {
             verdict.await;
         }
         let peer = self.via().ok_or(error)?;
-        within(limit, self.connect_via(peer, target.port, target.address)).await
+        within(limit, self.relay(peer, target.port, target.address, target.reach)).await
     }
 
     async fn until_detoured(&self) {
@@ -340,15 +351,31 @@ impl Path {
         port: u16,
         address: Option<SocketAddr>,
     ) -> BoxFuture<'_, io::Result<Stream>> {
+        self.relay(peer, port, address, Reach::Any)
+    }
+
+    fn relay(
+        &self,
+        peer: Arc<Peer>,
+        port: u16,
+        address: Option<SocketAddr>,
+        reach: Reach,
+    ) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let network = NETWORK.get().ok_or(io::ErrorKind::NotConnected)?;
             let validity = Validity {
                 remote: Some(peer.connections.lock().clone()),
                 path: Some(self.0.state.lock().connections.clone()),
+                ports: reach.listing(),
             };
             // The attempt may be abandoned before it fails.
             self.set_failing(true);
-            let destination = Destination { server: self.0.server.clone(), port, address };
+            let destination = Destination {
+                server: self.0.server.clone(),
+                port,
+                address,
+                is_limited: reach.is_limited(),
+            };
             let stream = network.connect(&peer, destination).await?;
             self.set_failing(false);
             let stream = Box::new(Watched::new(stream, Some(Remote::Peer(peer))));
@@ -361,9 +388,11 @@ impl Path {
         &self,
         port: u16,
         address: Option<SocketAddr>,
+        is_limited: bool,
     ) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
-            let target = self.target(port, address).await?;
+            let reach = if is_limited { Reach::LimitedStream } else { Reach::Any };
+            let target = Target { reach, ..self.target(port, address).await? };
             let stream = self.connect_verified(&target, &Permit::default()).await?;
             prepare(&stream)?;
             Ok(stream)

@@ -10,7 +10,7 @@ use pontoon_upstream::outbound::Client;
 
 use super::authenticator::Authenticator;
 use super::{Closed, ForwardAuth, Gate};
-use crate::{BuildError, Middleware, Next};
+use crate::{BuildContext, BuildError, Middleware, Next};
 
 pub(super) struct Elsewhere {
     gate: Gate,
@@ -21,10 +21,13 @@ pub(super) struct Elsewhere {
 }
 
 impl Elsewhere {
-    pub(super) fn new(options: &ForwardAuth, name: &str) -> Result<Self, BuildError> {
-        let transport = options.transport()?;
+    pub(super) fn new(
+        options: &ForwardAuth,
+        context: &BuildContext<'_>,
+    ) -> Result<Self, BuildError> {
+        let transport = options.transport(context)?;
         Ok(Self {
-            gate: options.gate(name)?,
+            gate: options.gate(context.name)?,
             address: Template::new(&options.address),
             _client: Client::with_transport(&options.address, transport.clone()).ok(),
             transport,

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 
 use super::Redis as Options;
-use crate::BuildError;
+use crate::{BuildContext, BuildError};
 
 /// Takes a token, where it does not take too long to come. Gives 1 where it does, and the microseconds until it comes.
 const TAKE: &str = "
@@ -61,13 +61,18 @@ pub(super) struct SharedBuckets {
 }
 
 impl SharedBuckets {
-    pub(super) fn new(middleware: &str, options: &Options, rate: Rate) -> Result<Self, BuildError> {
-        let redis = Redis::build(&client(options, &Options::default())?);
+    pub(super) fn new(
+        context: &BuildContext<'_>,
+        options: &Options,
+        rate: Rate,
+    ) -> Result<Self, BuildError> {
+        let redis =
+            Redis::build(&client(options, &Options::default())?, context.lookup.is_limited());
         let redis = redis.map_err(|error| BuildError::option("redis", error.to_string()))?;
         Ok(Self {
             redis,
             script: Script::new(TAKE),
-            prefix: format!("rate:{middleware}:"),
+            prefix: format!("rate:{}:", context.name),
             arguments: arguments(rate),
             failing: AtomicBool::new(false),
         })

@@ -23,6 +23,7 @@ use tracing::warn;
 
 use super::connect::{Preamble, TcpServer, connect};
 use super::health::{self, TcpProbe};
+use super::passes::{self, Pass};
 use super::{BuildError, Service, options, watchdog};
 use crate::proxy_protocol::Version;
 use crate::transport::{Cut, cut};
@@ -99,11 +100,16 @@ impl LoadBalancer {
 
     async fn relay(&self, connection: Connection) -> Result<(), Error> {
         let Connection { mut client, remote, local, starttls } = connection;
+        if passes::is_loop(client.tcp()) {
+            return Err(Error::Loop);
+        }
         let header = self.header.map(|version| version.header(remote, local)).unwrap_or_default();
         let preamble = Preamble { proxy_header: &header, starttls };
         // Boxed, so that an established connection does not keep that memory.
         let mut connected = Box::pin(connect(&self.endpoints, preamble)).await?;
+        let leads_back = connected.stream.leads_back();
         let upstream: &mut dyn Stream = &mut connected.stream;
+        let _pass = Pass::begin(client.tcp(), upstream.tcp().filter(|_| leads_back));
         let watched = upstream.tcp().map(AsRawFd::as_raw_fd).zip(self.keep_alive);
         let dead = async {
             match watched {
@@ -126,6 +132,7 @@ impl LoadBalancer {
         let remedy = match error {
             Error::Local(_) => "check whether the servers hang, or raise the limit on open files",
             Error::Dead { .. } => "check the server's machine and the network",
+            Error::Loop => "name the server's address instead of an entry point's",
             // The endpoints log these.
             Error::NoServer
             | Error::Overloaded(_)

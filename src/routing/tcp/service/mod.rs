@@ -6,6 +6,7 @@
 mod connect;
 mod health;
 mod load_balancer;
+mod passes;
 mod watchdog;
 mod weighted;
 

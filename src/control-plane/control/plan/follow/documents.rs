@@ -7,6 +7,7 @@ use pontoon_compile::{Compiled, Settings, Source, Sources, compile};
 use sha2::{Digest as _, Sha256};
 
 use super::{ActivePlan, Output};
+use crate::plan::limited_sets;
 use crate::providers::hosts::{self, Trial, with_owned_entries};
 
 /// The documents that hold configuration.
@@ -69,7 +70,7 @@ pub(super) fn updated(sources: &Sources, before: &Documents, now: &Documents) ->
                 let nothing = Source::default();
                 let source = source.map_or(&nothing, |source| source);
                 let (old, new) = (with_owned_entries(old), with_owned_entries(document));
-                Arc::new(source.with(changes(&old, &new)))
+                Arc::new(changed(source, &old, &new))
             }
         };
         next.insert(provider.as_str().into(), source);
@@ -77,10 +78,15 @@ pub(super) fn updated(sources: &Sources, before: &Documents, now: &Documents) ->
     next
 }
 
-/// Entries that differ: key, and what it holds now.
-fn changes<'a>(old: &'a Document, new: &'a Document) -> Vec<(&'a str, Option<&'a [u8]>)> {
+/// The `source` of the document `old`, changed into that of `new`.
+fn changed(source: &Source, old: &Document, new: &Document) -> Source {
     let found = old.entries.differences(&new.entries, |a, b| a.bytes == b.bytes);
     // The document of the API also describes its sets.
-    let objects = found.into_iter().filter(|one| !is_internal(one.key));
-    objects.map(|one| (&**one.key, one.new.map(|entry| &*entry.bytes))).collect()
+    let objects = found.iter().filter(|one| !is_internal(one.key));
+    let mut source =
+        source.with(objects.map(|one| (&**one.key, one.new.map(|entry| &*entry.bytes))));
+    let keys: Vec<&str> =
+        found.iter().map(|one| &**one.key).filter(|key| is_internal(key)).collect();
+    limited_sets::update(&mut source, new, &keys);
+    source
 }

@@ -1,0 +1,150 @@
+//! Keeps the connector's list of the cluster's own ports up to date. Peers ask each other, because their addresses may differ.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use pontoon_base::backoff::Backoff;
+use pontoon_base::task::Group;
+use pontoon_cluster::Cluster;
+use pontoon_entrypoint::registry;
+use pontoon_http::passes;
+use pontoon_peers::Topic;
+use pontoon_startup::Startup;
+use pontoon_upstream::own_ports::{self, Port, Role};
+use pontoon_upstream::{host_and_port, resolver};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::follow::View;
+
+/// The request says that the caller's own ports have changed, so that it is asked in turn.
+const TOPIC: Topic<bool, Vec<Port>> = Topic::json("ports", Duration::from_secs(1));
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Ports {
+    known: Mutex<Known>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Known {
+    own: Vec<Port>,
+    /// The advertised addresses of all members.
+    members: BTreeMap<String, Vec<SocketAddr>>,
+    /// What the others have reported. One that has not is assumed to have this peer's ports.
+    reported: BTreeMap<String, Vec<Port>>,
+}
+
+/// Must follow the binding of the entry points, and precede the first plan.
+pub fn start(startup: &Startup, cluster: Option<&Cluster>, view: &View, tasks: &Group) {
+    let key = cluster.and_then(|cluster| cluster.derived_key("passes").ok());
+    passes::set_key(&key.unwrap_or_else(rand::random));
+    let peer_port = startup.cluster.as_ref().and_then(|it| peer_port(&it.address, &it.advertise));
+    let (ports, view) = (Arc::new(Ports::default()), view.clone());
+    ports.read_own(&view, peer_port);
+    if let Some(cluster) = cluster {
+        TOPIC.serve_with(cluster, &ports, |ports, _, has_changed| {
+            if has_changed {
+                ports.changed.notify_one();
+            }
+            ports.known.lock().own.clone()
+        });
+        tasks.spawn_until_stopped(ports.clone().follow_peers(cluster.clone()));
+    }
+    let mut plans = view.changed();
+    tasks.spawn_until_stopped(async move {
+        // Ports also close, or open for a gateway, some time after their plan.
+        while !matches!(timeout(INTERVAL_MAX, plans.changed()).await, Ok(Err(_))) {
+            ports.read_own(&view, peer_port);
+        }
+    });
+}
+
+/// Without an IP address in `cluster.address`, the peer may listen on all of them.
+fn peer_port(address: &str, advertise: &str) -> Option<Port> {
+    let port = address.strip_prefix(':').and_then(|port| port.parse().ok());
+    let port = port.or_else(|| Some(host_and_port(advertise)?.1));
+    let anywhere = port.map(|port| SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port));
+    Some(Port { address: address.parse().ok().or(anywhere)?, role: Role::Management })
+}
+
+impl Ports {
+    fn read_own(&self, view: &View, peer_port: Option<Port>) {
+        let (active, listeners) = (view.load(), registry::tcp_entry_points());
+        let with_api = active.compiled.management_entry_points();
+        let role = |name: &str| match name {
+            "traefik" => Role::Management,
+            _ if with_api.contains(name) => Role::SitesAndApi,
+            _ => Role::Sites,
+        };
+        let own = listeners.iter().map(|(&address, name)| Port { address, role: role(name) });
+        let own: Vec<_> = own.chain(peer_port).collect();
+        // A draining process has closed its listeners, but its successor has the same.
+        if !listeners.is_empty() && self.known.lock().own != own {
+            self.update(|known| known.own = own);
+            self.changed.notify_one();
+        }
+    }
+
+    async fn follow_peers(self: Arc<Self>, cluster: Cluster) {
+        let (mut backoff, mut announced) = (Backoff::new(INTERVAL_MIN, INTERVAL_MAX), Vec::new());
+        loop {
+            let peers = cluster.status().peers;
+            self.update(|known| {
+                known.members.retain(|name, _| peers.iter().any(|peer| peer.name == *name));
+                known.reported.retain(|name, _| known.members.contains_key(name));
+            });
+            let lookups: Vec<_> =
+                peers.into_iter().map(|peer| self.resolve(peer.name, peer.address)).collect();
+            join_all(lookups).await;
+            let own = self.known.lock().own.clone();
+            let reports = TOPIC.gather(Some(&cluster), &(own != announced)).await.value;
+            announced = own;
+            self.update(|known| known.reported.extend(reports));
+            if timeout(backoff.next_delay(), self.changed.notified()).await.is_ok() {
+                backoff.reset();
+            }
+        }
+    }
+
+    /// A name that does not resolve keeps its last addresses.
+    async fn resolve(&self, peer: String, address: String) {
+        if let Ok(Ok(addresses)) = timeout(TOPIC.timeout, resolver::lookup_address(&address)).await
+        {
+            self.update(|known| drop(known.members.insert(peer, addresses)));
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Known)) {
+        let mut known = self.known.lock();
+        change(&mut known);
+        let mut all = known.own.clone();
+        for (name, addresses) in &known.members {
+            let ports = known.reported.get(name).unwrap_or(&known.own);
+            for &address in addresses {
+                let is_here = own_ports::is_local(address).unwrap_or(false);
+                all.push(Port { address, role: Role::Management });
+                all.extend(ports.iter().filter_map(|&port| {
+                    if is_here { Some(port) } else { seen_from_outside(port, address) }
+                }));
+            }
+        }
+        all.sort_unstable();
+        all.dedup();
+        own_ports::set(all);
+    }
+}
+
+/// Where other machines reach a `port` of the peer at `advertised`.
+fn seen_from_outside(mut port: Port, advertised: SocketAddr) -> Option<Port> {
+    if port.address.ip().is_unspecified() {
+        port.address.set_ip(advertised.ip());
+    }
+    (!port.address.ip().is_loopback()).then_some(port)
+}
