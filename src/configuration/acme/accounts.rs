@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::book::{Batch, Book};
 use super::error::Error;
-use super::http_client::Wire;
+use super::http_client::CaClient;
 use super::key_change;
 use super::list::List;
 use super::order::Failure;
@@ -24,7 +24,7 @@ pub(crate) struct Accounts(Mutex<BTreeMap<Place, Arc<tokio::sync::Mutex<Authorit
 /// What is known of an authority beside the documents.
 #[derive(Default)]
 struct Authority {
-    wire: Option<Arc<Wire>>,
+    ca_client: Option<Arc<CaClient>>,
     list: Arc<List>,
     /// It has been told where to write to.
     moved: bool,
@@ -35,14 +35,14 @@ impl Accounts {
     /// Fetches the CA's directory, unless it is cached. Unlike [`Self::session`], this is safe to cancel.
     pub(crate) async fn connect(&self, resolver: &Resolver, directory: &str) -> Result<(), Error> {
         let authority = self.authority(resolver, directory);
-        let wire = authority.lock().await.wire(resolver, directory)?;
-        wire.directory().await.map(drop)
+        let ca_client = authority.lock().await.ca_client(resolver, directory)?;
+        ca_client.directory().await.map(drop)
     }
 
     /// Drops the connections and nonces from before an outage, unless a session is being set up.
     pub(crate) fn disconnect(&self, resolver: &Resolver, directory: &str) {
         if let Ok(mut authority) = self.authority(resolver, directory).try_lock_owned() {
-            authority.wire = None;
+            authority.ca_client = None;
         }
     }
 
@@ -53,12 +53,12 @@ impl Accounts {
         resolver: &Resolver,
         directory: &str,
     ) -> Result<Session, Failure> {
-        let asked = Instant::now();
+        let called_at = Instant::now();
         let authority = self.authority(resolver, directory);
         // Whoever comes second waits for the first: two accounts would be one too many. If it is down, all have waited.
         let mut authority = authority.lock().await;
         if let Some((since, error)) = &authority.failed
-            && *since >= asked
+            && *since >= called_at
         {
             return Err(Error::Before(error.clone()).into());
         }
@@ -120,8 +120,8 @@ impl Accounts {
                 account.next_key = Some(key_change::new_key()?);
                 store(book, resolver, &account).await?;
             }
-            let wire = authority.wire(resolver, directory)?;
-            finish_rollover(book, resolver, &wire, account).await?;
+            let ca_client = authority.ca_client(resolver, directory)?;
+            finish_rollover(book, resolver, &ca_client, account).await?;
             result = Ok(());
         }
         result
@@ -132,11 +132,11 @@ impl Accounts {
 async fn finish_rollover(
     book: &Arc<dyn Book>,
     resolver: &Resolver,
-    wire: &Wire,
+    ca_client: &CaClient,
     mut account: Account,
 ) -> Result<Account, Failure> {
     let Some(next) = account.next_key.take() else { return Ok(account) };
-    let result = key_change::change(wire, &account, &next).await;
+    let result = key_change::change(ca_client, &account, &next).await;
     match &result {
         Ok(()) => {
             info!(resolver = resolver.name, directory = account.directory, "account key replaced");
@@ -150,12 +150,13 @@ async fn finish_rollover(
 }
 
 impl Authority {
-    fn wire(&mut self, resolver: &Resolver, directory: &str) -> Result<Arc<Wire>, Error> {
-        match &self.wire {
-            Some(wire) => Ok(wire.clone()),
-            None => {
-                Ok(self.wire.insert(Arc::new(Wire::new(directory, &resolver.options)?)).clone())
-            }
+    fn ca_client(&mut self, resolver: &Resolver, directory: &str) -> Result<Arc<CaClient>, Error> {
+        match &self.ca_client {
+            Some(ca_client) => Ok(ca_client.clone()),
+            None => Ok(self
+                .ca_client
+                .insert(Arc::new(CaClient::new(directory, &resolver.options)?))
+                .clone()),
         }
     }
 
@@ -166,11 +167,11 @@ impl Authority {
         directory: &str,
     ) -> Result<Session, Failure> {
         let options = &resolver.options;
-        let wire = self.wire(resolver, directory)?;
+        let ca_client = self.ca_client(resolver, directory)?;
         let stored = stored(book, resolver, directory).filter(|account| !account.url.is_empty());
         if let Some(account) = stored {
-            let account = finish_rollover(book, resolver, &wire, account).await?;
-            match Session::restore(wire.clone(), self.list.clone(), &account).await {
+            let account = finish_rollover(book, resolver, &ca_client, account).await?;
+            match Session::restore(ca_client.clone(), self.list.clone(), &account).await {
                 Ok(session) => {
                     self.update(book, resolver, account, &session).await?;
                     return Ok(session);
@@ -184,7 +185,7 @@ impl Authority {
         }
         let eab = options.eab_of(directory);
         let (session, account) =
-            Session::register(wire, self.list.clone(), directory, options, eab).await?;
+            Session::register(ca_client, self.list.clone(), directory, options, eab).await?;
         info!(resolver = resolver.name, directory, account = account.url, "account registered");
         store(book, resolver, &account).await?;
         self.moved = true;
@@ -204,7 +205,7 @@ impl Authority {
             return Ok(());
         }
         self.moved = true;
-        match session.move_to(email).await {
+        match session.update_contact(email).await {
             Ok(()) => store(book, resolver, &Account { email: email.clone(), ..account }).await,
             // The order will say the same, and then it matters.
             Err(error) => {

@@ -40,7 +40,7 @@ pub(crate) struct Agenda {
     renewals: BTreeSet<(bool, i64, Key)>,
     /// Queries for renewal information, by the certificate's expiry.
     queries: BTreeSet<(i64, Key)>,
-    answers: BTreeMap<Place, RenewalInfo>,
+    renewal_infos: BTreeMap<Place, RenewalInfo>,
     /// The next retry of a name without a certificate.
     retry: Option<u64>,
 }
@@ -113,9 +113,9 @@ impl Agenda {
         self.changed.insert(key_of(&place.0, &place.1).into());
     }
 
-    pub(crate) fn answer(&mut self, place: Place, info: RenewalInfo) {
+    pub(crate) fn set_renewal_info(&mut self, place: Place, info: RenewalInfo) {
         self.review(&place);
-        self.answers.insert(place, info);
+        self.renewal_infos.insert(place, info);
     }
 
     /// Takes a renewal out of the backlog until `time`, so that it does not hide those of other resolvers.
@@ -152,8 +152,8 @@ impl Agenda {
         !self.queries.is_empty()
     }
 
-    pub(crate) fn has_answer(&self, place: &Place) -> bool {
-        self.answers.contains_key(place)
+    pub(crate) fn has_renewal_info(&self, place: &Place) -> bool {
+        self.renewal_infos.contains_key(place)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -191,7 +191,7 @@ impl Agenda {
             coverage: &coverage,
             uncovered: &uncovered,
             held: &held,
-            answers: &self.answers,
+            renewal_infos: &self.renewal_infos,
             running,
         });
         drop(held);
@@ -208,14 +208,14 @@ impl Agenda {
             std::iter::from_fn(|| self.changed.pop_first()).take(CHANGED_MAX).collect();
         let backlog = std::iter::from_fn(|| self.renewals.pop_first()).take(BACKLOG_MAX);
         keys.extend(backlog.map(|(.., key)| key));
-        let requests = self.inventory.state().renewals.keys().chain(self.answers.keys());
+        let requests = self.inventory.state().renewals.keys().chain(self.renewal_infos.keys());
         keys.extend(requests.map(|(resolver, id)| key_of(resolver, id).into()));
         keys.iter().filter_map(|key| self.inventory.certificates().get(key)).cloned().collect()
     }
 
     /// Notes when the certificates of a decision need their next look.
     fn file(&mut self, selected: &[Arc<Certificate>], decision: &Decision) {
-        self.answers.clear();
+        self.renewal_infos.clear();
         let pending = decision.next.iter().filter(|(place, _)| self.inventory.at(place).is_none());
         self.retry = pending.map(|(_, time)| *time).min();
         for (place, time) in &decision.next {
@@ -264,16 +264,16 @@ mod tests {
         let (book, mut agenda, both) = (Memory::new(), agenda(), wanting(&["a.test", "b.test"]));
         book.add("le", "a.test", &issued(&["a.test"], 2080)).await;
         book.add("le", "b.test", &issued(&["b.test"], 2090)).await;
-        let mut looked_at = |asked: &Arc<book::Asked>, now: Option<u64>| {
+        let mut checked = |asked: &Arc<book::Asked>, now: Option<u64>| {
             agenda.follow(book.inventory(), asked.clone());
             let now = now.or(agenda.next_time()).unwrap();
             let decision = agenda.decide(&BTreeMap::new(), now);
             decision.next.into_keys().map(|(_, id)| id).collect::<Vec<_>>()
         };
-        assert_eq!(looked_at(&both, Some(NOW)), ["a.test", "b.test"]);
-        assert!(looked_at(&both, Some(NOW)).is_empty());
-        assert_eq!(looked_at(&both, None), ["a.test"], "its renewal is next");
-        assert_eq!(looked_at(&wanting(&["a.test"]), Some(NOW)), ["a.test", "b.test"]);
+        assert_eq!(checked(&both, Some(NOW)), ["a.test", "b.test"]);
+        assert!(checked(&both, Some(NOW)).is_empty());
+        assert_eq!(checked(&both, None), ["a.test"], "its renewal is next");
+        assert_eq!(checked(&wanting(&["a.test"]), Some(NOW)), ["a.test", "b.test"]);
     }
 
     #[tokio::test]

@@ -73,11 +73,11 @@ impl Error {
     }
 
     /// It cannot be reached, or cannot answer.
-    pub(crate) fn is_silence(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         match self {
             Self::Fetch { .. } => true,
             Self::Status { status, .. } => status.is_server_error(),
-            Self::Before(error) => error.is_silence(),
+            Self::Before(error) => error.is_unavailable(),
             _ => false,
         }
     }
@@ -127,10 +127,10 @@ impl Error {
     pub(crate) fn is_account_gone(&self) -> bool {
         let is_deactivated = |why: &Refusal| {
             let text = why.text.to_ascii_lowercase();
-            let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
+            let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
             why.kind == "unauthorized"
-                && says(&["account"])
-                && says(&["deactivated", "revoked", "not valid", "not active"])
+                && mentions(&["account"])
+                && mentions(&["deactivated", "revoked", "not valid", "not active"])
         };
         match self {
             Self::Refused { why, .. } => why.kind == "accountDoesNotExist" || is_deactivated(why),
@@ -142,7 +142,7 @@ impl Error {
     /// There is no such order, or it is not ours.
     pub(crate) fn is_about_order(&self) -> bool {
         match self {
-            Self::Refused { why, .. } => !why.is_passing() && why.kind != "accountDoesNotExist",
+            Self::Refused { why, .. } => !why.is_transient() && why.kind != "accountDoesNotExist",
             Self::Status { status, .. } => {
                 matches!(*status, StatusCode::NOT_FOUND | StatusCode::GONE)
             }
@@ -154,7 +154,7 @@ impl Error {
     /// Whether an order may still come to a good end.
     pub(crate) fn leaves_order(&self) -> bool {
         match self {
-            Self::Refused { why, .. } => why.is_passing(),
+            Self::Refused { why, .. } => why.is_transient(),
             Self::GivenUp(_) | Self::Profile { .. } | Self::NoKeyChange | Self::Key(_) => false,
             Self::Before(error) => error.leaves_order(),
             Self::Url { .. }
@@ -233,7 +233,7 @@ impl Refusal {
     }
 
     /// Later it may say yes.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self.kind.as_str(), "badNonce" | "rateLimited" | "serverInternal")
     }
 }

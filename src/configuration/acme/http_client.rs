@@ -29,7 +29,7 @@ use super::pacer::Pacer;
 use super::rsa::RsaKey;
 
 /// Largest answer: a chain of certificates has some kilobytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Authorities keep all their URLs at one or two origins.
 const ORIGINS_MAX: usize = 8;
 /// How long the directory is not read again.
@@ -43,7 +43,7 @@ const BUSY_MAX: Duration = Duration::from_secs(10);
 const BUSY_RETRIES: usize = 3;
 
 /// Connections to an authority.
-pub(crate) struct Wire {
+pub(crate) struct CaClient {
     /// Its directory.
     directory: Uri,
     transport: Arc<Transport>,
@@ -64,7 +64,7 @@ pub(crate) struct Directory {
     pub key_change: Option<String>,
 }
 
-impl Wire {
+impl CaClient {
     pub(crate) fn new(directory: &str, options: &Acme) -> Result<Self, Error> {
         let wrong = |reason| Error::Url { url: without_secrets(directory), reason };
         let completed = completed(options, pontoon_config::machine::variable);
@@ -96,33 +96,33 @@ impl Wire {
         let url = without_secrets(&request.uri().to_string());
         let is_directory = request.method() == Method::GET && *request.uri() == self.directory;
         if is_directory
-            && let Some((since, answer)) = &*self.known()
+            && let Some((since, response)) = &*self.known()
             && since.elapsed() < DIRECTORY_AGE_MAX
         {
-            return Ok(answer.clone());
+            return Ok(response.clone());
         }
-        let answer = self.exchange(&url, request).await?;
+        let response = self.exchange(&url, request).await?;
         if is_directory {
             let unexpected = |reason| Error::Unexpected { url: url.clone(), reason };
-            let directory: Directory = serde_json::from_slice(answer.body())
+            let directory: Directory = serde_json::from_slice(response.body())
                 .map_err(|error| unexpected(error.to_string()))?;
             directory.new_nonce.parse::<Uri>().map_err(|error| unexpected(error.to_string()))?;
-            *self.known() = Some((Instant::now(), answer.clone()));
+            *self.known() = Some((Instant::now(), response.clone()));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Paces a request, and repeats it while the CA is busy for a moment.
     async fn exchange(&self, url: &str, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let server = self.server(request.uri());
         let server = server.map_err(|reason| Error::Url { url: url.to_owned(), reason })?;
-        let (is_for_nonce, request) = (request.method() == Method::HEAD, asked(request));
+        let (is_for_nonce, request) = (request.method() == Method::HEAD, prepare(request));
         let mut retries = 0..BUSY_RETRIES;
         loop {
             if is_for_nonce && let Some(nonce) = self.nonces.take() {
-                let mut answer = Response::<Bytes>::default();
-                answer.headers_mut().insert(REPLAY_NONCE, nonce);
-                return Ok(answer);
+                let mut response = Response::<Bytes>::default();
+                response.headers_mut().insert(REPLAY_NONCE, nonce);
+                return Ok(response);
             }
             let delay = match &mut *self.pacers.lock() {
                 (nonces, _) if is_for_nonce => nonces.reserve(Instant::now()),
@@ -131,23 +131,23 @@ impl Wire {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            let answer = server.fetch(request.clone(), self.timeout, ANSWER_BYTES_MAX).await;
-            let mut answer =
-                answer.map_err(|source| Error::Fetch { url: url.to_owned(), source })?;
-            let is_busy = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
-            let wait = retry_after(answer.headers()).filter(|wait| is_busy && *wait <= BUSY_MAX);
+            let response = server.fetch(request.clone(), self.timeout, RESPONSE_BYTES_MAX).await;
+            let mut response =
+                response.map_err(|source| Error::Fetch { url: url.to_owned(), source })?;
+            let is_busy = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+            let wait = retry_after(response.headers()).filter(|wait| is_busy && *wait <= BUSY_MAX);
             if let Some(wait) = wait.filter(|_| retries.next().is_some()) {
                 tokio::time::sleep(wait).await;
                 continue;
             }
             // It is taken out of the response, so that the crate does not use it, too.
             if !is_for_nonce
-                && answer.status().is_success()
-                && let Some(nonce) = answer.headers_mut().remove(REPLAY_NONCE)
+                && response.status().is_success()
+                && let Some(nonce) = response.headers_mut().remove(REPLAY_NONCE)
             {
                 self.nonces.put(nonce);
             }
-            return checked(url, answer);
+            return checked(url, response);
         }
     }
 
@@ -167,16 +167,16 @@ impl Wire {
 
     pub(crate) async fn directory(&self) -> Result<Directory, Error> {
         let url = self.directory.to_string();
-        let answer = self.call(Request::builder(), &url, String::new()).await?;
-        serde_json::from_slice(answer.body())
+        let response = self.call(Request::builder(), &url, String::new()).await?;
+        serde_json::from_slice(response.body())
             .map_err(|error| Error::Unexpected { url, reason: error.to_string() })
     }
 
     pub(crate) async fn nonce(&self) -> Result<String, Error> {
         let url = self.directory().await?.new_nonce;
-        let answer =
+        let response =
             self.call(Request::builder().method(Method::HEAD), &url, String::new()).await?;
-        let nonce = answer.headers().get(REPLAY_NONCE).and_then(|nonce| nonce.to_str().ok());
+        let nonce = response.headers().get(REPLAY_NONCE).and_then(|nonce| nonce.to_str().ok());
         nonce
             .map(str::to_owned)
             .ok_or(Error::Unexpected { url, reason: "it has no nonce".to_owned() })
@@ -186,9 +186,9 @@ impl Wire {
     pub(crate) async fn post(&self, url: &str, message: String) -> Result<(), Error> {
         let request =
             Request::builder().method(Method::POST).header(CONTENT_TYPE, "application/jose+json");
-        let answer = self.call(request, url, message).await?;
-        match serde_json::from_slice::<Problem>(answer.body()) {
-            Ok(problem) if !answer.status().is_success() => {
+        let response = self.call(request, url, message).await?;
+        match serde_json::from_slice::<Problem>(response.body()) {
+            Ok(problem) if !response.status().is_success() => {
                 Err(Error::Refused { why: Refusal::from(&problem), after: None })
             }
             _ => Ok(()),
@@ -218,40 +218,43 @@ impl Wire {
 /// What one conversation needs: an order, or a question. One request follows the other.
 #[derive(Clone)]
 pub(crate) struct Line {
-    wire: Arc<Wire>,
+    ca_client: Arc<CaClient>,
     /// Signs in place of the crate.
     rsa: Option<Arc<RsaKey>>,
     /// The last answer that said yes.
-    heard: Arc<Mutex<Response<Bytes>>>,
+    last_response: Arc<Mutex<Response<Bytes>>>,
 }
 
 impl Line {
-    pub(crate) fn new(wire: Arc<Wire>, rsa: Option<Arc<RsaKey>>) -> Self {
-        Self { wire, rsa, heard: Arc::default() }
+    pub(crate) fn new(ca_client: Arc<CaClient>, rsa: Option<Arc<RsaKey>>) -> Self {
+        Self { ca_client, rsa, last_response: Arc::default() }
     }
 
     /// The last answer that said yes.
-    pub(crate) fn heard(&self) -> Response<Bytes> {
-        self.heard.lock().clone()
+    pub(crate) fn last_response(&self) -> Response<Bytes> {
+        self.last_response.lock().clone()
     }
 
     /// Until somebody answers again.
     pub(crate) fn forget(&self) {
-        *self.heard.lock() = Response::default();
+        *self.last_response.lock() = Response::default();
     }
 
-    async fn ask(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+    async fn round_trip(
+        self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<BytesResponse, Error> {
         let (parts, body) = request.into_parts();
         let Ok(body) = body.collect().await;
         let mut body = body.to_bytes();
         if let Some(rsa) = self.rsa.as_ref().filter(|_| parts.method == Method::POST) {
             body = rsa.signed_again(&body)?;
         }
-        let answer = self.wire.send(Request::from_parts(parts, body)).await?;
-        if answer.status().is_success() {
-            *self.heard.lock() = answer.clone();
+        let response = self.ca_client.send(Request::from_parts(parts, body)).await?;
+        if response.status().is_success() {
+            *self.last_response.lock() = response.clone();
         }
-        Ok(answer.map(Full::new).into())
+        Ok(response.map(Full::new).into())
     }
 }
 
@@ -260,15 +263,15 @@ impl HttpClient for Line {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
-        let answer = self.clone().ask(request);
+        let response = self.clone().round_trip(request);
         Box::pin(async move {
-            answer.await.map_err(|error| instant_acme::Error::Other(Box::new(error)))
+            response.await.map_err(|error| instant_acme::Error::Other(Box::new(error)))
         })
     }
 }
 
 /// The request as it is sent: its target alone, and who we are beside the name of the crate (RFC 8555 §6.1).
-fn asked(mut request: Request<Bytes>) -> Request<Bytes> {
+fn prepare(mut request: Request<Bytes>) -> Request<Bytes> {
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = target.map_or_else(|| Uri::from_static("/"), Uri::from);
     let ours = concat!("pontoon/", env!("CARGO_PKG_VERSION"));
@@ -315,16 +318,16 @@ fn connections(options: &Acme) -> Result<upstream::Options, String> {
 }
 
 /// An answer that says yes, or that the crate can do something about.
-fn checked(url: &str, mut answer: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-    let after = retry_after(answer.headers()).map(|after| after.min(AFTER_MAX));
-    let status = answer.status();
+fn checked(url: &str, mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+    let after = retry_after(response.headers()).map(|after| after.min(AFTER_MAX));
+    let status = response.status();
     if !status.is_success() {
         let is_temporary = matches!(status.as_u16(), 429 | 502..=504);
-        return match serde_json::from_slice::<Problem>(answer.body()) {
+        return match serde_json::from_slice::<Problem>(response.body()) {
             Ok(problem) if problem.r#type.is_some() => match Refusal::from(&problem) {
-                why if why.is_about_nonce() => Ok(answer),
+                why if why.is_about_nonce() => Ok(response),
                 // Gateways send problem types of their own.
-                why if is_temporary && !why.is_passing() => {
+                why if is_temporary && !why.is_transient() => {
                     Err(Error::Status { url: url.to_owned(), status, after })
                 }
                 why => Err(Error::Refused { why, after }),
@@ -334,10 +337,10 @@ fn checked(url: &str, mut answer: Response<Bytes>) -> Result<Response<Bytes>, Er
     }
     // The crate adds it to the time without a look.
     match after {
-        Some(after) => drop(answer.headers_mut().insert(RETRY_AFTER, after.as_secs().into())),
-        None => drop(answer.headers_mut().remove(RETRY_AFTER)),
+        Some(after) => drop(response.headers_mut().insert(RETRY_AFTER, after.as_secs().into())),
+        None => drop(response.headers_mut().remove(RETRY_AFTER)),
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// URLs of `Link` headers with this relation (RFC 8288).
@@ -388,9 +391,9 @@ mod tests {
         let options = Acme { ca_system_cert_pool: true, ..options };
         assert!(connections(&options).unwrap().adds_system_cas);
         let options = Acme { client_timeout: value::Duration::from_secs(7), ..Acme::default() };
-        let wire = Wire::new("https://ca.test/dir", &options).unwrap();
-        assert_eq!(wire.timeout, Duration::from_secs(7));
-        assert!(Wire::new("https://ca.test/a b", &options).is_err(), "the crate would panic");
+        let ca_client = CaClient::new("https://ca.test/dir", &options).unwrap();
+        assert_eq!(ca_client.timeout, Duration::from_secs(7));
+        assert!(CaClient::new("https://ca.test/a b", &options).is_err(), "the crate would panic");
     }
 
     /// `caCertificates`: whoever had named a private authority this way got `UnknownIssuer`.
@@ -412,22 +415,22 @@ mod tests {
 
     #[test]
     fn an_authority_may_ask_for_patience() {
-        let answer = |status: u16, after: &str, body: &'static str| {
-            let answer = Response::builder().status(status).header(RETRY_AFTER, after);
-            checked("https://ca.test/order", answer.body(Bytes::from(body)).unwrap())
+        let response = |status: u16, after: &str, body: &'static str| {
+            let response = Response::builder().status(status).header(RETRY_AFTER, after);
+            checked("https://ca.test/order", response.body(Bytes::from(body)).unwrap())
         };
         let problem = r#"{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many"}"#;
-        let error = answer(429, "3600", problem).unwrap_err();
+        let error = response(429, "3600", problem).unwrap_err();
         assert_eq!((error.kind(), error.after()), ("rateLimited", Some(Duration::from_hours(1))));
         assert_eq!(error.to_string(), "the CA rejected the request: too many (rateLimited)");
-        let error = answer(502, "soon", "<html>").unwrap_err();
+        let error = response(502, "soon", "<html>").unwrap_err();
         assert_eq!(error.to_string(), "https://ca.test/order returned status 502 Bad Gateway");
         assert_eq!(error.after(), None);
         let nonce = r#"{"type":"urn:ietf:params:acme:error:badNonce"}"#;
-        assert!(answer(400, "1", nonce).is_ok(), "the crate asks again");
-        let endless = answer(200, "18446744073709551615", "{}").unwrap();
+        assert!(response(400, "1", nonce).is_ok(), "the crate asks again");
+        let endless = response(200, "18446744073709551615", "{}").unwrap();
         assert_eq!(endless.headers()[RETRY_AFTER], "604800");
-        let past = answer(200, "Wed, 21 Oct 2015 07:28:00 GMT", "{}").unwrap();
+        let past = response(200, "Wed, 21 Oct 2015 07:28:00 GMT", "{}").unwrap();
         assert_eq!(past.headers()[RETRY_AFTER], "0");
     }
 }

@@ -11,10 +11,10 @@ use pontoon_config::value::Secret;
 use serde_json::{Value, json};
 
 use super::error::Error;
-use super::http_client::Wire;
+use super::http_client::CaClient;
 use super::keys::KeyError;
 use super::rsa::RsaKey;
-use super::session::patiently;
+use super::session::retry_bad_nonce;
 use super::state::Account;
 
 enum Signer {
@@ -61,14 +61,14 @@ impl Signer {
 
     async fn post(
         &self,
-        wire: &Wire,
+        ca_client: &CaClient,
         account: &str,
         url: &str,
         payload: &str,
     ) -> Result<(), Error> {
-        patiently!(async {
-            let header = json!({ "kid": account, "nonce": wire.nonce().await?, "url": url });
-            wire.post(url, self.sign(header, payload)?).await
+        retry_bad_nonce!(async {
+            let header = json!({ "kid": account, "nonce": ca_client.nonce().await?, "url": url });
+            ca_client.post(url, self.sign(header, payload)?).await
         })
     }
 }
@@ -79,15 +79,19 @@ pub(crate) fn new_key() -> Result<Secret, KeyError> {
 }
 
 /// Makes `next` the key of the account, unless it already is.
-pub(crate) async fn change(wire: &Wire, account: &Account, next: &Secret) -> Result<(), Error> {
+pub(crate) async fn change(
+    ca_client: &CaClient,
+    account: &Account,
+    next: &Secret,
+) -> Result<(), Error> {
     let (old, new) = (Signer::read(&account.key)?, Signer::read(next)?);
-    let url = wire.directory().await?.key_change.ok_or(Error::NoKeyChange)?;
+    let url = ca_client.directory().await?.key_change.ok_or(Error::NoKeyChange)?;
     let payload = json!({ "account": account.url, "oldKey": old.jwk() }).to_string();
     let inner = new.sign(json!({ "jwk": new.jwk(), "url": url }), &payload)?;
-    match old.post(wire, &account.url, &url, &inner).await {
+    match old.post(ca_client, &account.url, &url, &inner).await {
         // The CA rejects the old key if an earlier attempt has succeeded.
         Err(refused) if !refused.leaves_order() => {
-            match new.post(wire, &account.url, &account.url, "").await {
+            match new.post(ca_client, &account.url, &account.url, "").await {
                 Err(error) if !error.leaves_order() => Err(refused),
                 result => result,
             }

@@ -19,35 +19,35 @@ pub(super) struct Open {
 
 /// What was found last.
 #[derive(Default)]
-pub(super) struct List(Mutex<Option<Look>>);
+pub(super) struct List(Mutex<Option<Fetch>>);
 
-struct Look {
-    since: Instant,
-    found: Result<Vec<Open>, Arc<Error>>,
+struct Fetch {
+    started_at: Instant,
+    orders: Result<Vec<Open>, Arc<Error>>,
 }
 
 impl List {
-    /// The URL of the open order for these very names. `look` is asked unless somebody has begun to look since this was
+    /// The URL of the open order for these very names. `fetch` is asked unless somebody has begun to look since this was
     /// called: an older look may have missed the order.
     pub(super) async fn find<F>(
         &self,
         names: &[String],
-        look: impl FnOnce() -> F,
+        fetch: impl FnOnce() -> F,
     ) -> Result<Option<String>, Error>
     where
         F: Future<Output = Result<Vec<Open>, Error>>,
     {
-        let asked = Instant::now();
+        let called_at = Instant::now();
         let mut last = self.0.lock().await;
-        let look = match last.take().filter(|last| last.since >= asked) {
+        let fetch = match last.take().filter(|last| last.started_at >= called_at) {
             Some(recent) => recent,
-            None => Look { since: Instant::now(), found: look().await.map_err(Arc::new) },
+            None => Fetch { started_at: Instant::now(), orders: fetch().await.map_err(Arc::new) },
         };
-        let look = last.insert(look);
+        let fetch = last.insert(fetch);
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let is_for =
             |order: &&Open| order.names.iter().map(String::as_str).eq(names.iter().copied());
-        match &look.found {
+        match &fetch.orders {
             Ok(open) => Ok(open.iter().find(is_for).map(|order| order.url.clone())),
             Err(error) => Err(Error::Before(error.clone())),
         }
@@ -68,10 +68,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_while_another_looks_shares_the_next_look() {
-        let (list, looks, gate) = (List::default(), AtomicUsize::new(0), Semaphore::new(0));
-        let look = || async {
-            looks.fetch_add(1, Ordering::Relaxed);
+    async fn concurrent_callers_share_the_next_fetch() {
+        let (list, fetches, gate) = (List::default(), AtomicUsize::new(0), Semaphore::new(0));
+        let fetch = || async {
+            fetches.fetch_add(1, Ordering::Relaxed);
             gate.acquire().await.unwrap().forget();
             let names = named(&["b", "a"]).into_iter().collect();
             Ok(vec![Open { url: "one".to_owned(), names }])
@@ -79,25 +79,25 @@ mod tests {
         let (ab, a) = (named(&["a", "b"]), named(&["a"]));
         let later = async |names| {
             yield_now().await;
-            list.find(names, look).await.unwrap()
+            list.find(names, fetch).await.unwrap()
         };
         let (first, second, third, ()) =
-            tokio::join!(list.find(&ab, look), later(&ab), later(&a), async {
+            tokio::join!(list.find(&ab, fetch), later(&ab), later(&a), async {
                 yield_now().await;
                 yield_now().await;
                 gate.add_permits(3);
             });
         assert_eq!((first.unwrap().as_deref(), second.as_deref()), (Some("one"), Some("one")));
-        assert_eq!((third, looks.load(Ordering::Relaxed)), (None, 2));
-        list.find(&a, look).await.unwrap();
-        assert_eq!(looks.load(Ordering::Relaxed), 3, "an order may have come since");
+        assert_eq!((third, fetches.load(Ordering::Relaxed)), (None, 2));
+        list.find(&a, fetch).await.unwrap();
+        assert_eq!(fetches.load(Ordering::Relaxed), 3, "an order may have come since");
     }
 
     #[tokio::test]
-    async fn a_look_that_fails_fails_for_all_who_wait() {
-        let (list, looks, a) = (List::default(), AtomicUsize::new(0), named(&["a"]));
+    async fn waiting_callers_share_a_failed_fetch() {
+        let (list, fetches, a) = (List::default(), AtomicUsize::new(0), named(&["a"]));
         let fails = || async {
-            looks.fetch_add(1, Ordering::Relaxed);
+            fetches.fetch_add(1, Ordering::Relaxed);
             yield_now().await;
             Err(Error::Late(None))
         };
@@ -106,6 +106,6 @@ mod tests {
         for result in [one, two, three] {
             assert!(matches!(result, Err(Error::Before(_))), "{result:?}");
         }
-        assert_eq!(looks.load(Ordering::Relaxed), 2);
+        assert_eq!(fetches.load(Ordering::Relaxed), 2);
     }
 }

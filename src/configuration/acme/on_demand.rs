@@ -29,7 +29,7 @@ const HANDSHAKES_MAX: usize = 2048;
 /// Names that they wait for.
 const NAMES_MAX: usize = 1024;
 /// Requests to `ask` endpoints at the same time.
-const QUESTIONS_MAX: usize = 16;
+const ASK_REQUESTS_MAX: usize = 16;
 /// With this many orders waiting or failing, handshakes queue no more for later.
 const BACKLOG_MAX: usize = 5000;
 const REFUSALS_MAX: usize = 20_000;
@@ -83,7 +83,7 @@ pub struct Gate {
     book: Arc<dyn Book>,
     tasks: Group,
     handshakes: Arc<Semaphore>,
-    questions: Semaphore,
+    ask_permits: Semaphore,
     names: Mutex<HashMap<String, watch::Receiver<()>>>,
     refusals: Mutex<Refusals>,
     /// When a handshake first found no leader, since the last one that found one.
@@ -120,7 +120,7 @@ impl Gate {
             book,
             tasks,
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            questions: Semaphore::new(QUESTIONS_MAX),
+            ask_permits: Semaphore::new(ASK_REQUESTS_MAX),
             names: Mutex::default(),
             refusals: Mutex::default(),
             leaderless_since: Mutex::default(),
@@ -240,7 +240,7 @@ impl Gate {
         if let Some(permission) = listed {
             return Some(&permission.resolver);
         }
-        let _permit = self.questions.acquire().await.ok()?;
+        let _permit = self.ask_permits.acquire().await.ok()?;
         let (mut count, mut ttl) = (&self.counts.refused, REFUSAL_TTL);
         for permission in &self.permissions {
             match permission.ask(name).await {

@@ -15,7 +15,7 @@ use tracing::{error, info};
 
 use super::book::Batch;
 use super::inventory::{Certificate, Inventory};
-use super::order::{Desk, Failure};
+use super::order::{Failure, JobContext};
 use super::resolver::Resolver;
 use super::state::{self, encoded};
 
@@ -103,13 +103,13 @@ pub(crate) fn open(inventory: &Inventory) -> Vec<(Arc<str>, Operation)> {
 
 /// Carries an operation out and stores its result. Without one, it is started again.
 pub(crate) async fn carry_out(
-    desk: &Desk,
+    context: &JobContext,
     resolver: Option<&Arc<Resolver>>,
     key: &str,
     mut operation: Operation,
 ) {
     let result = match resolver {
-        Some(resolver) => match act(desk, resolver, &operation.action).await {
+        Some(resolver) => match act(context, resolver, &operation.action).await {
             Err(Failure::Book(_)) => return tokio::time::sleep(RETRY).await,
             result => result.map_err(|failure| failure.to_string()),
         },
@@ -119,18 +119,18 @@ pub(crate) async fn carry_out(
         error!(error, resolver = operation.resolver, "a revocation or key rollover failed");
     }
     operation.result = Some(result);
-    if desk.book.commit(Batch::of_record(operation.write(key))).await.is_err() {
+    if context.book.commit(Batch::of_record(operation.write(key))).await.is_err() {
         tokio::time::sleep(RETRY).await;
     }
 }
 
-async fn act(desk: &Desk, resolver: &Resolver, action: &Action) -> Result<(), Failure> {
+async fn act(context: &JobContext, resolver: &Resolver, action: &Action) -> Result<(), Failure> {
     let Action::Revoke { id, leaf, directory, reason } = action else {
         // Challenge responses depend on the key, so no order may be under way.
-        let _no_orders = desk.account_keys.write().await;
-        return desk.accounts.roll_keys(&desk.book, resolver).await;
+        let _no_orders = context.account_keys.write().await;
+        return context.accounts.roll_keys(&context.book, resolver).await;
     };
-    let _key = desk.account_keys.read().await;
+    let _key = context.account_keys.read().await;
     let reason = match reason {
         Reason::Unspecified => None,
         Reason::KeyCompromise => Some(RevocationReason::KeyCompromise),
@@ -138,16 +138,17 @@ async fn act(desk: &Desk, resolver: &Resolver, action: &Action) -> Result<(), Fa
         Reason::CessationOfOperation => Some(RevocationReason::CessationOfOperation),
     };
     let leaf = BASE64_STANDARD.decode(leaf).unwrap_or_default().into();
-    let session = desk.accounts.session(&desk.book, resolver, resolver.issuer(directory)).await?;
+    let session =
+        context.accounts.session(&context.book, resolver, resolver.issuer(directory)).await?;
     session.revoke(&leaf, reason).await?;
     info!(resolver = resolver.name, certificate = id, "certificate revoked");
     let key = state::key_of(&resolver.name, id);
     let stored = || {
-        let certificate = desk.book.inventory().certificates().get(key.as_str()).cloned();
+        let certificate = context.book.inventory().certificates().get(key.as_str()).cloned();
         certificate.filter(|it| it.pair.leaf().as_ref() == Some(&leaf))
     };
     let Some(certificate) = stored() else { return Ok(()) };
-    let is_renewed = is_renewed(desk, resolver, &certificate).await;
+    let is_renewed = is_renewed(context, resolver, &certificate).await;
     // A renewal may have ended meanwhile.
     let Some(certificate) = stored() else { return Ok(()) };
     let mut batch = Batch::default();
@@ -159,12 +160,12 @@ async fn act(desk: &Desk, resolver: &Resolver, action: &Action) -> Result<(), Fa
         batch.delete_certificate(&resolver.name, id);
     }
     // Before the result, so that a change of the leader cannot lose it.
-    desk.book.commit(batch).await?;
+    context.book.commit(batch).await?;
     Ok(())
 }
 
 /// Whether the certificate will get a successor. In doubt it will.
-async fn is_renewed(desk: &Desk, resolver: &Resolver, certificate: &Certificate) -> bool {
+async fn is_renewed(context: &JobContext, resolver: &Resolver, certificate: &Certificate) -> bool {
     let names = &certificate.pair.names;
     let is_covered = |name: &String| {
         names.contains(name)
@@ -172,10 +173,10 @@ async fn is_renewed(desk: &Desk, resolver: &Resolver, certificate: &Certificate)
                 .split_once('.')
                 .is_some_and(|(_, parent)| names.contains(&format!("*.{parent}")))
     };
-    if desk.book.asked().wanted.iter().any(|(_, wanted)| wanted.iter().any(is_covered)) {
+    if context.book.asked().wanted.iter().any(|(_, wanted)| wanted.iter().any(is_covered)) {
         return true;
     }
-    let record = desk.book.inventory().order(&certificate.key).unwrap_or_default();
+    let record = context.book.inventory().order(&certificate.key).unwrap_or_default();
     let is_dropped = record.unused_since > 0 && record.renew_at == 0;
-    !is_dropped && !desk.allowed(resolver, names).await.is_ok_and(|names| names.is_empty())
+    !is_dropped && !context.allowed(resolver, names).await.is_ok_and(|names| names.is_empty())
 }

@@ -26,14 +26,14 @@ use super::options::Acme;
 use super::packed::Packed;
 use super::permission::AskError;
 use super::resolver::{self, Resolver, Way};
-use super::session::{Session, looks, patiently};
+use super::session::{Session, poll_policy, retry_bad_nonce};
 use super::state::{Issued, Order, Place, Record};
 use super::wanted::is_wildcard;
 
 /// Longest wait for an authority to look at the answers.
 const VALIDATION_MAX: Duration = Duration::from_mins(5);
 /// Between two looks at what it thinks of one answer.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for answers to be taken away.
 const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
 /// For a CA to respond before it has the order, if a fallback is available. A visitor may be waiting.
@@ -234,7 +234,7 @@ impl Job {
 }
 
 /// What jobs need.
-pub(crate) struct Desk {
+pub(crate) struct JobContext {
     pub book: Arc<dyn Book>,
     pub accounts: Accounts,
     /// Held for reading while account keys are in use, and for writing during a rollover.
@@ -249,7 +249,7 @@ struct Proof {
     open: bool,
 }
 
-impl Desk {
+impl JobContext {
     pub(crate) fn new(book: Arc<dyn Book>) -> Self {
         Self { book, accounts: Accounts::default(), account_keys: RwLock::default() }
     }
@@ -392,7 +392,7 @@ async fn prove(
     let rounds = rounds(proofs(session, job, taken_over, order).await?);
     let last = rounds.len().saturating_sub(1);
     for (number, round) in rounds.into_iter().enumerate() {
-        let proved = answered(job, order, &round, number == last).await;
+        let proved = solve_round(job, order, &round, number == last).await;
         clean_up(&round).await;
         proved?;
     }
@@ -421,7 +421,7 @@ async fn proofs(
             return Err(Failure::NoWay { name, offered });
         };
         if let Some(challenge) = found.challenge(kind).filter(|_| open || taken_over) {
-            let key_authorization = session.answer_to(&challenge);
+            let key_authorization = session.key_authorization_for(&challenge);
             let challenge = Challenge { name, token: challenge.token.clone(), key_authorization };
             proofs.push(Proof { way: way.clone(), challenge, open });
         }
@@ -439,7 +439,7 @@ fn rounds(proofs: Vec<Proof>) -> Vec<Vec<Proof>> {
 
 /// Gives the answers of one round, and waits for the authority's verdict. How long an answer takes to be seen is the
 /// solver's matter: only the authority's look has a limit here.
-async fn answered(
+async fn solve_round(
     job: &Job,
     order: &mut Placed,
     round: &[Proof],
@@ -467,7 +467,7 @@ async fn answered(
 
 /// Reads all authorizations, so that looking through them asks nobody.
 async fn read(order: &mut Placed) -> Result<(), Error> {
-    patiently!(async {
+    retry_bad_nonce!(async {
         let mut all = order.authorizations();
         while let Some(one) = all.next().await {
             one?;
@@ -497,31 +497,31 @@ async fn validated(
         else {
             continue;
         };
-        match patiently!(challenge.set_ready()) {
+        match retry_bad_nonce!(challenge.set_ready()) {
             Err(error) if error.kind() == "malformed" => {
                 debug!(%error, "the challenge is in progress");
             }
-            said => said?,
+            reported => reported?,
         }
     }
     if is_last {
-        return patiently!(order.poll_ready(&looks(VALIDATION_MAX)));
+        return retry_bad_nonce!(order.poll_ready(&poll_policy(VALIDATION_MAX)));
     }
-    while looks_on(order, is_here).await? {
-        sleep(LOOK).await;
+    while is_validating(order, is_here).await? {
+        sleep(POLL_INTERVAL).await;
     }
     Ok(OrderStatus::Pending)
 }
 
 /// Whether the authority has still to decide on one of these answers.
-async fn looks_on(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Result<bool, Error> {
+async fn is_validating(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Result<bool, Error> {
     let mut all = order.authorizations();
     while let Some(found) = all.next().await {
         let mut found = found?;
         if !found.challenges.iter().any(|one| is_here(&one.token)) {
             continue;
         }
-        patiently!(async { found.refresh().await.map(drop) })?;
+        retry_bad_nonce!(async { found.refresh().await.map(drop) })?;
         match found.status {
             AuthorizationStatus::Pending => return Ok(true),
             AuthorizationStatus::Valid => {}
@@ -535,13 +535,13 @@ async fn looks_on(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Result<
 async fn unproved(order: &mut Placed, why: Refusal) -> Failure {
     let mut all = order.authorizations();
     while let Some(Ok(mut found)) = all.next().await {
-        let asked = patiently!(async { found.refresh().await.map(drop) });
+        let refreshed = retry_bad_nonce!(async { found.refresh().await.map(drop) });
         let over =
             !matches!(found.status, AuthorizationStatus::Pending | AuthorizationStatus::Valid);
-        if asked.is_ok() && over {
-            let said = found.challenges.iter().find_map(|one| one.error.as_ref());
+        if refreshed.is_ok() && over {
+            let reported = found.challenges.iter().find_map(|one| one.error.as_ref());
             let name = found.identifier().to_string();
-            return Failure::Unproved { name, why: said.map_or(why, Refusal::from) };
+            return Failure::Unproved { name, why: reported.map_or(why, Refusal::from) };
         }
     }
     Error::GivenUp(why).into()
@@ -575,9 +575,9 @@ async fn issued(session: &Session, job: &Job, order: &mut Placed) -> Result<Issu
     let key = job.record.order.as_ref().map(|order| order.key.clone()).unwrap_or_default();
     if order.state().status == OrderStatus::Ready {
         let request = signing_request(&job.record.names, &key, options)?;
-        if let Err(error) = patiently!(order.finalize_csr(&request)) {
+        if let Err(error) = retry_bad_nonce!(order.finalize_csr(&request)) {
             // Another leader's request may have come in between: it had the same key.
-            patiently!(async { order.refresh().await.map(drop) })?;
+            retry_bad_nonce!(async { order.refresh().await.map(drop) })?;
             if order.state().status == OrderStatus::Ready {
                 return Err(error.into());
             }

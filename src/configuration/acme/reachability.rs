@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use super::http_client::Wire;
+use super::http_client::CaClient;
 use super::resolver::Resolver;
 
 /// The resolvers that this peer could not order from at its last attempt.
@@ -29,8 +29,8 @@ impl Outages {
 
 /// Whether a CA serves its directory and a nonce. This needs no account and orders nothing.
 pub(crate) async fn responds(resolver: &Resolver, directory: &str) -> bool {
-    let Ok(wire) = Wire::new(directory, &resolver.options) else { return false };
-    wire.nonce().await.is_ok()
+    let Ok(ca_client) = CaClient::new(directory, &resolver.options) else { return false };
+    ca_client.nonce().await.is_ok()
 }
 
 /// Whether one of the resolver's CAs responds.

@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn each_authority_gets_some_tries_in_turn() {
         let resolver = resolver(&["https://a.test/", "https://b.test/"]);
-        let asked = |failures| resolver.authorities(failures, false)[0].directory;
-        let all: Vec<&str> = (0..7).map(asked).collect();
+        let first_ca = |failures| resolver.authorities(failures, false)[0].directory;
+        let all: Vec<&str> = (0..7).map(first_ca).collect();
         let (a, b) = ("https://a.test/", "https://b.test/");
         assert_eq!(all, [a, a, a, b, b, b, a]);
         let real = |directory| Authority { directory, rehearsal: false };
@@ -249,11 +249,11 @@ mod tests {
     #[test]
     fn after_failures_names_are_proved_to_a_staging_authority_first() {
         let resolver = resolver(&["https://staging.a.test/", "https://b.test/"]);
-        let asked = |failures, rehearsed| resolver.authorities(failures, rehearsed).remove(0);
-        assert_eq!(asked(2, false).directory, "https://a.test/");
+        let first_ca = |failures, rehearsed| resolver.authorities(failures, rehearsed).remove(0);
+        assert_eq!(first_ca(2, false).directory, "https://a.test/");
         let staging = Authority { directory: "https://staging.a.test/", rehearsal: true };
-        assert_eq!(asked(3, false), staging);
+        assert_eq!(first_ca(3, false), staging);
         let real = Authority { directory: "https://b.test/", rehearsal: false };
-        assert_eq!(asked(3, true), real);
+        assert_eq!(first_ca(3, true), real);
     }
 }

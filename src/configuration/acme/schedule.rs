@@ -41,7 +41,7 @@ pub(crate) struct Facts<'a> {
     /// The selected certificates.
     pub held: &'a [Held<'a>],
     /// Renewal information that is not stored yet.
-    pub answers: &'a BTreeMap<Place, RenewalInfo>,
+    pub renewal_infos: &'a BTreeMap<Place, RenewalInfo>,
     /// Orders that are being carried out.
     pub running: &'a BTreeMap<Place, Vec<String>>,
 }
@@ -196,7 +196,7 @@ fn plan_renewal(
     let (coverage, place, leaf) = (facts.coverage, &held.place, held.certificate.leaf());
     let (now, is_renewed, is_revoked) =
         (coverage.now, coverage.is_renewed(held), held.certificate.is_revoked());
-    let info = facts.answers.get(place).cloned().or(record.renewal_info.take());
+    let info = facts.renewal_infos.get(place).cloned().or(record.renewal_info.take());
     let info = info.filter(|info| info.certificate == renewal_info::tag(&leaf.identifier));
     let is_issuer_configured = !held.has_wrong_ca()
         && (record.directory.is_empty() || policy.directory(&record.directory).is_some());

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 
 use super::error::{Error, Refusal};
-use super::http_client::{Line, Wire, links};
+use super::http_client::{CaClient, Line, links};
 use super::keys::KeyError;
 use super::list::{List, Open};
 use super::options::{Acme, Eab};
@@ -36,10 +36,10 @@ const CHAINS_MAX: usize = 8;
 /// Pages of the list of orders that are looked through.
 const PAGES_MAX: usize = 20;
 /// First pause between two looks, where the authority names none.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks again where nothing but the nonce was refused: then nothing has happened.
-macro_rules! patiently {
+macro_rules! retry_bad_nonce {
     ($call:expr) => {{
         let mut tries = 0;
         loop {
@@ -52,7 +52,7 @@ macro_rules! patiently {
         }
     }};
 }
-pub(super) use patiently;
+pub(super) use retry_bad_nonce;
 
 /// A conversation of an account with its authority.
 pub(crate) struct Session {
@@ -66,7 +66,7 @@ pub(crate) struct Session {
 impl Session {
     /// Goes on with an account that is stored.
     pub(crate) async fn restore(
-        wire: Arc<Wire>,
+        ca_client: Arc<CaClient>,
         list: Arc<List>,
         stored: &state::Account,
     ) -> Result<Self, Error> {
@@ -78,7 +78,7 @@ impl Session {
             Some(_) => instant_acme::Key::generate_pkcs8()?.1,
             None => PrivatePkcs8KeyDer::from(key),
         };
-        let line = Line::new(wire, rsa.clone());
+        let line = Line::new(ca_client, rsa.clone());
         let builder = Account::builder_with_http(Box::new(line.clone()));
         let account = builder.from_parts(stored.url.clone(), key, stored.directory.clone());
         Ok(Self { account: account.await?, line, list, rsa })
@@ -86,7 +86,7 @@ impl Session {
 
     /// Makes an account, with what is to be stored of it. `eab` binds it to one that the customer has already.
     pub(crate) async fn register(
-        wire: Arc<Wire>,
+        ca_client: Arc<CaClient>,
         list: Arc<List>,
         directory: &str,
         options: &Acme,
@@ -100,9 +100,9 @@ impl Session {
             only_return_existing: false,
         };
         let binding = eab.map(binding).transpose()?;
-        let line = Line::new(wire, None);
+        let line = Line::new(ca_client, None);
         let (account, credentials) =
-            patiently!(Account::builder_with_http(Box::new(line.clone())).create(
+            retry_bad_nonce!(Account::builder_with_http(Box::new(line.clone())).create(
                 &new,
                 directory.to_owned(),
                 binding.as_ref()
@@ -119,14 +119,14 @@ impl Session {
     }
 
     /// Tells the authority another address to write to; an empty one: none.
-    pub(crate) async fn move_to(&self, email: &str) -> Result<(), Error> {
+    pub(crate) async fn update_contact(&self, email: &str) -> Result<(), Error> {
         let contact = contact(email);
         let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
-        patiently!(self.account.update_contacts(&contact))
+        retry_bad_nonce!(self.account.update_contacts(&contact))
     }
 
     /// What answers a challenge.
-    pub(crate) fn answer_to(&self, challenge: &ChallengeHandle<'_>) -> String {
+    pub(crate) fn key_authorization_for(&self, challenge: &ChallengeHandle<'_>) -> String {
         match &self.rsa {
             Some(key) => key.authorization(&challenge.token),
             None => challenge.key_authorization().as_str().to_owned(),
@@ -149,12 +149,12 @@ impl Session {
         let mut replaces = replaces.and_then(certificate);
         loop {
             self.line.forget();
-            let wish = wish(&identifiers, profile, replaces.clone());
-            match patiently!(self.account.new_order(&wish)) {
+            let order_request = order_request(&identifiers, profile, replaces.clone());
+            match retry_bad_nonce!(self.account.new_order(&order_request)) {
                 Ok(order) => return Ok(order),
                 Err(error) if replaces.is_some() && is_about_replacing(&error) => replaces = None,
                 // The crate does not like the answer: the order is there all the same.
-                Err(error) => match location(&self.line.heard()) {
+                Err(error) => match location(&self.line.last_response()) {
                     Some(url) => return self.known(&url).await,
                     None => return Err(error),
                 },
@@ -164,7 +164,7 @@ impl Session {
 
     /// An order that was begun.
     pub(crate) async fn known(&self, url: &str) -> Result<Order, Error> {
-        patiently!(self.account.order(url.to_owned()))
+        retry_bad_nonce!(self.account.order(url.to_owned()))
     }
 
     /// The order for these very names that the account has already, where the authority lists them (RFC 8555 §7.1.2.1).
@@ -193,17 +193,17 @@ impl Session {
         let mut open = Vec::new();
         for _ in 0..PAGES_MAX {
             let Some(url) = next else { break };
-            let answer = self.resource(&url).await?;
-            let page: Page = read(&url, &answer)?;
+            let response = self.resource(&url).await?;
+            let page: Page = read(&url, &response)?;
             for url in page.orders {
                 let mut order = self.known(&url).await?;
-                let Listed { identifiers } = read(&url, &self.line.heard())?;
+                let Listed { identifiers } = read(&url, &self.line.last_response())?;
                 if is_alive(order.state().status) {
                     let names = identifiers.into_iter().map(|one| one.value).collect();
                     open.push(Open { url, names });
                 }
             }
-            next = links(answer.headers(), "next").into_iter().next();
+            next = links(response.headers(), "next").into_iter().next();
         }
         Ok(open)
     }
@@ -212,7 +212,9 @@ impl Session {
     /// does not matter, since the line keeps it.
     async fn resource(&self, url: &str) -> Result<Response<Bytes>, Error> {
         match self.known(url).await {
-            Ok(_) | Err(Error::Client(instant_acme::Error::Json(_))) => Ok(self.line.heard()),
+            Ok(_) | Err(Error::Client(instant_acme::Error::Json(_))) => {
+                Ok(self.line.last_response())
+            }
             Err(error) => Err(error),
         }
     }
@@ -222,20 +224,20 @@ impl Session {
         &self,
         order: &mut Order,
         timeout: Duration,
-        ends_well: impl Fn(&str) -> bool,
+        is_preferred: impl Fn(&str) -> bool,
     ) -> Result<String, Error> {
         let chain = match order.state().status {
-            OrderStatus::Valid => patiently!(order.certificate())?.unwrap_or_default(),
-            _ => patiently!(order.poll_certificate(&looks(timeout)))?,
+            OrderStatus::Valid => retry_bad_nonce!(order.certificate())?.unwrap_or_default(),
+            _ => retry_bad_nonce!(order.poll_certificate(&poll_policy(timeout)))?,
         };
-        if ends_well(&chain) {
+        if is_preferred(&chain) {
             return Ok(chain);
         }
-        let others = links(self.line.heard().headers(), "alternate");
+        let others = links(self.line.last_response().headers(), "alternate");
         for url in others.iter().take(CHAINS_MAX) {
             let other = self.resource(url).await?;
             if let Ok(other) = str::from_utf8(other.body())
-                && ends_well(other)
+                && is_preferred(other)
             {
                 return Ok(other.to_owned());
             }
@@ -257,7 +259,7 @@ impl Session {
             },
             Err(Error::Client(instant_acme::Error::Unsupported(_))) => Unsupported,
             Err(error)
-                if error.is_silence() || error.refusal().is_some_and(Refusal::is_passing) =>
+                if error.is_unavailable() || error.refusal().is_some_and(Refusal::is_transient) =>
             {
                 TemporaryError
             }
@@ -272,7 +274,7 @@ impl Session {
         reason: Option<RevocationReason>,
     ) -> Result<(), Error> {
         let request = RevocationRequest { certificate, reason };
-        match patiently!(self.account.revoke(&request)) {
+        match retry_bad_nonce!(self.account.revoke(&request)) {
             Err(error) if error.kind() == "alreadyRevoked" => Ok(()),
             result => result,
         }
@@ -311,8 +313,8 @@ fn is_alive(status: OrderStatus) -> bool {
 }
 
 /// How often to look, where the authority does not say.
-pub(super) fn looks(timeout: Duration) -> RetryPolicy {
-    RetryPolicy::new().initial_delay(LOOK).backoff(1.2).timeout(timeout)
+pub(super) fn poll_policy(timeout: Duration) -> RetryPolicy {
+    RetryPolicy::new().initial_delay(POLL_INTERVAL).backoff(1.2).timeout(timeout)
 }
 
 fn contact(email: &str) -> Vec<String> {
@@ -329,18 +331,18 @@ fn identifier(name: &str) -> Identifier {
 }
 
 /// What a new order asks for.
-fn wish<'a>(
+fn order_request<'a>(
     identifiers: &'a [Identifier],
     profile: &'a str,
     replaces: Option<CertificateIdentifier<'a>>,
 ) -> NewOrder<'a> {
-    let mut wish = NewOrder::new(identifiers);
+    let mut order_request = NewOrder::new(identifiers);
     if !profile.is_empty() {
-        wish = wish.profile(profile);
+        order_request = order_request.profile(profile);
     }
     match replaces {
-        Some(replaces) => wish.replaces(replaces),
-        None => wish,
+        Some(replaces) => order_request.replaces(replaces),
+        None => order_request,
     }
 }
 
@@ -359,12 +361,12 @@ fn is_about_replacing(error: &Error) -> bool {
 }
 
 /// Where what was asked for is from now on.
-fn location(answer: &Response<Bytes>) -> Option<String> {
-    answer.headers().get(LOCATION)?.to_str().ok().map(str::to_owned)
+fn location(response: &Response<Bytes>) -> Option<String> {
+    response.headers().get(LOCATION)?.to_str().ok().map(str::to_owned)
 }
 
-fn read<T: DeserializeOwned>(url: &str, answer: &Response<Bytes>) -> Result<T, Error> {
-    serde_json::from_slice(answer.body())
+fn read<T: DeserializeOwned>(url: &str, response: &Response<Bytes>) -> Result<T, Error> {
+    serde_json::from_slice(response.body())
         .map_err(|error| Error::Unexpected { url: url.to_owned(), reason: error.to_string() })
 }
 
@@ -380,14 +382,15 @@ mod tests {
         assert!(contact("").is_empty());
         let identifiers =
             ["a.test".to_owned(), "192.0.2.1".to_owned()].map(|name| identifier(&name));
-        let told = |profile, replaces| {
-            serde_json::to_value(wish(&identifiers, profile, certificate(replaces))).unwrap()
+        let serialized = |profile, replaces| {
+            serde_json::to_value(order_request(&identifiers, profile, certificate(replaces)))
+                .unwrap()
         };
         let names =
             json!([{"type": "dns", "value": "a.test"}, {"type": "ip", "value": "192.0.2.1"}]);
-        assert_eq!(told("", ""), json!({"identifiers": names}));
+        assert_eq!(serialized("", ""), json!({"identifiers": names}));
         let all = json!({"identifiers": names, "profile": "short", "replaces": "issuer.serial"});
-        assert_eq!(told("short", "issuer.serial"), all);
+        assert_eq!(serialized("short", "issuer.serial"), all);
     }
 
     #[test]

@@ -421,8 +421,8 @@ mod tests {
     /// A resolver whose file could not be made ordered its certificates anew at each start, until the authority had enough.
     #[test]
     fn a_file_is_made_where_there_is_none_or_the_reason_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/directory/acme.json");
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("new/directory/acme.json");
         create(&path).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(read(&path).unwrap().is_empty());
@@ -451,17 +451,18 @@ mod tests {
 
     #[test]
     fn a_file_that_others_may_read_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("acme.json");
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("acme.json");
         assert_eq!(read(&path).unwrap(), Resolvers::new());
         let (resolvers, _) = parse(FILE.as_bytes()).unwrap();
         write(&path, &resolvers).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(read(&path).unwrap(), resolvers);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        let told = format!("permissions 644 for {} are too open, please use 600", path.display());
-        assert_eq!(read(&path).unwrap_err().to_string(), told);
-        assert_eq!(write(&path, &resolvers).unwrap_err().to_string(), told);
+        let expected =
+            format!("permissions 644 for {} are too open, please use 600", path.display());
+        assert_eq!(read(&path).unwrap_err().to_string(), expected);
+        assert_eq!(write(&path, &resolvers).unwrap_err().to_string(), expected);
     }
 
     /// A certificate whose base64 was damaged was left out without a word.
@@ -480,8 +481,8 @@ mod tests {
     /// Private keys could be read by others where a file of theirs was there before.
     #[test]
     fn a_new_file_is_for_its_owner_and_none_is_left_of_a_failure() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("export.json");
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("export.json");
         std::fs::write(&path, "old").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         replace(&path, b"new").unwrap();
@@ -489,13 +490,13 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         std::fs::create_dir(&path).unwrap();
         assert!(replace(&path, b"new").is_err());
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn other_resolvers_and_a_link_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let (link, target) = (folder.path().join("acme.json"), folder.path().join("target"));
+        let temporary = tempfile::tempdir().unwrap();
+        let (link, target) = (temporary.path().join("acme.json"), temporary.path().join("target"));
         std::fs::write(&target, FILE).unwrap();
         std::fs::set_permissions(&target, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();

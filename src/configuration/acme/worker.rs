@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::book::{Batch, Book, BookError};
-use super::order::{Desk, Failure, Job, Outcome};
+use super::order::{Failure, Job, JobContext, Outcome};
 pub use super::outcome::Counts;
 use super::reachability::{self, Outages};
 use super::renewal_info::{self, Response};
@@ -41,7 +41,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub struct Worker {
     resolvers: BTreeMap<String, Arc<Resolver>>,
     book: Arc<dyn Book>,
-    desk: Desk,
+    context: JobContext,
     counts: Arc<Counts>,
     outages: Arc<Outages>,
 }
@@ -95,7 +95,7 @@ impl Worker {
     ) -> Self {
         Self {
             resolvers: resolvers.into_iter().map(|one| (one.name.clone(), Arc::new(one))).collect(),
-            desk: Desk::new(book.clone()),
+            context: JobContext::new(book.clone()),
             book,
             counts,
             outages,
@@ -209,7 +209,7 @@ impl Worker {
             let (resolver, names) = (job.resolver.name.as_str(), &job.record.names);
             info!(resolver, ?names, renewal = job.replaces.is_some(), "certificate ordered");
             memory.tasks.push(Box::pin(async move {
-                let result = self.desk.carry_out(&mut job).await;
+                let result = self.context.carry_out(&mut job).await;
                 Done::Order(job, result)
             }));
         }
@@ -227,7 +227,7 @@ impl Worker {
             let Some(resolver) = self.resolvers.get(&ca.0) else { continue };
             memory.tasks.push(Box::pin(async move {
                 let is_up = reachability::responds(resolver, &ca.1).await;
-                self.desk.accounts.disconnect(resolver, &ca.1);
+                self.context.accounts.disconnect(resolver, &ca.1);
                 Done::Probe(ca, is_up)
             }));
         }
@@ -240,7 +240,8 @@ impl Worker {
             let (inventory, key) = (&memory.scheduler.agenda.inventory, key_of(&place.0, &place.1));
             let Some(resolver) = self.resolvers.get(&place.0) else { continue };
             let Some(certificate) = inventory.certificates().get(key.as_str()) else { continue };
-            if memory.scheduler.agenda.has_answer(&place) || !memory.querying.insert(place.clone())
+            if memory.scheduler.agenda.has_renewal_info(&place)
+                || !memory.querying.insert(place.clone())
             {
                 continue;
             }
@@ -249,7 +250,7 @@ impl Worker {
             memory.tasks.push(Box::pin(async move {
                 let directory = resolver.issuer(&record.directory);
                 let response =
-                    match self.desk.accounts.session(&self.book, resolver, directory).await {
+                    match self.context.accounts.session(&self.book, resolver, directory).await {
                         Ok(session) => session.renewal(&identifier).await,
                         Err(_) => Response::TemporaryError,
                     };
@@ -267,7 +268,7 @@ impl Worker {
             if memory.operating.len() < QUERIES_MAX && memory.operating.insert(key.clone()) {
                 memory.tasks.push(Box::pin(async move {
                     let resolver = self.resolvers.get(&operation.resolver);
-                    operations::carry_out(&self.desk, resolver, &key, operation).await;
+                    operations::carry_out(&self.context, resolver, &key, operation).await;
                     Done::Operation(key)
                 }));
             }
@@ -286,7 +287,7 @@ impl Worker {
             Done::Stored(place) => memory.scheduler.end(&place),
             Done::Query(place, info) => {
                 memory.querying.remove(&place);
-                memory.scheduler.agenda.answer(place, info);
+                memory.scheduler.agenda.set_renewal_info(place, info);
                 if !memory.querying.is_empty() || memory.scheduler.agenda.has_queries() {
                     wake += QUERIES_BATCH;
                 }

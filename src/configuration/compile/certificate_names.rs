@@ -9,9 +9,10 @@ pub(super) fn no_certificate(
     domains: &[Domain],
     names: &[String],
 ) -> Option<Reason> {
-    let asked = domains.iter().flat_map(|domain| std::iter::once(&domain.main).chain(&domain.sans));
+    let requested =
+        domains.iter().flat_map(|domain| std::iter::once(&domain.main).chain(&domain.sans));
     let names = names.iter().filter(|_| domains.is_empty());
-    let name = asked.chain(names).find(|name| name.starts_with("**."))?;
+    let name = requested.chain(names).find(|name| name.starts_with("**."))?;
     (!resolver.is_empty()).then(|| {
         let text = format!(
             "no certificate is requested from `{resolver}`: `{name}` is not a valid domain; list its domains in `tls.domains`"

@@ -29,26 +29,26 @@ pub(super) fn between<'a>(
     drafts: &[Draft],
     staying: impl Iterator<Item = &'a Arc<Kept>>,
 ) -> BTreeMap<Place, BTreeSet<Text>> {
-    let mut asked: BTreeMap<Place, BTreeSet<Text>> = BTreeMap::new();
-    let mut ask = |using: &[Text], rule: Option<&Arc<Rule>>, options: &Text| {
+    let mut requested: BTreeMap<Place, BTreeSet<Text>> = BTreeMap::new();
+    let mut require = |using: &[Text], rule: Option<&Arc<Rule>>, options: &Text| {
         let hosts = rule.map(|rule| rule.hosts()).unwrap_or_default();
         for entry_point in using {
             for host in &hosts {
                 let place = (entry_point.clone(), host.clone());
-                asked.entry(place).or_default().insert(options.clone());
+                requested.entry(place).or_default().insert(options.clone());
             }
         }
     };
     for draft in drafts.iter().filter(|draft| takes_part(draft)) {
-        ask(&draft.using, draft.rule.as_ref(), &draft.tls_options);
+        require(&draft.using, draft.rule.as_ref(), &draft.tls_options);
     }
     for router in staying {
         if let Some(options) = router.tls() {
-            ask(&router.report.using, router.rule.as_ref(), options);
+            require(&router.report.using, router.rule.as_ref(), options);
         }
     }
-    asked.retain(|_, options| options.len() > 1);
-    asked
+    requested.retain(|_, options| options.len() > 1);
+    requested
 }
 
 fn takes_part(draft: &Draft) -> bool {
@@ -65,9 +65,9 @@ pub(super) fn settle(context: &Context<'_>, drafts: &mut Vec<Draft>) -> bool {
     if conflicts.is_empty() {
         return false;
     }
-    let agreed = |(place, asked): (Place, BTreeSet<Text>)| {
-        let asked: Vec<&Text> = asked.iter().collect();
-        (place, context.tls.agreed(&asked))
+    let agreed = |(place, requested): (Place, BTreeSet<Text>)| {
+        let requested: Vec<&Text> = requested.iter().collect();
+        (place, context.tls.agreed(&requested))
     };
     let conflicts: BTreeMap<Place, Agreed> = conflicts.into_iter().map(agreed).collect();
     let mut settled = Vec::with_capacity(drafts.len());

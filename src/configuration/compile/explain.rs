@@ -173,7 +173,7 @@ pub fn explain(
     let listens = |model: &Model| !model.udp && model.port.is_some() && model.port == question.port;
     let is_known_port = settings.entry_points.values().any(listens);
     let wanted = |(name, model): &(&String, &Model)| match question.entry_point {
-        Some(asked) => asked == *name,
+        Some(requested) => requested == *name,
         None => !is_known_port || listens(model),
     };
     let all = settings.entry_points.iter().filter(wanted).map(|(name, _)| {
@@ -194,8 +194,8 @@ fn tls(router: &Kept) -> bool {
 fn candidates<'a>(compiled: &'a Compiled, settings: &Settings, name: &str) -> Vec<&'a Arc<Kept>> {
     let on_it = |router: &&Arc<Kept>| {
         let report = &router.report;
-        let asked = report.applied.iter().flat_map(|applied| applied.entry_points.iter());
-        report.using.iter().chain(asked).any(|using| *using == name)
+        let requested = report.applied.iter().flat_map(|applied| applied.entry_points.iter());
+        report.using.iter().chain(requested).any(|using| *using == name)
     };
     let mut routers: Vec<_> = compiled.memory.routers.iter().filter(on_it).collect();
     routers.retain(|router| router.report.options.parent_refs.is_empty());
@@ -250,7 +250,7 @@ fn one<'a>(
     let (entry_point, router) = (entry_point.to_owned(), taker.map(shown));
     tried.sort_by_key(|tried| Reverse(tried.near));
     let omitted = tried.len().saturating_sub(OTHERS_MAX);
-    let others = tried.iter().take(OTHERS_MAX).map(|tried| tried.told(question)).collect();
+    let others = tried.iter().take(OTHERS_MAX).map(|tried| tried.describe(question)).collect();
     Explanation {
         entry_point,
         router,
@@ -273,7 +273,7 @@ struct Tried<'a> {
 }
 
 impl Tried<'_> {
-    fn told(&self, question: &Question<'_>) -> Other {
+    fn describe(&self, question: &Question<'_>) -> Other {
         let Router { name, rule, priority } = shown(self.router);
         let before = || match self.taker {
             Some(taker) => format!("would match, but `{}` is tried before it", taker.name),

@@ -88,8 +88,8 @@ fn applied(settings: &Settings, options: &Arc<Options>, model: Option<&Model>) -
 
 fn observed(options: &Options, model: Option<&Model>) -> Observability {
     let mut observed = options.observability.as_deref().cloned().unwrap_or_default();
-    let says = observed.access_logs.or(observed.metrics).or(observed.tracing).is_some();
-    if says && observed.trace_verbosity.is_empty() {
+    let is_configured = observed.access_logs.or(observed.metrics).or(observed.tracing).is_some();
+    if is_configured && observed.trace_verbosity.is_empty() {
         observed.trace_verbosity = standard_observability().trace_verbosity;
     }
     if let Some(model) = model {

@@ -158,7 +158,7 @@ fn routers(report: &mut Report, sum: &mut Sum, routers: &Outcome) {
     all.remove(HIDDEN);
     let before = std::mem::replace(&mut report.routers, Routers(all.clone()));
     let seen = |router: &&Arc<Kept>| !hidden(&router.name);
-    if routers.anew {
+    if routers.is_irregular {
         report.note_faulty(before.0.values(), all.values());
     } else {
         report.note_faulty(routers.removed.iter().filter(seen), routers.added.iter().filter(seen));

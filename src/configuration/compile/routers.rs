@@ -31,7 +31,7 @@ use super::source::{INTERNAL, is_rejected, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
 
 /// From this number of changed routers on, and if they are half of all, all are compiled.
-const WHOLE_FROM: usize = 1000;
+const FULL_COMPILATION_MIN: usize = 1000;
 
 /// What the last compilation has left.
 pub(super) struct Previous<'a> {
@@ -58,7 +58,7 @@ fn affected(
     let users = dirty.iter().filter_map(|key| previous.objects.users(key));
     let named = users.flat_map(Map::keys).filter_map(|name| routers.get(name));
     origins.extend(named.map(|router| router.origin().clone()));
-    let are_few = origins.len() < WHOLE_FROM || origins.len() * 2 < routers.names().len();
+    let are_few = origins.len() < FULL_COMPILATION_MIN || origins.len() * 2 < routers.names().len();
     are_few.then(|| with_family(context, origins, routers))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn compile(
 }
 
 /// A router as it is written, with the name of its provider.
-fn written<'a>(context: &Context<'a>, origin: &str) -> Option<(&'a Arc<str>, &'a Arc<Options>)> {
+fn configured<'a>(context: &Context<'a>, origin: &str) -> Option<(&'a Arc<str>, &'a Arc<Options>)> {
     let (short, provider) = split(origin);
     let (provider, source) = context.sources.get_key_value(provider)?;
     source.routers.get(short).map(|options| (provider, options))
@@ -89,7 +89,7 @@ fn with_family(
 ) -> BTreeSet<Arc<str>> {
     let mut named: BTreeSet<Arc<str>> = BTreeSet::new();
     for origin in &origins {
-        if let Some((provider, options)) = written(context, origin) {
+        if let Some((provider, options)) = configured(context, origin) {
             named.extend(parents(options, provider).map(Arc::from));
         }
     }
@@ -110,14 +110,15 @@ fn compile_only(
     let mut drafts = Vec::new();
     for origin in origins {
         before.extend(previous.of(origin).into_iter().cloned());
-        if let Some((provider, options)) = written(context, origin) {
+        if let Some((provider, options)) = configured(context, origin) {
             drafts.extend(draft(context, provider, split(origin).0, origin, options));
         }
     }
     for draft in &mut drafts {
         parse(context, draft, previous);
     }
-    let others = previous.specials > before.iter().filter(|one| one.asks_other_tls()).count();
+    let others =
+        previous.custom_tls_count > before.iter().filter(|one| one.asks_other_tls()).count();
     if others || drafts.iter().any(|draft| draft.tls_options != DEFAULT) {
         let gone: HashSet<*const Kept> = before.iter().map(Arc::as_ptr).collect();
         let staying = previous.iter().filter(|router| !gone.contains(&Arc::as_ptr(router)));
@@ -129,9 +130,9 @@ fn compile_only(
         context.objects.begin(&router.name);
     }
     let after = finish_all(context, drafts, previous);
-    let (removed, added) = differing(before, after);
+    let (removed, added) = removed_and_added(before, after);
     let all = previous.with(&removed, &added)?;
-    Some(Outcome { all, removed, added, anew: false })
+    Some(Outcome { all, removed, added, is_irregular: false })
 }
 
 fn compile_all(context: &Context<'_>, previous: &All, effect: Routers) -> Outcome {
@@ -152,13 +153,16 @@ fn compile_all(context: &Context<'_>, previous: &All, effect: Routers) -> Outcom
     let mut after = finish_all(context, drafts, reusable);
     after.sort_by(|a, b| a.name.cmp(&b.name));
     let all = All::new(after.clone(), conflicts);
-    let anew = all.irregular.is_some() || previous.irregular.is_some();
-    let (removed, added) = differing(previous.iter().cloned().collect(), after);
-    Outcome { all, removed, added, anew }
+    let is_irregular = all.irregular.is_some() || previous.irregular.is_some();
+    let (removed, added) = removed_and_added(previous.iter().cloned().collect(), after);
+    Outcome { all, removed, added, is_irregular }
 }
 
 /// Those of the first that are not among the second, and the reverse.
-fn differing(before: Vec<Arc<Kept>>, after: Vec<Arc<Kept>>) -> (Vec<Arc<Kept>>, Vec<Arc<Kept>>) {
+fn removed_and_added(
+    before: Vec<Arc<Kept>>,
+    after: Vec<Arc<Kept>>,
+) -> (Vec<Arc<Kept>>, Vec<Arc<Kept>>) {
     let old: HashSet<*const Kept> = before.iter().map(Arc::as_ptr).collect();
     let new: HashSet<*const Kept> = after.iter().map(Arc::as_ptr).collect();
     let without = |routers: Vec<Arc<Kept>>, others: &HashSet<*const Kept>| {

@@ -277,9 +277,9 @@ fn shaken(settings: &Settings, routers: &[(&str, &str)]) -> Compiled {
     let mut configuration = example();
     configuration["http"]["routers"] = routers.iter().enumerate().map(router).collect();
     let (a, b) = (authority(), authority());
-    let asking = |files: &[&String]| json!({"clientAuth": {"caFiles": files}});
+    let requiring = |files: &[&String]| json!({"clientAuth": {"caFiles": files}});
     configuration["tls"] = json!({"options": {
-        "a": asking(&[&a]), "same": asking(&[&a]), "both": asking(&[&a, &b]), "b": asking(&[&b]),
+        "a": requiring(&[&a]), "same": requiring(&[&a]), "both": requiring(&[&a, &b]), "b": requiring(&[&b]),
         "any": {"clientAuth": {"clientAuthType": "RequireAnyClientCert"}},
         "open": {"sniStrict": true}, "other": {"minVersion": "VersionTLS13"},
     }});
@@ -500,7 +500,7 @@ fn what_takes_a_request_in_layers_is_explained() {
         "y": {"rule": "PathPrefix(`/y`)", "service": "s", "parentRefs": ["top"]},
     });
     let (settings, compiled) = (settings(), compiled(&configuration));
-    let asked = |path: &str| {
+    let explained = |path: &str| {
         let request = router::testing::get("a.test", path);
         let question = explain::Question {
             target: request.target(),
@@ -510,15 +510,15 @@ fn what_takes_a_request_in_layers_is_explained() {
         };
         serde_json::to_value(&explain::explain(&compiled, &settings, &question)[0]).unwrap()
     };
-    let answer = asked("/y");
-    assert_eq!(answer["through"][0]["name"], "top@file");
-    assert_eq!(answer["router"]["name"], "y@file");
-    assert_eq!(answer["middlewares"][0]["name"], "m@file");
-    assert_eq!(answer["service"]["name"], "s@file");
-    assert_eq!(answer["others"].as_array().unwrap().len(), 1);
-    let answer = asked("/z");
+    let explanation = explained("/y");
+    assert_eq!(explanation["through"][0]["name"], "top@file");
+    assert_eq!(explanation["router"]["name"], "y@file");
+    assert_eq!(explanation["middlewares"][0]["name"], "m@file");
+    assert_eq!(explanation["service"]["name"], "s@file");
+    assert_eq!(explanation["others"].as_array().unwrap().len(), 1);
+    let explanation = explained("/z");
     assert_eq!(
-        (&answer["through"][0]["name"], &answer["router"]),
+        (&explanation["through"][0]["name"], &explanation["router"]),
         (&json!("top@file"), &Value::Null)
     );
 }

@@ -49,7 +49,7 @@ type Read = (Arc<CertificateOptions>, Option<Arc<Pair>>, Option<String>);
 
 /// TLS options, and what was made of them.
 #[derive(Clone)]
-struct Made {
+struct BuiltOptions {
     options: Arc<Options>,
     acceptance: Arc<Acceptance>,
     demand: Demand,
@@ -78,7 +78,7 @@ pub(crate) struct Tls {
     default_pair: Option<Arc<Pair>>,
     /// Of `defaultGeneratedCert`, the main one first.
     default_names: Vec<String>,
-    built: HashMap<Arc<str>, Made>,
+    built: HashMap<Arc<str>, BuiltOptions>,
     resumptions: HashMap<Arc<str>, Resumption>,
     /// By options that ask for client certificates: all under which clients have shown them.
     proving: HashMap<Arc<str>, Arc<Proving>>,
@@ -294,16 +294,16 @@ impl Tls {
             self.resumptions.insert(name.clone(), resumption);
             self.problems.extend(problem.clone().map(|text| Problem::of_options(&name, text)));
             self.acceptances.insert(name.clone(), acceptance.clone());
-            self.built.insert(name, Made { options, acceptance, demand, problem });
+            self.built.insert(name, BuiltOptions { options, acceptance, demand, problem });
         }
         self.compare();
     }
 
     /// Finds out which options ask for no less than others do.
     fn compare(&mut self) {
-        let asking: Vec<_> = self.built.iter().filter(|(_, made)| made.demand.asks()).collect();
-        let proving = asking.iter().map(|(name, asked)| {
-            let enough = asking.iter().filter(|(_, made)| made.demand.covers(&asked.demand));
+        let requiring: Vec<_> = self.built.iter().filter(|(_, made)| made.demand.asks()).collect();
+        let proving = requiring.iter().map(|(name, requested)| {
+            let enough = requiring.iter().filter(|(_, made)| made.demand.covers(&requested.demand));
             let enough: Proving = enough.map(|(name, _)| Arc::clone(name)).collect();
             (Arc::clone(name), Arc::new(enough))
         });
@@ -318,24 +318,24 @@ impl Tls {
     /// The options of a host for which routers ask for different ones: the default ones, unless one of them wants client
     /// certificates. Then it is the one that asks for no less than any other, and where there is none such, or one does not
     /// exist, so that nobody knows what it asks for, nobody is let in.
-    pub(crate) fn agreed(&self, asked: &[&Text]) -> Agreed {
-        match asked {
+    pub(crate) fn agreed(&self, requested: &[&Text]) -> Agreed {
+        match requested {
             [] => return Agreed::On(DEFAULT.into()),
             [one] => return Agreed::On((*one).clone()),
             _ => {}
         }
         let is_missing = |name: &&&Text| !self.built.contains_key::<str>(name);
-        if let Some(missing) = asked.iter().find(is_missing) {
+        if let Some(missing) = requested.iter().find(is_missing) {
             return Agreed::Missing((*missing).clone());
         }
-        let asking: Vec<(&Text, &Proving)> =
-            asked.iter().filter_map(|name| Some((*name, &**self.proving(name)?))).collect();
-        if asking.is_empty() {
+        let requiring: Vec<(&Text, &Proving)> =
+            requested.iter().filter_map(|name| Some((*name, &**self.proving(name)?))).collect();
+        if requiring.is_empty() {
             return Agreed::On(DEFAULT.into());
         }
         let is_enough =
-            |name: &Text| asking.iter().all(|(_, proving)| proving.contains::<str>(name));
-        let enough = asking.iter().map(|(name, _)| *name).filter(|name| is_enough(name)).min();
+            |name: &Text| requiring.iter().all(|(_, proving)| proving.contains::<str>(name));
+        let enough = requiring.iter().map(|(name, _)| *name).filter(|name| is_enough(name)).min();
         enough.map_or(Agreed::Nothing, |name| Agreed::On(name.clone()))
     }
 

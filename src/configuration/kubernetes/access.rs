@@ -100,9 +100,9 @@ pub(crate) fn causes(error: &dyn Error) -> String {
     let mut text = first.to_string();
     let mut next = first.source();
     while let Some(cause) = next {
-        let said = cause.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         next = cause.source();
     }

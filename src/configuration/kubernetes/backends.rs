@@ -30,7 +30,7 @@ pub(crate) struct Rules {
 
 /// How a reference wants its servers.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Wish {
+pub(crate) struct Selection {
     /// The service's own address in the place of its pods'; `None`: as the options say.
     pub(crate) native: Option<bool>,
     /// The ports that nodes have open for it.
@@ -99,7 +99,7 @@ impl<'a> Backends<'a> {
         namespace: &str,
         name: &str,
         port: &PortRef,
-        wish: Wish,
+        selection: Selection,
     ) -> Result<Found, String> {
         let service = self.service(namespace, name)?;
         let about = |problem: &str| format!("service `{namespace}/{name}`: {problem}");
@@ -111,15 +111,15 @@ impl<'a> Backends<'a> {
         let mut ending = Vec::new();
         let addresses = if external {
             vec![joined(&service.spec.external_name, port.port)]
-        } else if wish.node_ports && service.spec.kind == "NodePort" {
+        } else if selection.node_ports && service.spec.kind == "NodePort" {
             self.nodes(port.node_port).map_err(|problem| about(&problem))?
-        } else if wish.native.unwrap_or(self.rules.native) {
+        } else if selection.native.unwrap_or(self.rules.native) {
             match service.spec.cluster_ip.as_str() {
                 "" | "None" => return Err(about("has no address of its own: unset `nativeLB`")),
                 address => vec![joined(address, port.port)],
             }
         } else {
-            let (staying, leaving) = self.endpoints(&key(namespace, name), &port.name, wish);
+            let (staying, leaving) = self.endpoints(&key(namespace, name), &port.name, selection);
             ending = leaving;
             staying
         };
@@ -130,7 +130,12 @@ impl<'a> Backends<'a> {
     }
 
     /// Pods that take requests, and those that are about to end. Where there are no others, the latter take requests.
-    fn endpoints(&self, service: &str, port: &str, wish: Wish) -> (Vec<String>, Vec<String>) {
+    fn endpoints(
+        &self,
+        service: &str,
+        port: &str,
+        selection: Selection,
+    ) -> (Vec<String>, Vec<String>) {
         let (mut staying, mut leaving) = (BTreeSet::new(), BTreeSet::new());
         for slice in self.slices.get(service).into_iter().flatten() {
             let Some(port) = slice.ports.iter().find(|one| one.name == port && one.port != 0)
@@ -144,7 +149,7 @@ impl<'a> Backends<'a> {
                 let ready = is.ready.unwrap_or(true);
                 let serves = is.serving.unwrap_or(ready);
                 // Pods that are about to end are not ready, and may serve.
-                let counts = if wish.ready { ready || (leaves && serves) } else { serves };
+                let counts = if selection.ready { ready || (leaves && serves) } else { serves };
                 if !counts {
                     continue;
                 }
@@ -261,21 +266,28 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
         of_yaml(&watched, CLUSTER)
     }
 
-    fn find(rules: Rules, name: &str, port: u16, wish: Wish) -> Result<Vec<String>, String> {
+    fn find(
+        rules: Rules,
+        name: &str,
+        port: u16,
+        selection: Selection,
+    ) -> Result<Vec<String>, String> {
         let objects = objects();
         let backends = Backends::new(&objects, rules);
-        backends.find("default", name, &PortRef::Number(port), wish).map(|found| found.addresses)
+        backends
+            .find("default", name, &PortRef::Number(port), selection)
+            .map(|found| found.addresses)
     }
 
     #[test]
     fn servers_are_the_pods_that_serve_and_stay() {
-        let found = find(Rules::default(), "web", 80, Wish::default()).unwrap();
+        let found = find(Rules::default(), "web", 80, Selection::default()).unwrap();
         assert_eq!(found, ["10.0.0.1:8080", "10.0.0.2:8080", "[fd00::1]:8080"]);
     }
 
     #[test]
     fn pods_count_by_ready_where_asked() {
-        let ready = Wish { ready: true, ..Wish::default() };
+        let ready = Selection { ready: true, ..Selection::default() };
         let found = find(Rules::default(), "web", 80, ready).unwrap();
         assert_eq!(found, ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.5:8080", "[fd00::1]:8080"]);
     }
@@ -284,22 +296,22 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
     fn pods_that_end_keep_their_sessions_and_take_all_where_they_are_alone() {
         let objects = objects();
         let backends = Backends::new(&objects, Rules::default());
-        let found = backends.find("default", "web", &PortRef::Number(80), Wish::default());
+        let found = backends.find("default", "web", &PortRef::Number(80), Selection::default());
         let servers = found.unwrap().servers("http");
         assert_eq!(servers[0], json!({"url": "http://10.0.0.1:8080"}));
         assert_eq!(servers[3], json!({"url": "http://10.0.0.4:8080", "fenced": true}));
         for ready in [false, true] {
-            let wish = Wish { ready, ..Wish::default() };
-            let found = backends.find("default", "old", &PortRef::Number(80), wish).unwrap();
+            let selection = Selection { ready, ..Selection::default() };
+            let found = backends.find("default", "old", &PortRef::Number(80), selection).unwrap();
             assert_eq!(found.servers("http"), json!([{"url": "http://10.0.0.9:8080"}]));
         }
     }
 
     #[test]
     fn kubernetes_or_nodes_balance_where_asked() {
-        let native = Wish { native: Some(true), ..Wish::default() };
+        let native = Selection { native: Some(true), ..Selection::default() };
         assert_eq!(find(Rules::default(), "web", 80, native).unwrap(), ["10.96.0.5:80"]);
-        let nodes = Wish { node_ports: true, ..Wish::default() };
+        let nodes = Selection { node_ports: true, ..Selection::default() };
         assert_eq!(find(Rules::default(), "web", 80, nodes).unwrap(), ["10.1.0.1:30080"]);
         let blind = Rules { no_nodes: true, ..Rules::default() };
         assert!(find(blind, "web", 80, nodes).unwrap_err().contains("disableClusterScope"));
@@ -307,24 +319,24 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
 
     #[test]
     fn outer_names_must_be_allowed() {
-        let error = find(Rules::default(), "outer", 80, Wish::default()).unwrap_err();
+        let error = find(Rules::default(), "outer", 80, Selection::default()).unwrap_err();
         assert!(error.contains("allowExternalNameServices"), "{error}");
         let rules = Rules { external_names: true, ..Rules::default() };
-        assert_eq!(find(rules, "outer", 81, Wish::default()).unwrap(), ["a.test:81"]);
+        assert_eq!(find(rules, "outer", 81, Selection::default()).unwrap(), ["a.test:81"]);
     }
 
     #[test]
     fn errors_name_the_service_and_what_it_has() {
-        let error = find(Rules::default(), "web", 81, Wish::default()).unwrap_err();
+        let error = find(Rules::default(), "web", 81, Selection::default()).unwrap_err();
         assert_eq!(
             error,
             "service `default/web`: has no port `81`; it has: 80 (http), 8443 (https-x)"
         );
-        let error = find(Rules::default(), "web", 8443, Wish::default()).unwrap_err();
+        let error = find(Rules::default(), "web", 8443, Selection::default()).unwrap_err();
         assert_eq!(error, "service `default/web`: has no endpoints");
         let rules = Rules { empty: true, ..Rules::default() };
-        assert!(find(rules, "web", 8443, Wish::default()).unwrap().is_empty());
-        let error = find(Rules::default(), "no", 80, Wish::default()).unwrap_err();
+        assert!(find(rules, "web", 8443, Selection::default()).unwrap().is_empty());
+        let error = find(Rules::default(), "no", 80, Selection::default()).unwrap_err();
         assert_eq!(error, "service `default/no` not found");
     }
 }

@@ -196,13 +196,13 @@ fn decoded(root: Map<String, Value>, is_pruned: bool, problems: &mut Vec<String>
 
 /// An object of those members that say something.
 pub(crate) fn object<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
-    let says = |value: &Value| match value {
+    let is_set = |value: &Value| match value {
         Value::Null => false,
         Value::String(text) => !text.is_empty(),
         Value::Array(items) => !items.is_empty(),
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => true,
     };
-    let members = members.into_iter().filter(|(_, value)| says(value));
+    let members = members.into_iter().filter(|(_, value)| is_set(value));
     members.map(|(key, value)| (key.to_owned(), value)).collect()
 }
 

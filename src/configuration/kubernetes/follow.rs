@@ -29,7 +29,7 @@ const SETTLE: Duration = Duration::from_millis(10);
 const SETTLE_MAX: Duration = Duration::from_millis(100);
 /// After a document has been made, nothing is made for so many times as long as it took: a source that never rests
 /// costs a bounded share of a core.
-const REST: u32 = 5;
+const PAUSE_FACTOR: u32 = 5;
 
 /// What a provider makes of a cluster's objects. It is pure.
 pub trait Translate: Send + Sync + 'static {
@@ -96,7 +96,7 @@ pub struct KubernetesProvider {
 }
 
 /// What follows from what is known now.
-struct Made {
+struct Translated {
     entries: Entries,
     problems: BTreeSet<String>,
     warnings: BTreeSet<String>,
@@ -104,11 +104,11 @@ struct Made {
 }
 
 /// A document, and the statuses that tell of it.
-type Told = (Entries, Vec<Status>);
+type Publication = (Entries, Vec<Status>);
 
 /// Hands on statuses once the document that they tell of is in force: whoever reads that a route is served may use it.
-async fn hand_on(
-    mut made: watch::Receiver<Told>,
+async fn forward_statuses(
+    mut made: watch::Receiver<Publication>,
     updates: Updates,
     statuses: watch::Sender<Vec<Status>>,
 ) {
@@ -131,7 +131,7 @@ impl KubernetesProvider {
         &self,
         client: &Client,
         updates: Updates,
-        statuses: watch::Sender<Told>,
+        statuses: watch::Sender<Publication>,
     ) -> Result<(), ProviderError> {
         let mut watches = Watches::new(
             client,
@@ -142,7 +142,7 @@ impl KubernetesProvider {
         let mut objects = Arc::new(Objects::default());
         let mut sent = Sent::new(updates.clone());
         let mut entries = Entries::new();
-        let (mut told, mut warned) = (BTreeSet::new(), BTreeSet::new());
+        let (mut logged, mut warned) = (BTreeSet::new(), BTreeSet::new());
         // When the document is due, and since when something has changed.
         let mut due: Option<(Instant, Instant)> = None;
         let mut earliest = Instant::now();
@@ -152,7 +152,7 @@ impl KubernetesProvider {
                 updates.report_success();
             }
             let problems: Vec<String> =
-                watches.problems().chain(told.iter().chain(&warned).cloned()).collect();
+                watches.problems().chain(logged.iter().chain(&warned).cloned()).collect();
             if !updates.is_probe() {
                 source_errors::note(self.translate.name(), &problems);
             }
@@ -181,27 +181,28 @@ impl KubernetesProvider {
             entries = made.entries;
             sent.send(&entries);
             has_sent = true;
-            for problem in made.problems.difference(&told).filter(|_| !updates.is_probe()) {
+            for problem in made.problems.difference(&logged).filter(|_| !updates.is_probe()) {
                 error!(provider = self.translate.name(), "{problem}");
             }
             for warning in made.warnings.difference(&warned).filter(|_| !updates.is_probe()) {
                 warn!(provider = self.translate.name(), "{warning}");
             }
-            (told, warned) = (made.problems, made.warnings);
+            (logged, warned) = (made.problems, made.warnings);
             if !(made.statuses.is_empty() && statuses.borrow().1.is_empty()) {
                 statuses.send_replace((entries.clone(), made.statuses));
             }
-            earliest = Instant::now() + (started.elapsed() * REST).max(self.source.throttle);
+            earliest =
+                Instant::now() + (started.elapsed() * PAUSE_FACTOR).max(self.source.throttle);
         }
         Err(ProviderError::Ended)
     }
 
     /// Makes the document. Large clusters keep a core busy for a while, so this happens beside the runtime.
-    async fn make(&self, objects: Arc<Objects>, last: Entries) -> Option<Made> {
+    async fn make(&self, objects: Arc<Objects>, last: Entries) -> Option<Translated> {
         let translate = self.translate.clone();
         let made = tokio::task::spawn_blocking(move || {
             let made = translate.translate(&objects);
-            Made {
+            Translated {
                 entries: entries_after(&last, made.configuration.entries()),
                 problems: made.problems.into_iter().chain(objects.problems()).collect(),
                 warnings: made.warnings,
@@ -238,12 +239,12 @@ impl Provider for KubernetesProvider {
         };
         let (statuses, wanted) = watch::channel(Vec::new());
         let writes = status::write(client.clone(), wanted, self.source.pace);
-        let (told, made) = watch::channel(Told::default());
-        let handing_on = hand_on(made, updates.clone(), statuses);
+        let (publications, made) = watch::channel(Publication::default());
+        let handing_on = forward_statuses(made, updates.clone(), statuses);
         let is_probe = updates.is_probe();
         tokio::select! {
             () = stop.cancelled() => Ok(()),
-            ended = self.follow(&client, updates, told) => ended,
+            ended = self.follow(&client, updates, publications) => ended,
             () = handing_on => Err(ProviderError::Ended),
             () = writes, if !is_probe => Err(ProviderError::Ended),
         }

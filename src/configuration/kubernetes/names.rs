@@ -77,8 +77,8 @@ pub(super) struct Names {
     is_safe: bool,
     /// Who has had to give way, how often, and to whom at first.
     moved: BTreeMap<(Place, Bearer), (usize, String)>,
-    asked: RefCell<BTreeMap<(Place, String), BTreeSet<Bearer>>>,
-    told: RefCell<BTreeSet<String>>,
+    claims: RefCell<BTreeMap<(Place, String), BTreeSet<Bearer>>>,
+    collisions: RefCell<BTreeSet<String>>,
 }
 
 impl Names {
@@ -104,13 +104,13 @@ impl Names {
             && let Some((_, other)) = moved.filter(|(_, other)| *other != bearer.object)
             && !bearer.age.is_missing
         {
-            self.told.borrow_mut().insert(format!(
+            self.collisions.borrow_mut().insert(format!(
                 "{}: its name `{usual}` is already used by {other}, which is older: it is renamed to `{name}`",
                 bearer.object
             ));
         }
         let name = other_name.unwrap_or(usual);
-        self.asked.borrow_mut().entry((place, name.clone())).or_default().insert(bearer);
+        self.claims.borrow_mut().entry((place, name.clone())).or_default().insert(bearer);
         name
     }
 
@@ -133,17 +133,17 @@ impl Names {
     pub(super) fn settled<T>(mut self, mut make: impl FnMut(&Self) -> T) -> (T, BTreeSet<String>) {
         for _ in 1..ROUNDS_MAX {
             let made = make(&self);
-            if !self.move_on() {
-                return (made, self.told.take());
+            if !self.resolve_collisions() {
+                return (made, self.collisions.take());
             }
         }
-        (make(&self), self.told.take())
+        (make(&self), self.collisions.take())
     }
 
     /// Where several have one name, all but the oldest are to get another. False: nobody has to.
-    fn move_on(&mut self) -> bool {
+    fn resolve_collisions(&mut self) -> bool {
         let mut any = false;
-        for ((place, _), bearers) in self.asked.take() {
+        for ((place, _), bearers) in self.claims.take() {
             let Some(oldest) = bearers.iter().min_by_key(|one| (&one.age, &one.part)).cloned()
             else {
                 continue;
@@ -155,7 +155,7 @@ impl Names {
             }
         }
         if any {
-            self.told.take();
+            self.collisions.take();
         }
         any
     }
@@ -183,16 +183,16 @@ mod tests {
 
     #[test]
     fn the_oldest_keeps_a_name_and_the_others_are_told() {
-        let (made, told) = Names::default().settled(|names| {
+        let (made, collisions) = Names::default().settled(|names| {
             let young = named(names, MIDDLEWARES, "a", "b-c", "2026-01-02T00:00:00Z");
             let old = named(names, MIDDLEWARES, "a-b", "c", "2026-01-01T00:00:00Z");
             let elsewhere = named(names, SERVICES, "a", "b-c", "2026-01-02T00:00:00Z");
             [young, old, elsewhere]
         });
         assert_eq!(made, ["a_b-c", "a-b-c", "a-b-c"]);
-        let told: Vec<String> = told.into_iter().collect();
+        let collisions: Vec<String> = collisions.into_iter().collect();
         assert_eq!(
-            told,
+            collisions,
             [
                 "Middleware `a/b-c`: its name `a-b-c` is already used by Middleware `a-b/c`, which is older: it is renamed to `a_b-c`"
             ]
@@ -219,8 +219,8 @@ mod tests {
             };
             [of("route"), of("port")]
         };
-        let ([route, port], told) = Names::safe(true).settled(make);
+        let ([route, port], collisions) = Names::safe(true).settled(make);
         assert_eq!(port, "a_b_1");
-        assert!(route.starts_with("a_b_1_") && told.is_empty(), "{route} {told:?}");
+        assert!(route.starts_with("a_b_1_") && collisions.is_empty(), "{route} {collisions:?}");
     }
 }

@@ -86,7 +86,7 @@ status: {addresses: [{type: InternalIP, address: 10.1.0.1}, {type: ExternalIP, a
 ";
 
     /// What the three functions say of a service: of its load balancer, from outside, as nginx.
-    fn told(spec: &str, status: &str) -> [String; 3] {
+    fn reported(spec: &str, status: &str) -> [String; 3] {
         let service = format!(
             "apiVersion: v1\nkind: Service\nmetadata: {{name: edge}}\nspec: {{{spec}}}\nstatus: {{loadBalancer: {{ingress: [{status}]}}}}"
         );
@@ -120,7 +120,11 @@ status: {addresses: [{type: InternalIP, address: 10.1.0.1}, {type: ExternalIP, a
             ("NodePort", &more, "", ["", "192.0.2.1", "192.0.2.8"]),
             ("ExternalName", "externalName: a.test", "", ["", "a.test", "a.test"]),
         ] {
-            assert_eq!(told(&format!("type: {kind}, {spec}"), status), expected, "{kind}, {spec}");
+            assert_eq!(
+                reported(&format!("type: {kind}, {spec}"), status),
+                expected,
+                "{kind}, {spec}"
+            );
         }
     }
 }

@@ -8,20 +8,20 @@ use tokio::time::timeout;
 use super::access::Access;
 
 /// Longest wait for the API: the pod is about to end.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether `set` (`NAMESPACE/NAME`) has been made smaller, so that `pod` does not come back.
 pub async fn has_dropped(set: &str, pod: &str) -> Result<bool, String> {
     let (namespace, name) = set.split_once('/').ok_or("it is not of the form NAMESPACE/NAME")?;
-    let asking = async {
+    let fetch = async {
         let client = Access::default().client().await?;
         let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
         let request =
             ::http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
         client.get::<Value>(request).await.map_err(|error| error.to_string())
     };
-    let answer = timeout(ANSWER_MAX, Box::pin(asking)).await;
-    let found = answer.map_err(|_elapsed| "the API does not respond".to_owned())??;
+    let response = timeout(REQUEST_TIMEOUT, Box::pin(fetch)).await;
+    let found = response.map_err(|_elapsed| "the API does not respond".to_owned())??;
     Ok(is_dropped(&found, name, pod))
 }
 

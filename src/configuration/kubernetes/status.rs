@@ -99,17 +99,17 @@ impl Status {
     pub(crate) fn in_shared_list(
         subject: Subject<'_>,
         list: List,
-        told: &[Value],
+        desired: &[Value],
         is_ours: impl Fn(&Value) -> bool,
     ) -> Option<Self> {
         let Subject { kind, meta, status: known } = subject;
         let known = known[list.name].as_array().cloned().unwrap_or_default();
         let ours = known.iter().filter(|one| list.has_our_name(one) && is_ours(one));
         let gone: Vec<Value> = ours.map(|one| one[list.place].clone()).collect();
-        let merged = list.merged(&known, told, &gone);
+        let merged = list.merged(&known, desired, &gone);
         (merged != known).then(|| Self {
             shared: Some((list, gone)),
-            ..Self::of(kind, meta, json!({list.name: told}))
+            ..Self::of(kind, meta, json!({list.name: desired}))
         })
     }
 
@@ -119,7 +119,7 @@ impl Status {
     }
 
     /// Changes an object as it is now. False: it says all this already, apart from times.
-    fn tell(&self, object: &mut DynamicObject, now: &str) -> bool {
+    fn apply_to(&self, object: &mut DynamicObject, now: &str) -> bool {
         let old = object.data["status"].take();
         let mut new = if old.is_object() { old.clone() } else { json!({}) };
         for (name, value) in self.value.as_object().into_iter().flatten() {
@@ -160,7 +160,7 @@ impl Pace {
 }
 
 /// What was told of an object last.
-struct Told {
+struct LastWrite {
     uid: String,
     value: Value,
     /// Before, the same is not told again.
@@ -201,14 +201,20 @@ struct Writer {
     pace: Pace,
     /// When the calls so far would have ended at the pace that is wanted.
     ends: Instant,
-    told: BTreeMap<(Kind, String), Told>,
+    last_writes: BTreeMap<(Kind, String), LastWrite>,
     /// The API could not be reached last.
-    is_away: bool,
+    is_unreachable: bool,
 }
 
 impl Writer {
     fn new(client: Client, pace: Pace) -> Self {
-        Self { client, pace, ends: Instant::now(), told: BTreeMap::new(), is_away: false }
+        Self {
+            client,
+            pace,
+            ends: Instant::now(),
+            last_writes: BTreeMap::new(),
+            is_unreachable: false,
+        }
     }
 
     /// Writes what is due, until something else is wanted. Returns when the rest is due.
@@ -218,11 +224,11 @@ impl Writer {
         wanted: &watch::Receiver<Vec<Status>>,
     ) -> Option<Instant> {
         let (now, ids) = (Instant::now(), all.iter().map(Status::id).collect::<BTreeSet<_>>());
-        self.told.retain(|id, last| last.until > now || ids.contains(id));
+        self.last_writes.retain(|id, last| last.until > now || ids.contains(id));
         let mut again: Option<Instant> = None;
         for status in all {
             let (id, value) = (status.id(), without_times(&status.value));
-            let last = self.told.get(&id);
+            let last = self.last_writes.get(&id);
             let same = last.filter(|last| last.uid == status.uid && last.value == value);
             let until = same.map(|last| last.until).filter(|until| *until > Instant::now());
             let until = match until {
@@ -249,19 +255,19 @@ impl Writer {
             Ok(false) => (IDLE_AGAIN, None),
             Err(Failure::Refused(problem)) => (IDLE_AGAIN, Some(problem)),
             Err(Failure::Unreached(why)) => {
-                if !std::mem::replace(&mut self.is_away, true) {
+                if !std::mem::replace(&mut self.is_unreachable, true) {
                     warn!(kind = %id.0, object = id.1, error = why, "cannot write statuses");
                 }
                 return None;
             }
         };
-        self.is_away = false;
-        let known = self.told.get(&id).and_then(|last| last.problem.as_ref());
+        self.is_unreachable = false;
+        let known = self.last_writes.get(&id).and_then(|last| last.problem.as_ref());
         if problem.is_some() && problem.as_ref() != known {
             error!(kind = %id.0, object = id.1, error = problem, "status not written");
         }
         let until = Instant::now() + pause;
-        self.told.insert(id, Told { uid: status.uid.clone(), value, until, problem });
+        self.last_writes.insert(id, LastWrite { uid: status.uid.clone(), value, until, problem });
         Some(until)
     }
 
@@ -274,14 +280,14 @@ impl Writer {
         for _ in 0..TRIES {
             let Some(mut object) = self.newest(&api, status).await? else { return Ok(false) };
             let is_another = object.metadata["uid"].as_str().is_some_and(|uid| uid != status.uid);
-            if is_another || !status.tell(&mut object, &now()) {
+            if is_another || !status.apply_to(&mut object, &now()) {
                 return Ok(false);
             }
             match self.replace(&api, &status.name, &object).await {
                 Ok(()) => return Ok(true),
-                Err(client::Error::Api(answer)) if answer.code == 409 => {}
+                Err(client::Error::Api(response)) if response.code == 409 => {}
                 // It is gone, or it was never meant to have a status.
-                Err(client::Error::Api(answer)) if answer.code == 404 => return Ok(false),
+                Err(client::Error::Api(response)) if response.code == 404 => return Ok(false),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -298,7 +304,7 @@ impl Writer {
         };
         match done {
             Ok(()) => Ok(true),
-            Err(client::Error::Api(answer)) if answer.code == 404 => Ok(false),
+            Err(client::Error::Api(response)) if response.code == 404 => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
@@ -322,7 +328,9 @@ impl Writer {
     ) -> Result<(), client::Error> {
         self.turn().await;
         let refused = match in_time(api.replace_status(name, object)).await {
-            Err(client::Error::Api(answer)) if answer.code == 403 => client::Error::Api(answer),
+            Err(client::Error::Api(response)) if response.code == 403 => {
+                client::Error::Api(response)
+            }
             other => return other,
         };
         // There are roles that allow `patch` in the place of `update`.
@@ -331,7 +339,7 @@ impl Writer {
         let patch =
             json!({"metadata": {"resourceVersion": version}, "status": object.data["status"]});
         match in_time(api.patch_status(name, &patch)).await {
-            Err(client::Error::Api(answer)) if answer.code == 403 => Err(refused),
+            Err(client::Error::Api(response)) if response.code == 403 => Err(refused),
             other => other,
         }
     }

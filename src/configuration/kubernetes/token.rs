@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn a_token_ends_before_the_line_break() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("token");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
         for (text, shown) in [("abc\n", Some("Bearer abc")), ("\n", None), ("a\nb", None)] {
             std::fs::write(&path, text).unwrap();
             let request =
@@ -75,8 +75,8 @@ mod tests {
 
     #[test]
     fn a_byte_order_mark_is_no_part_of_a_token() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("token");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
         std::fs::write(&path, "\u{feff}abc\r\n").unwrap();
         assert_eq!(read(&path).unwrap(), "Bearer abc");
     }

@@ -35,7 +35,7 @@ pub(crate) struct Watches {
     streams: SelectAll<BoxStream<'static, Seen>>,
     kinds: Vec<Watch>,
     /// Why the API could not be reached last: that is told once, and not for each kind.
-    away: Option<String>,
+    outage: Option<String>,
 }
 
 struct Watch {
@@ -47,7 +47,7 @@ struct Watch {
     /// All have been listed once, or it is known that there are none.
     complete: bool,
     /// What was logged last.
-    told: Option<String>,
+    last_logged: Option<String>,
     /// The cluster does not have this version of the kind.
     is_absent: bool,
     /// It may have another version, which is watched, too.
@@ -112,7 +112,7 @@ impl Watches {
             updates,
             streams: SelectAll::new(),
             kinds: watches,
-            away: None,
+            outage: None,
         };
         watches.list_all();
         watches
@@ -157,18 +157,18 @@ impl Watches {
         };
         match seen.as_ref().map_err(unreached) {
             Err(Some(why)) => {
-                if self.away.as_ref() != Some(&why) {
+                if self.outage.as_ref() != Some(&why) {
                     error!(
                         error = why,
                         "cannot reach the Kubernetes API; keeping the last known state"
                     );
-                    self.away = Some(why);
+                    self.outage = Some(why);
                 }
                 return false;
             }
             Ok(Event::Init) | Err(None) => {}
             Ok(_) => {
-                if self.away.take().is_some() {
+                if self.outage.take().is_some() {
                     info!("the Kubernetes API is reachable again");
                 }
             }
@@ -188,11 +188,11 @@ impl Watches {
     pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
         let wanted = self.kinds.iter().filter(|watch| !watch.is_absent && !watch.watched.optional);
         let kinds = wanted.filter_map(|watch| {
-            let why = watch.told.as_ref()?;
+            let why = watch.last_logged.as_ref()?;
             Some(format!("{} cannot be watched: {why}", watch.watched.kind))
         });
-        let away = self.away.iter().map(|why| format!("the API cannot be reached: {why}"));
-        away.chain(kinds)
+        let outage = self.outage.iter().map(|why| format!("the API cannot be reached: {why}"));
+        outage.chain(kinds)
     }
 
     /// Changes of all required kinds arrive.
@@ -213,7 +213,7 @@ impl Watch {
             namespace,
             listed: BTreeSet::new(),
             complete: false,
-            told: None,
+            last_logged: None,
             is_absent: false,
             is_elsewhere: false,
             is_open: false,
@@ -232,7 +232,7 @@ impl Watch {
         };
         if !matches!(event, Event::Init) {
             self.is_absent = false;
-            if self.told.take().is_some() {
+            if self.last_logged.take().is_some() {
                 info!(kind = %self.watched.kind, "the kind can be watched again");
             }
         }
@@ -298,13 +298,13 @@ impl Watch {
         if self.is_absent && self.is_elsewhere {
             return !std::mem::replace(&mut self.complete, true);
         }
-        if self.told.as_ref() != Some(&text) {
+        if self.last_logged.as_ref() != Some(&text) {
             if absent {
                 warn!(%kind, problem = text, "objects are not watched");
             } else {
                 error!(%kind, error = text, "cannot watch objects; keeping the last known state");
             }
-            self.told = Some(text);
+            self.last_logged = Some(text);
         }
         absent && !std::mem::replace(&mut self.complete, true)
     }
@@ -418,10 +418,10 @@ mod tests {
         let mut objects = Objects::default();
         let mut watch = Watch { is_elsewhere: true, ..watch(custom()) };
         assert!(watch.take(Err(refused(404)), &mut objects) && watch.complete);
-        assert!(watch.is_absent && watch.told.is_none());
+        assert!(watch.is_absent && watch.last_logged.is_none());
         watch.is_elsewhere = false;
         watch.take(Err(refused(404)), &mut objects);
-        assert!(watch.told.is_some());
+        assert!(watch.last_logged.is_some());
     }
 
     #[test]
@@ -444,6 +444,6 @@ mod tests {
         let mut watch = watch(Watched::all::<Service>());
         let status = ApiStatus { code: 410, ..ApiStatus::default() };
         watch.take(Err(watcher::Error::Reported(status)), &mut Objects::default());
-        assert_eq!(watch.told, None);
+        assert_eq!(watch.last_logged, None);
     }
 }

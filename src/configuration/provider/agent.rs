@@ -22,7 +22,7 @@ use super::heartbeat;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an agent may wait for a change where no option says it. Their own is five minutes, but a cut connection is noticed after so long.
 const WAIT: Duration = Duration::from_mins(1);
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// What a path cannot hold as it is.
 const PATH: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?');
@@ -35,7 +35,7 @@ pub(crate) enum Error {
     #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
     #[error("{path}: invalid response: {source}")]
-    Answer { path: String, source: serde_json::Error },
+    Reply { path: String, source: serde_json::Error },
     #[error("{path}: the agent's ACLs hide all results: give the token read permission")]
     Hidden { path: String },
 }
@@ -63,7 +63,7 @@ impl Place {
 }
 
 /// What an agent has said.
-pub(super) struct Answer<T> {
+pub(super) struct Reply<T> {
     /// `None`: there is no such thing.
     pub(super) found: Option<T>,
     /// Of what has changed last; 0 where it is not told.
@@ -81,9 +81,9 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
-    pub(super) fn observe<T>(&mut self, answer: &Answer<T>) {
-        self.is_broken |= answer.index < self.index || (answer.is_filtered && !self.is_filtered);
-        (self.index, self.is_filtered) = (answer.index, answer.is_filtered);
+    pub(super) fn observe<T>(&mut self, reply: &Reply<T>) {
+        self.is_broken |= reply.index < self.index || (reply.is_filtered && !self.is_filtered);
+        (self.index, self.is_filtered) = (reply.index, reply.is_filtered);
     }
 
     /// Whether that has happened since the last call.
@@ -150,8 +150,8 @@ impl Agent {
     }
 
     /// What there is at `path`, which has no query but may end with `?` and parameters.
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Answer<T>, Error> {
-        self.ask(path, "", capped(TIMEOUT)).await
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
+        self.send_query(path, "", capped(TIMEOUT)).await
     }
 
     /// Asks for what is newer than `index`, and gets an answer after a while in any case.
@@ -159,21 +159,21 @@ impl Agent {
         &self,
         path: &str,
         index: u64,
-    ) -> Result<Answer<T>, Error> {
+    ) -> Result<Reply<T>, Error> {
         let wait = self.wait.as_millis();
         // Agents add up to a sixteenth, so that not all clients come back at once.
         let timeout = self.wait + self.wait / 16 + TIMEOUT;
         let query = format!("&index={index}&wait={wait}ms");
         let silence = heartbeat::failure(&self.client, self.request("/v1/status/leader"));
-        let mut answer = tokio::select! {
-            answer = self.ask(path, &query, timeout) => answer?,
+        let mut reply = tokio::select! {
+            reply = self.send_query(path, &query, timeout) => reply?,
             error = silence => return Err(error.into()),
         };
         // It has begun anew: to wait for the old index would be to wait for long.
-        if answer.index < index {
-            answer.index = 0;
+        if reply.index < index {
+            reply.index = 0;
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Waits until one of `places` is other than when this was called last; the first time, it does not wait.
@@ -189,8 +189,8 @@ impl Agent {
         let waits = places.iter_mut().map(|place| {
             Box::pin(async move {
                 loop {
-                    let answer = self.newer::<IgnoredAny>(&place.path, place.index).await?;
-                    let index = answer.index.max(1);
+                    let reply = self.newer::<IgnoredAny>(&place.path, place.index).await?;
+                    let index = reply.index.max(1);
                     if std::mem::replace(&mut place.index, index) != index {
                         return Ok(());
                     }
@@ -207,38 +207,36 @@ impl Agent {
         request
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn send_query<T: DeserializeOwned>(
         &self,
         path: &str,
         more: &str,
         timeout: Duration,
-    ) -> Result<Answer<T>, Error> {
+    ) -> Result<Reply<T>, Error> {
         let request = self.request(&target(path, &self.query, more));
-        let answer = self.client.fetch(request, timeout, ANSWER_BYTES_MAX).await;
-        let answer = answer.inspect_err(|_| self.client.discard_connections())?;
+        let reply = self.client.fetch(request, timeout, RESPONSE_BYTES_MAX).await;
+        let reply = reply.inspect_err(|_| self.client.discard_connections())?;
         let index = ["x-consul-index", "x-nomad-index"]
             .iter()
-            .find_map(|name| answer.headers().get(*name)?.to_str().ok()?.parse().ok());
+            .find_map(|name| reply.headers().get(*name)?.to_str().ok()?.parse().ok());
         // An agent's 404 has an index, except at its local endpoints. That of a proxy in front of it has none.
         let is_from_agent = index.is_some() || path.starts_with("/v1/agent/");
         let index = index.unwrap_or_default();
-        let filtered = answer.headers().get("x-consul-results-filtered-by-acls");
-        let is_filtered = filtered.is_some_and(|said| said == "true");
+        let filtered = reply.headers().get("x-consul-results-filtered-by-acls");
+        let is_filtered = filtered.is_some_and(|flag| flag == "true");
         let path = || path.to_owned();
-        match answer.status() {
-            StatusCode::NOT_FOUND if is_from_agent => {
-                Ok(Answer { found: None, index, is_filtered })
-            }
+        match reply.status() {
+            StatusCode::NOT_FOUND if is_from_agent => Ok(Reply { found: None, index, is_filtered }),
             status if !status.is_success() => {
                 const SHOWN_MAX: usize = 200;
-                let message = String::from_utf8_lossy(answer.body());
+                let message = String::from_utf8_lossy(reply.body());
                 let message = message.trim().chars().take(SHOWN_MAX).collect();
                 Err(Error::Status { path: path(), status, message })
             }
             _ => {
-                let found = serde_json::from_slice(answer.body());
-                let found = found.map_err(|source| Error::Answer { path: path(), source })?;
-                Ok(Answer { found: Some(found), index, is_filtered })
+                let found = serde_json::from_slice(reply.body());
+                let found = found.map_err(|source| Error::Reply { path: path(), source })?;
+                Ok(Reply { found: Some(found), index, is_filtered })
             }
         }
     }

@@ -18,7 +18,7 @@ use super::labels::merge::Merged;
 use super::labels::{self, DefaultRule, Instance};
 
 /// Instances that are read before other tasks of the runtime have their turn.
-const AT_ONCE: usize = 50;
+const BATCH_SIZE: usize = 50;
 
 /// What the options of a provider say.
 pub(super) struct Rules {
@@ -191,11 +191,11 @@ impl<'a> Catalog<'a> {
             }
             self.read(name, listed);
             read += 1;
-            if read % AT_ONCE == 0 {
+            if read % BATCH_SIZE == 0 {
                 tokio::task::yield_now().await;
             }
         }
-        self.merged.tell_conflicts();
+        self.merged.log_conflicts();
     }
 
     fn read(&mut self, name: String, listed: Listed) {

@@ -83,7 +83,7 @@ mod tests {
         let none = Access::default().completed(&Environment(&|_| None)).unwrap();
         assert_eq!((&*none.address, &*none.scheme), ("127.0.0.1:8500", "http"));
         assert!(none.token.is_empty() && none.password.is_none());
-        let said = |name: &str| {
+        let variables = |name: &str| {
             let value = match name {
                 "CONSUL_HTTP_SSL" => "1",
                 "CONSUL_HTTP_SSL_VERIFY" => "F",
@@ -93,7 +93,7 @@ mod tests {
             };
             Some(value.to_owned())
         };
-        let all = Access::default().completed(&Environment(&said)).unwrap();
+        let all = Access::default().completed(&Environment(&variables)).unwrap();
         assert_eq!((&*all.address, &*all.scheme), ("CONSUL_HTTP_ADDR", "https"));
         assert_eq!(
             (all.token.expose(), &*all.namespace),
@@ -114,7 +114,7 @@ mod tests {
             password: Some(("me".to_owned(), Secret::default())),
             tls: Some(ClientTls::default()),
         };
-        assert_eq!(set.completed(&Environment(&said)).unwrap(), set, "options count more");
+        assert_eq!(set.completed(&Environment(&variables)).unwrap(), set, "options count more");
     }
 
     #[test]
@@ -122,12 +122,12 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "of-the-file\n").unwrap();
         let path = file.path().display().to_string();
-        let said = |name: &str| match name {
+        let variables = |name: &str| match name {
             "CONSUL_HTTP_TOKEN_FILE" => Some(path.clone()),
             "CONSUL_HTTP_TOKEN" => Some("other".to_owned()),
             _ => None,
         };
-        let completed = Access::default().completed(&Environment(&said)).unwrap();
+        let completed = Access::default().completed(&Environment(&variables)).unwrap();
         assert_eq!(completed.token.expose(), "of-the-file");
     }
 }

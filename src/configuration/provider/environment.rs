@@ -49,10 +49,10 @@ impl Environment<'_> {
     pub(super) fn tls(&self, names: &TlsNames, skips_verify: bool) -> Result<ClientTls, String> {
         let file = |name: &str| FileOrContent(self.get(name).unwrap_or_default());
         let ca = match (file(names.ca), self.get(names.ca_path)) {
-            (ca, Some(folder)) if ca.is_empty() => {
-                let found = authorities(Path::new(&folder));
+            (ca, Some(directory)) if ca.is_empty() => {
+                let found = authorities(Path::new(&directory));
                 FileOrContent(
-                    found.map_err(|error| format!("{}: `{folder}`: {error}", names.ca_path))?,
+                    found.map_err(|error| format!("{}: `{directory}`: {error}", names.ca_path))?,
                 )
             }
             (ca, _) => ca,
@@ -69,8 +69,8 @@ impl Environment<'_> {
 }
 
 /// The certificates in the files of a folder.
-fn authorities(folder: &Path) -> std::io::Result<String> {
-    let mut files = machine::list(folder)?;
+fn authorities(directory: &Path) -> std::io::Result<String> {
+    let mut files = machine::list(directory)?;
     files.retain(|file| machine::path(file).is_file());
     let texts = files.iter().map(read_text).collect::<std::io::Result<Vec<_>>>()?;
     Ok(texts.join("\n"))
@@ -82,19 +82,19 @@ mod tests {
 
     #[test]
     fn variables_say_yes_and_no_as_go_reads_it() {
-        let said = |value: &'static str| Environment(&move |_| Some(value.to_owned())).flag("X");
-        assert_eq!(["1", "T", "True", " true "].map(said), [Some(true); 4]);
-        assert_eq!(["0", "f", "FALSE"].map(said), [Some(false); 3]);
-        assert_eq!(["", "yes", "tRUE"].map(said), [None; 3]);
+        let parsed = |value: &'static str| Environment(&move |_| Some(value.to_owned())).flag("X");
+        assert_eq!(["1", "T", "True", " true "].map(parsed), [Some(true); 4]);
+        assert_eq!(["0", "f", "FALSE"].map(parsed), [Some(false); 3]);
+        assert_eq!(["", "yes", "tRUE"].map(parsed), [None; 3]);
     }
 
     #[test]
     fn authorities_may_be_the_files_of_a_folder() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for name in ["b.pem", "a.pem"] {
-            std::fs::write(folder.path().join(name), format!("-----BEGIN {name}")).unwrap();
+            std::fs::write(directory.path().join(name), format!("-----BEGIN {name}")).unwrap();
         }
-        let path = folder.path().display().to_string();
+        let path = directory.path().display().to_string();
         let names = TlsNames { ca: "CA", ca_path: "CAPATH", cert: "C", key: "K", server_name: "N" };
         let variable = |name: &str| (name == "CAPATH").then(|| path.clone());
         let tls = Environment(&variable).tls(&names, false).unwrap();

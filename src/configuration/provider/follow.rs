@@ -11,11 +11,11 @@ use super::retry::Retry;
 use super::{Entries, ProviderError, Sent, Updates};
 
 /// A source that changes all the time gets this part of the time: one in ten.
-const REST_FACTOR: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 /// Shortest time between two looks.
-const REST_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Longest time that a change waits for the next look.
-const REST_MAX: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Where a source tells what it has.
 pub(super) struct Feed {
@@ -89,12 +89,12 @@ impl Pace {
 
     /// The look is over: waits until the next one may begin.
     pub(super) async fn rest(self) {
-        tokio::time::sleep(rest_after(self.0.elapsed())).await;
+        tokio::time::sleep(pause_after(self.0.elapsed())).await;
     }
 }
 
-fn rest_after(look: Duration) -> Duration {
-    look.saturating_mul(REST_FACTOR).clamp(REST_MIN, REST_MAX)
+fn pause_after(refresh: Duration) -> Duration {
+    refresh.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -102,13 +102,13 @@ mod tests {
     use super::*;
 
     /// Breaks as often as `breaks` says, and has one more object each time.
-    struct Brittle {
+    struct Flaky {
         breaks: usize,
         entries: Entries,
     }
 
     #[async_methods]
-    impl Source for Brittle {
+    impl Source for Flaky {
         type Error = String;
 
         async fn follow(&mut self, feed: &mut Feed) -> Result<(), String> {
@@ -123,7 +123,7 @@ mod tests {
     async fn a_source_that_breaks_is_followed_again_with_what_it_knew() {
         let (updates, mut intake) = Updates::channel();
         let started = Instant::now();
-        let source = Brittle { breaks: 1, entries: Entries::new() };
+        let source = Flaky { breaks: 1, entries: Entries::new() };
         follow("x", source, updates, CancellationToken::new()).await.unwrap();
         assert_eq!(intake.newest.borrow_and_update().as_ref().unwrap().entries.len(), 2);
         assert!(started.elapsed() >= Duration::from_millis(250));
@@ -133,15 +133,15 @@ mod tests {
     async fn without_a_reader_it_ends() {
         let (updates, intake) = Updates::channel();
         drop(intake);
-        let source = Brittle { breaks: usize::MAX, entries: Entries::new() };
+        let source = Flaky { breaks: usize::MAX, entries: Entries::new() };
         let ended = follow("x", source, updates, CancellationToken::new()).await;
         assert!(matches!(ended, Err(ProviderError::Ended)));
     }
 
     #[test]
-    fn rests_are_nine_times_as_long_as_looks_within_limits() {
-        for (look, rest) in [(0, 10), (20, 180), (5000, 2000)] {
-            assert_eq!(rest_after(Duration::from_millis(look)), Duration::from_millis(rest));
+    fn pauses_are_nine_times_as_long_as_refreshes_within_limits() {
+        for (refresh, rest) in [(0, 10), (20, 180), (5000, 2000)] {
+            assert_eq!(pause_after(Duration::from_millis(refresh)), Duration::from_millis(rest));
         }
     }
 }

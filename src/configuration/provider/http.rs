@@ -138,11 +138,11 @@ impl HttpProvider {
 
     async fn poll(&self) -> Result<Bytes, String> {
         let request = self.client.request(Method::GET, self.headers.clone(), Bytes::new());
-        let answer = self.client.fetch(request, self.timeout, self.body_bytes_max).await;
-        let answer = answer.inspect_err(|_| self.client.discard_connections());
-        let answer = answer.map_err(|error| error.to_string())?;
-        match answer.status() {
-            StatusCode::OK => Ok(answer.into_body()),
+        let response = self.client.fetch(request, self.timeout, self.body_bytes_max).await;
+        let response = response.inspect_err(|_| self.client.discard_connections());
+        let response = response.map_err(|error| error.to_string())?;
+        match response.status() {
+            StatusCode::OK => Ok(response.into_body()),
             status => Err(format!("it returned {status}")),
         }
     }
@@ -154,7 +154,7 @@ fn apply(body: &[u8], entries: &mut Entries) -> Result<(), String> {
         Ok((configuration, mut problems)) => {
             let before = |key: &str| entries.get(key).map(|bytes| bytes.to_vec());
             let settled = invalid_objects::settle(&configuration, "http", before);
-            problems.extend(settled.told);
+            problems.extend(settled.messages);
             *entries = entries_after(entries, settled.entries);
             (Ok(()), problems)
         }

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// The entries to publish, and what became of objects with mistakes and of those that name them.
 pub(super) struct Settled {
     pub(super) entries: BTreeMap<String, Vec<u8>>,
-    pub(super) told: Vec<String>,
+    pub(super) messages: Vec<String>,
 }
 
 /// Entries of `configuration`, which comes from `provider`. `before` gives what an object was published as last.
@@ -23,42 +23,45 @@ pub(super) fn settle(
     before: impl Fn(&str) -> Option<Vec<u8>>,
 ) -> Settled {
     let mut entries = configuration.entries();
-    let mut told = Vec::new();
-    let good = |key: &str| before(key).filter(|bytes| mistake(bytes).is_none());
+    let mut messages = Vec::new();
+    let last_valid = |key: &str| before(key).filter(|bytes| mistake(bytes).is_none());
     // What stays as it was or needs that, whose users are to be looked at, and the object with the mistake.
-    let mut open: Vec<(String, String)> = Vec::new();
+    let mut pending: Vec<(String, String)> = Vec::new();
     for key in configuration.mistaken() {
-        if let Some(bytes) = good(&key) {
-            told.push(format!("{} keeps its last valid version", shown(&key)));
+        if let Some(bytes) = last_valid(&key) {
+            messages.push(format!("{} keeps its last valid version", shown(&key)));
             entries.insert(key.clone(), bytes);
-            open.push((key.clone(), shown(&key)));
+            pending.push((key.clone(), shown(&key)));
         }
     }
-    let mut seen: BTreeSet<String> = open.iter().map(|(key, _)| key.clone()).collect();
-    while let Some((needed, mistaken)) = open.pop() {
+    let mut seen: BTreeSet<String> = pending.iter().map(|(key, _)| key.clone()).collect();
+    while let Some((needed, mistaken)) = pending.pop() {
         let users = entries
             .iter()
             .filter(|(key, bytes)| !seen.contains(*key) && needs(key, bytes, &needed, provider));
         for key in users.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             let known = entries.get(&key).cloned().unwrap_or_default();
             if before(&key).is_none_or(|before| before != known) {
-                let (user, good) = (shown(&key), good(&key));
-                let outcome =
-                    if good.is_some() { "keeps its last valid version" } else { "is disabled" };
-                told.push(format!("{user} {outcome}, since it needs {mistaken}"));
+                let (user, last_valid) = (shown(&key), last_valid(&key));
+                let outcome = if last_valid.is_some() {
+                    "keeps its last valid version"
+                } else {
+                    "is disabled"
+                };
+                messages.push(format!("{user} {outcome}, since it needs {mistaken}"));
                 let why =
-                    || with_mistake(&known, &format!("it needs {mistaken}, which has an error"));
-                entries.insert(key.clone(), good.unwrap_or_else(why));
+                    || with_error(&known, &format!("it needs {mistaken}, which has an error"));
+                entries.insert(key.clone(), last_valid.unwrap_or_else(why));
             }
             seen.insert(key.clone());
-            open.push((key, mistaken.clone()));
+            pending.push((key, mistaken.clone()));
         }
     }
-    Settled { entries, told }
+    Settled { entries, messages }
 }
 
 /// The object with a mistake that it has not made itself.
-fn with_mistake(object: &[u8], mistake: &str) -> Vec<u8> {
+fn with_error(object: &[u8], mistake: &str) -> Vec<u8> {
     let mut object: Value = serde_json::from_slice(object).unwrap_or_default();
     if let Value::Object(members) = &mut object {
         members.insert("mistake".to_owned(), mistake.into());
@@ -113,19 +116,19 @@ mod tests {
     }
 
     #[test]
-    fn what_never_was_good_is_there_with_its_mistake() {
+    fn an_object_that_was_never_valid_is_published_with_its_error() {
         let settled = settle(&with("user", ", c: {rul: z}"), "file", |_| None);
-        let said = |key: &str| mistake(&settled.entries[key]);
-        let problem = said("http/middlewares/auth").unwrap();
+        let error_of = |key: &str| mistake(&settled.entries[key]);
+        let problem = error_of("http/middlewares/auth").unwrap();
         assert!(problem.starts_with("app.yml:1:") && problem.ends_with("did you mean `users`?"));
-        assert!(said("http/routers/c").unwrap().contains("did you mean `rule`?"));
-        assert_eq!((said("http/routers/a"), said("http/middlewares/all")), (None, None));
-        assert_eq!((settled.entries.len(), settled.told.len()), (5, 0));
+        assert!(error_of("http/routers/c").unwrap().contains("did you mean `rule`?"));
+        assert_eq!((error_of("http/routers/a"), error_of("http/middlewares/all")), (None, None));
+        assert_eq!((settled.entries.len(), settled.messages.len()), (5, 0));
     }
 
     /// Nothing may be served in a mixture that nobody asked for.
     #[test]
-    fn what_was_good_stays_and_who_names_it_and_has_changed_too() {
+    fn an_invalid_object_and_its_changed_users_are_held_back() {
         let before = with("users", "").entries();
         let now =
             with("user", ", c: {rule: z, middlewares: [all]}, d: {rule: z, middlewares: [auth]}");
@@ -136,7 +139,7 @@ mod tests {
         let d = mistake(&settled.entries["http/routers/d"]).unwrap();
         assert_eq!(d, "it needs http.middlewares.auth, which has an error");
         assert_eq!(mistake(&settled.entries["http/routers/c"]), Some(d), "through `all`");
-        assert_eq!(settled.told.len(), 3, "{:?}", settled.told);
+        assert_eq!(settled.messages.len(), 3, "{:?}", settled.messages);
     }
 
     #[test]

@@ -105,7 +105,7 @@ pub trait Provider: Send + Sync {
 
     /// Told before it runs for all peers of a cluster: what earlier leaders have published. As long as this peer cannot read a
     /// part of the source, that part stays as it is in force.
-    async fn resume(&self, _in_force: &Arc<Document>) {}
+    async fn resume(&self, _active: &Arc<Document>) {}
 
     /// Watches the source and sends what it says, until `stop` is cancelled.
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError>;

@@ -35,7 +35,10 @@ pub(super) trait Listing: Send + Sync + 'static {
     fn places(&self) -> Vec<Place>;
 
     /// All instances that are used, by a key of their own.
-    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error>;
+    async fn fetch_instances(
+        &self,
+        continuity: &mut Continuity,
+    ) -> Result<BTreeMap<String, Listed>, Error>;
 }
 
 /// A catalogue that is followed, and what is known of it.
@@ -57,7 +60,7 @@ impl<L: Listing> Source for Following<'_, L> {
                 self.listing.agent().changed(&mut places).await?;
             }
             let pace = Pace::start();
-            self.catalog.replace(self.listing.look(&mut continuity).await?).await;
+            self.catalog.replace(self.listing.fetch_instances(&mut continuity).await?).await;
             if continuity.take_break() {
                 feed.begin_epoch();
             }

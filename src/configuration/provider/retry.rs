@@ -17,12 +17,12 @@ pub struct Retry {
     updates: Updates,
     backoff: Backoff,
     /// What was logged last.
-    told: Option<String>,
+    last_logged: Option<String>,
 }
 
 impl Retry {
     pub fn new(provider: &'static str, updates: Updates) -> Self {
-        Self { provider, updates, backoff: Backoff::new(FIRST, LONGEST), told: None }
+        Self { provider, updates, backoff: Backoff::new(FIRST, LONGEST), last_logged: None }
     }
 
     /// The source answers.
@@ -34,7 +34,7 @@ impl Retry {
     /// Forgets earlier failures, although nothing has been read yet.
     pub fn reset(&mut self) {
         self.backoff.reset();
-        if self.told.take().is_some() {
+        if self.last_logged.take().is_some() {
             source_errors::note(self.provider, &[]);
             info!(provider = self.provider, "the source is reachable again");
         }
@@ -45,11 +45,11 @@ impl Retry {
         self.updates.begin_epoch();
         self.updates.report_failure();
         let text = error.to_string();
-        if !self.updates.is_probe() && self.told.as_ref() != Some(&text) {
+        if !self.updates.is_probe() && self.last_logged.as_ref() != Some(&text) {
             let provider = self.provider;
             error!(error = %text, provider, "cannot watch the source; keeping the last configuration");
             source_errors::note(provider, std::slice::from_ref(&text));
-            self.told = Some(text);
+            self.last_logged = Some(text);
         }
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Most texts that are kept of a provider.
 const TEXTS_MAX: usize = 20;
 /// For so long nobody wonders that a provider has said nothing yet.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
 static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
 
@@ -47,8 +47,12 @@ fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
 /// Notes that a provider starts.
 pub fn start(provider: &str) {
     let now = clock::now();
-    let trouble =
-        Trouble { texts: Vec::new(), since: now.as_secs(), retained: None, due: now + PATIENCE };
+    let trouble = Trouble {
+        texts: Vec::new(),
+        since: now.as_secs(),
+        retained: None,
+        due: now + STARTUP_GRACE,
+    };
     all().insert(provider.to_owned(), trouble);
 }
 

@@ -26,8 +26,8 @@ fn dynamic(text: &str) -> Configuration {
 }
 
 /// Files of a fixture, by their paths in it.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let all = walkdir::WalkDir::new(folder).sort_by_file_name().into_iter();
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let all = walkdir::WalkDir::new(directory).sort_by_file_name().into_iter();
     all.map(|entry| entry.unwrap())
         .filter(|e| e.file_type().is_file())
         .map(walkdir::DirEntry::into_path)
@@ -38,12 +38,12 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 fn all_fixtures_decode() {
     let fixtures = std::fs::read_dir(root().join("tests/fixtures/traefik")).unwrap();
     let mut count = 0;
-    for folder in fixtures.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
+    for directory in fixtures.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
         let about: serde_json::Value =
-            serde_json::from_str(&read(&folder.join("folder.json"))).unwrap();
+            serde_json::from_str(&read(&directory.join("folder.json"))).unwrap();
         let start = &about["start"];
         let templates = about["templates"].as_array().cloned().unwrap_or_default();
-        let named = |key: &str| start[key].as_str().map(|name| folder.join(name));
+        let named = |key: &str| start[key].as_str().map(|name| directory.join(name));
         let lines = |path: &Path| -> Vec<String> {
             let text = read(path);
             let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -66,15 +66,16 @@ fn all_fixtures_decode() {
             if ours { std::fs::read_to_string(path) } else { Err(absent.into()) }
         };
         let inputs = Inputs { arguments: &arguments, environment: &environment, read: &read_named };
-        let loaded = startup::load(&inputs).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
-        assert!(loaded.startup.providers.file.is_some(), "{}", folder.display());
+        let loaded =
+            startup::load(&inputs).unwrap_or_else(|e| panic!("{}: {e}", directory.display()));
+        assert!(loaded.startup.providers.file.is_some(), "{}", directory.display());
         // After a failed upgrade, the options reach the next process in this form.
         let passed = serde_json::to_string(&loaded.startup).unwrap();
         assert_eq!(serde_json::from_str::<Startup>(&passed).unwrap(), loaded.startup);
 
-        for file in files(&folder) {
+        for file in files(&directory) {
             let format = Format::of(&file).filter(|format| *format != Format::Json);
-            let name = file.strip_prefix(&folder).unwrap().display().to_string();
+            let name = file.strip_prefix(&directory).unwrap().display().to_string();
             let Some(format) = format.filter(|_| !templates.contains(&name.as_str().into())) else {
                 continue;
             };

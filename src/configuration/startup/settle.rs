@@ -14,7 +14,7 @@ impl Startup {
     /// Gives each entry point an address with a number, and takes resolvers out that can order nothing. Returns a
     /// sentence about each thing that its author should know.
     pub(super) fn settle(&mut self, read: &dyn Fn(&Path) -> io::Result<String>) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         for (name, entry_point) in &mut self.entry_points {
             let address = entry_point.address.clone();
             let (socket, protocol) = address.split_once('/').unwrap_or((&address, ""));
@@ -23,7 +23,7 @@ impl Startup {
                 _ => socket.rsplit_once(':').unwrap_or((socket, "?")),
             };
             let number = if port.is_empty() {
-                told.push(format!(
+                messages.push(format!(
                     "entryPoints.{name}.address: has no port: it listens on one chosen by the system"
                 ));
                 0
@@ -40,14 +40,14 @@ impl Startup {
             let is_used = hours.is_none_or(|hours| hours >= 1);
             if !is_used {
                 // Every certificate would be renewed every day.
-                told.push(format!(
+                messages.push(format!(
                     "certificatesResolvers.{name}.acme.certificatesDuration: must be 1 hour or more: this resolver is \
                      not used"
                 ));
             }
             is_used
         });
-        told
+        messages
     }
 }
 

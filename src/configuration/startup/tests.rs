@@ -389,7 +389,7 @@ fn what_is_without_effect_is_named() {
 /// Traefik runs with these; a peer did not start.
 #[test]
 fn what_traefik_starts_with_is_named_and_starts() {
-    let told = |text: &str| {
+    let messages = |text: &str| {
         let loaded = yaml(text).unwrap();
         let address = loaded.startup.entry_points.values().next().unwrap().address.clone();
         (address, loaded.warning_lines())
@@ -407,7 +407,7 @@ fn what_traefik_starts_with_is_named_and_starts() {
         ("serversTransport: {spiffe: {}}", ":80", "serversTransport.spiffe: has no effect"),
         ("tcpServersTransport: {tls: {spiffe: {}}}", ":80", "without `spiffe.workloadAPIAddr`"),
     ] {
-        let (found, warnings) = told(text);
+        let (found, warnings) = messages(text);
         assert_eq!((found.as_str(), warnings.len()), (address, 1), "{text}: {warnings:?}");
         assert!(warnings[0].contains(warning), "{text}: {warnings:?}");
     }

@@ -237,7 +237,7 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Option<(String, Zeroizing<Vec<
 mod tests {
     use super::*;
     use crate::testing::{
-        answered, fine, header, passed, refused, request, response, text, warnings,
+        fine, header, passed, refused, request, response, run_with, text, warnings,
     };
 
     fn staff() -> BasicAuth {
@@ -268,16 +268,16 @@ mod tests {
     /// CGI-like servers take both spellings for the same: who had any login could be anybody there.
     #[tokio::test]
     async fn no_spelling_of_the_header_is_the_clients() {
-        let mut asked = login("sam", "sha-pass");
-        asked.headers_mut().insert("x_remote-user", HeaderValue::from_static("root"));
-        let seen = passed(&staff(), asked).await;
+        let mut incoming = login("sam", "sha-pass");
+        incoming.headers_mut().insert("x_remote-user", HeaderValue::from_static("root"));
+        let seen = passed(&staff(), incoming).await;
         assert_eq!(header(seen.headers(), "x-remote-user"), "sam");
         assert_eq!(header(seen.headers(), "x_remote-user"), "");
     }
 
     #[tokio::test]
     async fn everything_else_is_refused_with_the_realm() {
-        for asked in [
+        for incoming in [
             login("sam", "wrong"),
             login("eve", "sha-pass"),
             login("sam", &"x".repeat(PASSWORD_BYTES_MAX + 1)),
@@ -286,10 +286,10 @@ mod tests {
             request("GET", "/", &[("authorization", "Basic %%%")]),
             request("GET", "/", &[("authorization", "Basic")]),
         ] {
-            let answer = response(&staff(), asked).await;
-            assert_eq!(answer.status(), 401);
-            assert_eq!(header(answer.headers(), "www-authenticate"), "Basic realm=\"Staff only\"");
-            assert_eq!(text(answer.into_body()).await, "401 Unauthorized\n");
+            let reply = response(&staff(), incoming).await;
+            assert_eq!(reply.status(), 401);
+            assert_eq!(header(reply.headers(), "www-authenticate"), "Basic realm=\"Staff only\"");
+            assert_eq!(text(reply.into_body()).await, "401 Unauthorized\n");
         }
     }
 
@@ -320,17 +320,17 @@ mod tests {
         ] {
             let users = vec![Secret::from(format!("ann:{{SHA}}{digest}"))];
             let options = BasicAuth { users, ..BasicAuth::default() };
-            let asked = login("ann", &"x".repeat(length));
-            assert_eq!(response(&options, asked).await.status(), status, "{length}");
+            let incoming = login("ann", &"x".repeat(length));
+            assert_eq!(response(&options, incoming).await.status(), status, "{length}");
         }
     }
 
     /// `ClientUsername` is empty then, where it is `-` of requests that nobody asked for a name.
     #[tokio::test]
     async fn who_gives_no_name_has_an_empty_one_in_the_access_log() {
-        let asked = request("GET", "/", &[]);
-        let exchange = asked.exchange().clone();
-        response(&staff(), asked).await;
+        let incoming = request("GET", "/", &[]);
+        let exchange = incoming.exchange().clone();
+        response(&staff(), incoming).await;
         assert_eq!(exchange.record().username(), Some(""));
     }
 
@@ -338,7 +338,7 @@ mod tests {
     async fn inline_users_win_over_the_file() {
         let mut options = staff();
         options.users = vec![Secret::from("fil:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI=".to_owned())];
-        let ok = answered(&options, login("fil", "sha-pass"), fine).await.unwrap();
+        let ok = run_with(&options, login("fil", "sha-pass"), fine).await.unwrap();
         assert_eq!(ok.status(), 200);
         assert_eq!(response(&options, login("fil", "file-pass")).await.status(), 401);
     }
@@ -354,9 +354,9 @@ mod tests {
     async fn an_empty_realm_is_the_default_and_quotes_are_escaped() {
         for (realm, shown) in [("", "traefik"), ("a \"b\"", "a \\\"b\\\"")] {
             let options = BasicAuth { realm: realm.to_owned(), ..staff() };
-            let answer = response(&options, request("GET", "/", &[])).await;
+            let reply = response(&options, request("GET", "/", &[])).await;
             let challenge = format!("Basic realm=\"{shown}\"");
-            assert_eq!(header(answer.headers(), "www-authenticate"), challenge);
+            assert_eq!(header(reply.headers(), "www-authenticate"), challenge);
         }
     }
 
@@ -385,8 +385,8 @@ mod tests {
         let users = vec![Secret::from(" ann:{SHA}xO2etOilyqtV8o1RvvnmkeBx7QI= ".to_owned())];
         let options = BasicAuth { users, realm: "a\nb".to_owned(), ..staff() };
         passed(&options, login("ann", "sha-pass")).await;
-        let answer = response(&options, request("GET", "/", &[])).await;
-        assert_eq!(header(answer.headers(), "www-authenticate"), "Basic realm=\"a b\"");
+        let reply = response(&options, request("GET", "/", &[])).await;
+        assert_eq!(header(reply.headers(), "www-authenticate"), "Basic realm=\"a b\"");
     }
 
     #[test]

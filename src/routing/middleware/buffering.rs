@@ -113,7 +113,9 @@ struct Buffer {
 #[async_methods]
 impl Middleware for Buffer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let Some(limits) = self.request else { return self.answer(request, next).await.result };
+        let Some(limits) = self.request else {
+            return self.run_attempt(request, next).await.result;
+        };
         let lease = Lease::new(request.exchange(), Purpose::Required);
         let body = match Whole::read(request.take_body(), limits, lease).await {
             Ok(body) => body,
@@ -127,7 +129,7 @@ impl Middleware for Buffer {
         while let Some(retry) = self.retry.as_ref().filter(|_| attempts <= RETRIES_MAX) {
             let again = request.for_retry();
             request.replace_body(body.body());
-            let Answer { result, may_retry } = self.answer(request, next).await;
+            let Attempt { result, may_retry } = self.run_attempt(request, next).await;
             let status = match &result {
                 Ok(response) => response.status(),
                 Err(error) => error.status(),
@@ -143,51 +145,51 @@ impl Middleware for Buffer {
         }
         request.replace_body(body.body());
         drop(body);
-        self.answer(request, next).await.result
+        self.run_attempt(request, next).await.result
     }
 }
 
 /// What came of one try.
-struct Answer {
+struct Attempt {
     result: Result<Response, ProxyError>,
     /// False where another try could not be sent, or would end the same.
     may_retry: bool,
 }
 
 impl Buffer {
-    async fn answer(&self, request: Request, next: Next<'_>) -> Answer {
+    async fn run_attempt(&self, request: Request, next: Next<'_>) -> Attempt {
         let has_body = request.method() != Method::HEAD && request.method() != Method::CONNECT;
         let exchange = request.exchange().clone();
         let mut response = match next.run(request).await {
             Ok(response) => response,
             Err(error) => {
                 let may_retry = error.side() != Side::Client;
-                return Answer { result: Err(error), may_retry };
+                return Attempt { result: Err(error), may_retry };
             }
         };
         if response.status().is_informational() {
-            return Answer { result: Ok(response), may_retry: false };
+            return Attempt { result: Ok(response), may_retry: false };
         }
         let Some(limits) = self.response.filter(|_| has_body) else {
-            return Answer { result: Ok(response), may_retry: true };
+            return Attempt { result: Ok(response), may_retry: true };
         };
         let body = std::mem::take(response.body_mut());
         let body = if limits.max.is_some() { counted(body, &exchange) } else { body };
         match Whole::read(body, limits, Lease::new(&exchange, Purpose::Required)).await {
             Ok(body) => {
                 *response.body_mut() = body.body();
-                Answer { result: Ok(response), may_retry: true }
+                Attempt { result: Ok(response), may_retry: true }
             }
             Err(Failure::TooLarge) => {
                 let refusal = status_response(StatusCode::INTERNAL_SERVER_ERROR);
-                Answer { result: Ok(refusal), may_retry: false }
+                Attempt { result: Ok(refusal), may_retry: false }
             }
             Err(Failure::Source(error)) => {
-                Answer { result: Err(broken_off(&exchange, &error)), may_retry: true }
+                Attempt { result: Err(broken_off(&exchange, &error)), may_retry: true }
             }
             Err(failure @ Failure::Disk(_)) => {
                 let error = ProxyError::Internal(failure.to_string());
-                Answer { result: Err(error), may_retry: false }
+                Attempt { result: Err(error), may_retry: false }
             }
         }
     }

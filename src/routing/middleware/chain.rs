@@ -290,11 +290,11 @@ mod tests {
     #[tokio::test]
     async fn too_many_middlewares_fail_their_request_alone() {
         let passes: Shared = Arc::new(Passes);
-        for (count, is_answered) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false), (1, true)] {
+        for (count, is_served) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false), (1, true)] {
             let last = service(|_| Ok(Response::new(Body::Empty)));
             let chain = Chain::new(vec![passes.clone(); count], last);
             let outcome = chain.handle(request("GET", "/", &[])).await;
-            assert_eq!(outcome.is_ok(), is_answered, "{count}");
+            assert_eq!(outcome.is_ok(), is_served, "{count}");
         }
     }
 }

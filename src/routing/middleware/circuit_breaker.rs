@@ -121,8 +121,8 @@ struct Inner {
 #[async_methods]
 impl Middleware for Breaker {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let asked = Instant::now();
-        if !self.lets_pass(asked) {
+        let started_at = Instant::now();
+        if !self.lets_pass(started_at) {
             if let Some(offline) = offline_copy(&mut request)
                 && let Ok(response) = next.run(offline).await
                 && Cached::of(&response).is_some()
@@ -142,7 +142,7 @@ impl Middleware for Breaker {
             },
             Err(error) => error.status(),
         };
-        self.record(asked, Instant::now(), status);
+        self.record(started_at, Instant::now(), status);
         outcome
     }
 }
@@ -183,10 +183,14 @@ impl Breaker {
     }
 
     /// Counts a response, and trips where the expression says so.
-    fn record(&self, asked: Instant, now: Instant, status: StatusCode) {
+    fn record(&self, started_at: Instant, now: Instant, status: StatusCode) {
         let mut inner = self.inner();
         let since_start = now.saturating_duration_since(self.started);
-        inner.metrics.record(since_start, status.as_u16(), now.saturating_duration_since(asked));
+        inner.metrics.record(
+            since_start,
+            status.as_u16(),
+            now.saturating_duration_since(started_at),
+        );
         if now < inner.checked_next {
             return;
         }
@@ -227,7 +231,7 @@ mod tests {
     }
 
     /// Asks so many milliseconds after the start; true where the request passed, and was answered with `status`.
-    fn ask(Fuse { breaker, start }: &Fuse, at: u64, status: u16) -> bool {
+    fn send(Fuse { breaker, start }: &Fuse, at: u64, status: u16) -> bool {
         let now = *start + Time::from_millis(at);
         let passes = breaker.lets_pass(now);
         if passes {
@@ -239,20 +243,20 @@ mod tests {
     #[test]
     fn trips_at_the_first_response_then_recovers_to_standby() {
         let fuse = fuse();
-        assert!(ask(&fuse, 0, 500));
-        assert!(!ask(&fuse, 1, 200));
-        assert!(!ask(&fuse, 1999, 200));
-        let passed = (2000..3000).step_by(10).filter(|at| ask(&fuse, *at, 200)).count();
+        assert!(send(&fuse, 0, 500));
+        assert!(!send(&fuse, 1, 200));
+        assert!(!send(&fuse, 1999, 200));
+        let passed = (2000..3000).step_by(10).filter(|at| send(&fuse, *at, 200)).count();
         assert!((10..50).contains(&passed), "{passed}");
-        assert!((3001..3100).all(|at| ask(&fuse, at, 200)));
+        assert!((3001..3100).all(|at| send(&fuse, at, 200)));
     }
 
     #[test]
     fn the_share_that_passes_grows() {
         let fuse = fuse();
-        ask(&fuse, 0, 500);
+        send(&fuse, 0, 500);
         let passed = |times: std::ops::Range<u64>| {
-            times.step_by(5).filter(|at| ask(&fuse, *at, 200)).count()
+            times.step_by(5).filter(|at| send(&fuse, *at, 200)).count()
         };
         let (early, late) = (passed(2000..2500), passed(2500..3000));
         assert!(early < late, "{early} {late}");
@@ -261,9 +265,9 @@ mod tests {
     #[test]
     fn trips_again_while_it_recovers() {
         let fuse = fuse();
-        ask(&fuse, 0, 500);
-        let first = (2000..3000).find(|at| ask(&fuse, *at, 500)).unwrap();
-        assert!((first + 1..first + 2000).step_by(100).all(|at| !ask(&fuse, at, 200)));
+        send(&fuse, 0, 500);
+        let first = (2000..3000).find(|at| send(&fuse, *at, 500)).unwrap();
+        assert!((first + 1..first + 2000).step_by(100).all(|at| !send(&fuse, at, 200)));
     }
 
     #[test]
@@ -273,10 +277,10 @@ mod tests {
             let start = Instant::now();
             let options: CircuitBreaker = serde_json::from_str(options).unwrap();
             let fuse = Fuse { breaker: options.breaker(start).unwrap(), start };
-            ask(&fuse, 0, 200);
-            assert!((1..period).all(|at| ask(&fuse, at, 500)));
-            assert!(ask(&fuse, period, 500));
-            assert!(!ask(&fuse, period + 1, 500));
+            send(&fuse, 0, 200);
+            assert!((1..period).all(|at| send(&fuse, at, 500)));
+            assert!(send(&fuse, period, 500));
+            assert!(!send(&fuse, period + 1, 500));
         }
     }
 
@@ -300,9 +304,9 @@ mod tests {
         let outcome = breaker.handle(request("GET", "/", &[]), Next::directly(&dead)).await;
         assert_eq!(outcome.unwrap_err().status(), 504);
         let fine = service(|_| Ok(Response::new(Body::Empty)));
-        let answer = breaker.handle(request("GET", "/", &[]), Next::directly(&fine)).await.unwrap();
-        assert_eq!(answer.status(), 429);
-        assert_eq!(text(answer.into_body()).await, "Too Many Requests");
+        let reply = breaker.handle(request("GET", "/", &[]), Next::directly(&fine)).await.unwrap();
+        assert_eq!(reply.status(), 429);
+        assert_eq!(text(reply.into_body()).await, "Too Many Requests");
     }
 
     #[test]

@@ -114,7 +114,7 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
 
     use super::*;
-    use crate::testing::{answered, header, request, text};
+    use crate::testing::{header, request, run_with, text};
 
     type Part = Result<Frame<Bytes>, BodyError>;
 
@@ -139,7 +139,7 @@ mod tests {
         body: impl Fn() -> Body + Send + Sync + 'static,
     ) -> Result<Response, ProxyError> {
         let options: ContentType = serde_json::from_str(options).unwrap();
-        let outcome = answered(&options, request(method, "/", &[]), move |_| {
+        let outcome = run_with(&options, request(method, "/", &[]), move |_| {
             let mut response = Response::new(body());
             for (name, value) in headers {
                 response.headers_mut().insert(*name, HeaderValue::from_static(value));
@@ -183,8 +183,8 @@ mod tests {
         ] {
             let response =
                 through(options, method, headers, || Body::from("<html> a")).await.unwrap();
-            let said = headers.iter().find(|(name, _)| *name == "content-type");
-            let wanted = said.map_or("", |(_, value)| value);
+            let declared = headers.iter().find(|(name, _)| *name == "content-type");
+            let wanted = declared.map_or("", |(_, value)| value);
             assert_eq!(header(response.headers(), "content-type"), wanted, "{headers:?}");
         }
         let empty = through(r#"{"autoDetect": true}"#, "GET", &[], Body::default).await.unwrap();

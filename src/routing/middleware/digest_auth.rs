@@ -206,11 +206,11 @@ impl Guard {
         now: Instant,
     ) -> Result<&User, Refused> {
         let refused = Refused { stale: false };
-        let as_told = given.opaque == self.opaque
+        let matches_challenge = given.opaque == self.opaque
             && given.qop == "auth"
             && given.realm.as_deref().is_none_or(|realm| realm == self.realm)
             && given.algorithm.as_deref().is_none_or(|name| name.eq_ignore_ascii_case("MD5"));
-        if !as_told || !is_same_target(&given.uri, target) {
+        if !matches_challenge || !is_same_target(&given.uri, target) {
             return Err(refused);
         }
         let user = self.users.get(&given.username);
@@ -251,8 +251,8 @@ impl Guard {
 
 /// True if `uri` is the target that came. The entry point may have normalised its path and the `;` in its query.
 fn is_same_target(uri: &str, target: &Uri) -> bool {
-    let came = target.path_and_query().map_or("", |target| target.as_str());
-    if uri == came {
+    let received = target.path_and_query().map_or("", |target| target.as_str());
+    if uri == received {
         return true;
     }
     let relative = match uri.split_once("://") {
@@ -262,11 +262,12 @@ fn is_same_target(uri: &str, target: &Uri) -> bool {
         _ => uri,
     };
     let (given_path, given_query) = relative.split_once('?').unwrap_or((relative, ""));
-    let (came_path, came_query) = came.split_once('?').unwrap_or((came, ""));
+    let (received_path, received_query) = received.split_once('?').unwrap_or((received, ""));
     let plain = |text: &str| text.replace("%3B", "&").replace("%3b", "&").replace(';', "&");
-    let (given_path, came_path) = (path::clean(given_path), path::clean(came_path));
-    plain(given_query) == plain(came_query)
-        && path::decode(&given_path).is_some_and(|given| Some(given) == path::decode(&came_path))
+    let (given_path, received_path) = (path::clean(given_path), path::clean(received_path));
+    plain(given_query) == plain(received_query)
+        && path::decode(&given_path)
+            .is_some_and(|given| Some(given) == path::decode(&received_path))
 }
 
 fn md5(parts: &[&str]) -> String {

@@ -84,7 +84,7 @@ impl Build for Errors {
             rewrites: rewrites?,
             target: Target::new(&self.query)?,
             headers: headers.transpose()?,
-            told: told(&self.nginx_headers)?,
+            page_headers: page_headers(&self.nginx_headers)?,
             service: context.lookup.service(&self.service)?,
         }))
     }
@@ -105,14 +105,14 @@ fn header(name: &str) -> Result<HeaderName, BuildError> {
 }
 
 /// `None` where there are none.
-fn told(headers: &BTreeMap<String, String>) -> Result<Option<Box<HeaderMap>>, BuildError> {
-    let mut told = HeaderMap::new();
+fn page_headers(headers: &BTreeMap<String, String>) -> Result<Option<Box<HeaderMap>>, BuildError> {
+    let mut page_headers = HeaderMap::new();
     for (name, value) in headers {
         let value = HeaderValue::try_from(value)
             .map_err(|error| BuildError::option("nginxHeaders", error.to_string()))?;
-        told.insert(header(name)?, value);
+        page_headers.insert(header(name)?, value);
     }
-    Ok((!told.is_empty()).then(|| Box::new(told)))
+    Ok((!page_headers.is_empty()).then(|| Box::new(page_headers)))
 }
 
 /// Where the page of an error is.
@@ -151,7 +151,7 @@ struct Pages {
     /// `None`: all.
     headers: Option<Box<[HeaderName]>>,
     /// Option `nginxHeaders`.
-    told: Option<Box<HeaderMap>>,
+    page_headers: Option<Box<HeaderMap>>,
     service: SharedHandler,
 }
 
@@ -211,14 +211,17 @@ impl Pages {
         let Some(target) = self.target.of(status, original, &url(&request)) else {
             return plain_text(status, format!("{}\n", status_text(status)));
         };
-        let told = self.told.as_ref().map(|told| what_is_told(told, &request, original));
-        let says_status = told.is_some();
+        let page_headers = self
+            .page_headers
+            .as_ref()
+            .map(|page_headers| describe_request(page_headers, &request, original));
+        let page_sets_status = page_headers.is_some();
         request.set_method(Method::GET);
         *request.uri_mut() = target.into();
         self.select(request.headers_mut());
-        if let Some(told) = told {
-            let names: Names = told.keys().cloned().collect();
-            claim(&mut request, &names, |headers| headers.extend(told));
+        if let Some(page_headers) = page_headers {
+            let names: Names = page_headers.keys().cloned().collect();
+            claim(&mut request, &names, |headers| headers.extend(page_headers));
         }
         request.extensions_mut().insert(KeepForwardedFor);
         request.extensions_mut().remove::<BarePrefix>();
@@ -226,7 +229,7 @@ impl Pages {
             debug!(%error, "cannot fetch the error page");
             error.into_response()
         });
-        if says_status {
+        if page_sets_status {
             return response;
         }
         *response.status_mut() = status;
@@ -293,16 +296,16 @@ fn keep_headers(caught: &HeaderMap, page: &mut HeaderMap) {
 }
 
 /// What the page of an error is told of `request`: the status that it has got, what it accepts, and where it went.
-fn what_is_told(told: &HeaderMap, request: &Request, status: StatusCode) -> HeaderMap {
-    let mut told = told.clone();
+fn describe_request(page_headers: &HeaderMap, request: &Request, status: StatusCode) -> HeaderMap {
+    let mut page_headers = page_headers.clone();
     let accepted = request.headers().get(ACCEPT).cloned();
     let target = request.uri().path_and_query().map_or("", PathAndQuery::as_str);
-    told.insert("x-code", HeaderValue::from(status.as_u16()));
-    told.insert("x-format", accepted.unwrap_or(HeaderValue::from_static("")));
+    page_headers.insert("x-code", HeaderValue::from(status.as_u16()));
+    page_headers.insert("x-format", accepted.unwrap_or(HeaderValue::from_static("")));
     if let Ok(target) = HeaderValue::try_from(target) {
-        told.insert("x-original-uri", target);
+        page_headers.insert("x-original-uri", target);
     }
-    told
+    page_headers
 }
 
 /// What the client has asked for, as far as we know it.

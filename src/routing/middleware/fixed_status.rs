@@ -34,16 +34,16 @@ impl Build for FixedStatus {
         let status = StatusCode::from_u16(self.status).ok().filter(|_| self.status >= 200);
         let status = status.filter(|_| self.status < 600);
         let status = status.ok_or_else(|| BuildError::option("status", "must be 200 to 599"))?;
-        Ok(Arc::new(Answer { status }))
+        Ok(Arc::new(Responder { status }))
     }
 }
 
-struct Answer {
+struct Responder {
     status: StatusCode,
 }
 
 #[async_methods]
-impl Middleware for Answer {
+impl Middleware for Responder {
     async fn handle(&self, _: Request, _: Next<'_>) -> Result<Response, ProxyError> {
         Ok(status_response(self.status))
     }
@@ -56,8 +56,8 @@ mod tests {
 
     #[tokio::test]
     async fn all_requests_get_the_status() {
-        let answer = response(&FixedStatus { status: 500 }, request("GET", "/", &[])).await;
-        assert_eq!(answer.status(), 500);
+        let reply = response(&FixedStatus { status: 500 }, request("GET", "/", &[])).await;
+        assert_eq!(reply.status(), 500);
         assert_eq!(refused(&FixedStatus { status: 99 }), "option `status`: must be 200 to 599");
     }
 }

@@ -71,7 +71,7 @@ impl Middleware for Translator {
         // What a browser may not read, it cannot tell of: errors are answers, too.
         let exchange = request.exchange().clone();
         let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
-        tell(&mut response, exchange);
+        record_response(&mut response, exchange);
         to_web(&mut response, text);
         allow(response.headers_mut(), origin);
         expose(response.headers_mut());
@@ -119,7 +119,7 @@ fn to_grpc(request: &mut Request, text: bool) {
 }
 
 /// Tells metrics what the service has answered, for which the call was one of gRPC.
-fn tell(response: &mut Response, exchange: Arc<Exchange>) {
+fn record_response(response: &mut Response, exchange: Arc<Exchange>) {
     let status = grpc_status(response.headers());
     exchange.record().translated = Some(GrpcWebResponse { status, bytes: 0 });
     if response.body().is_end_stream() {
@@ -159,18 +159,18 @@ impl Translator {
     }
 
     /// Answers a browser that asks whether it may call.
-    fn preflight(&self, asked: &HeaderMap) -> Response {
+    fn preflight(&self, incoming: &HeaderMap) -> Response {
         let mut response = Response::new(Body::Empty);
         let headers = response.headers_mut();
-        let method = asked.get(ACCESS_CONTROL_REQUEST_METHOD).filter(|method| {
+        let method = incoming.get(ACCESS_CONTROL_REQUEST_METHOD).filter(|method| {
             ["GET", "POST", "HEAD"]
                 .iter()
                 .any(|it| method.as_bytes().eq_ignore_ascii_case(it.as_bytes()))
         });
-        if let (Some(origin), Some(method)) = (self.allowed_origin(asked), method) {
+        if let (Some(origin), Some(method)) = (self.allowed_origin(incoming), method) {
             allow(headers, Some(origin));
             headers.insert(ACCESS_CONTROL_ALLOW_METHODS, method.clone());
-            if let Some(names) = asked.get(ACCESS_CONTROL_REQUEST_HEADERS) {
+            if let Some(names) = incoming.get(ACCESS_CONTROL_REQUEST_HEADERS) {
                 headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
             }
             headers.insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
@@ -214,7 +214,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::testing::{answered, fine, header, passed, request, text};
+    use crate::testing::{fine, header, passed, request, run_with, text};
 
     fn options(origins: &[&str]) -> GrpcWeb {
         GrpcWeb { allow_origins: origins.iter().map(ToString::to_string).collect() }
@@ -248,7 +248,7 @@ mod tests {
         for (method, kind) in [("POST", "application/grpc"), ("GET", "application/grpc-web")] {
             let request = request(method, "/", &[("content-type", kind), ("origin", "https://a")]);
             let options = options(&["*"]);
-            let response = answered(&options, request, |request| {
+            let response = run_with(&options, request, |request| {
                 assert!(!request.headers().contains_key("te"));
                 fine(request)
             });
@@ -257,7 +257,7 @@ mod tests {
     }
 
     /// A gRPC answer with a message and trailers.
-    fn grpc_answer() -> Response {
+    fn grpc_response() -> Response {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
         let frames = [Ok(Frame::data(Bytes::from_static(b"hi"))), Ok(Frame::trailers(trailers))];
@@ -275,7 +275,7 @@ mod tests {
             ("application/grpc-web-text+proto", "aGmAAAAAEGdycGMtc3RhdHVzOiAwDQo="),
         ] {
             let call = call(kind, "");
-            let response = answered(&options(&["https://app.test"]), call, |_| Ok(grpc_answer()))
+            let response = run_with(&options(&["https://app.test"]), call, |_| Ok(grpc_response()))
                 .await
                 .unwrap();
             let headers = response.headers();
@@ -296,7 +296,7 @@ mod tests {
     async fn metrics_are_told_what_the_service_has_answered() {
         let call = call("application/grpc-web-text", "");
         let exchange = call.exchange().clone();
-        let response = answered(&options(&["*"]), call, |_| Ok(grpc_answer())).await.unwrap();
+        let response = run_with(&options(&["*"]), call, |_| Ok(grpc_response())).await.unwrap();
         http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
         let translated = exchange.record().translated.unwrap();
         assert_eq!((translated.status, translated.bytes), (Some(0), 2));
@@ -305,7 +305,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_is_no_grpc_keeps_its_body() {
         let options = options(&["*"]);
-        let response = answered(&options, call("application/grpc-web-text", ""), |_| {
+        let response = run_with(&options, call("application/grpc-web-text", ""), |_| {
             Err(ProxyError::NoServer)
         });
         let response = response.await.unwrap();
@@ -317,7 +317,7 @@ mod tests {
     #[tokio::test]
     async fn trailers_in_the_head_stay_there() {
         let options = options(&["*"]);
-        let response = answered(&options, call("application/grpc-web", ""), |_| {
+        let response = run_with(&options, call("application/grpc-web", ""), |_| {
             let mut response = Response::new(Body::Empty);
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
             response.headers_mut().insert("grpc-status", HeaderValue::from_static("12"));
@@ -335,7 +335,8 @@ mod tests {
     async fn other_origins_are_not_allowed() {
         for origins in [&[][..], &["https://other.test"]] {
             let call = call("application/grpc-web", "");
-            let response = answered(&options(origins), call, |_| Ok(grpc_answer())).await.unwrap();
+            let response =
+                run_with(&options(origins), call, |_| Ok(grpc_response())).await.unwrap();
             assert!(!response.headers().contains_key("access-control-allow-origin"));
             assert_eq!(header(response.headers(), "vary"), "Origin");
         }
@@ -357,9 +358,9 @@ mod tests {
             ("https://app.test", "DELETE", false),
             ("https://evil.test", "POST", false),
         ] {
-            let asked = preflight(origin, method);
+            let incoming = preflight(origin, method);
             let options = options(&["https://app.test"]);
-            let response = answered(&options, asked, |_| panic!("the service is asked"));
+            let response = run_with(&options, incoming, |_| panic!("the service is asked"));
             let response = response.await.unwrap();
             assert_eq!(response.status(), 200);
             let headers = response.headers();
@@ -375,8 +376,8 @@ mod tests {
 
     #[tokio::test]
     async fn other_preflights_pass() {
-        let asked = [("origin", "https://a"), ("access-control-request-method", "POST")];
-        let response = answered(&options(&["*"]), request("OPTIONS", "/", &asked), fine).await;
+        let incoming = [("origin", "https://a"), ("access-control-request-method", "POST")];
+        let response = run_with(&options(&["*"]), request("OPTIONS", "/", &incoming), fine).await;
         assert_eq!(response.unwrap().status(), 200);
     }
 }

@@ -131,16 +131,16 @@ mod tests {
     #[tokio::test]
     async fn listed_addresses_pass() {
         for ranges in [["192.0.2.1"], ["192.0.2.0/24"], ["::ffff:192.0.2.1"]] {
-            let answer = response(&allowing(&ranges), request("GET", "/", &[])).await;
-            assert_eq!(answer.status(), 200, "{ranges:?}");
+            let reply = response(&allowing(&ranges), request("GET", "/", &[])).await;
+            assert_eq!(reply.status(), 200, "{ranges:?}");
         }
     }
 
     #[tokio::test]
     async fn others_get_the_status_and_its_text() {
-        let answer = response(&allowing(&["10.0.0.0/8"]), request("GET", "/", &[])).await;
-        assert_eq!(answer.status(), 403);
-        assert_eq!(text(answer.into_body()).await, "Forbidden");
+        let reply = response(&allowing(&["10.0.0.0/8"]), request("GET", "/", &[])).await;
+        assert_eq!(reply.status(), 403);
+        assert_eq!(text(reply.into_body()).await, "Forbidden");
         let hidden = IpAllowList { reject_status_code: 404, ..allowing(&["10.0.0.0/8"]) };
         assert_eq!(response(&hidden, request("GET", "/", &[])).await.status(), 404);
         let old = IpWhiteList { source_range: vec!["10.0.0.0/8".to_owned()], ip_strategy: None };
@@ -167,8 +167,8 @@ mod tests {
         for (entry, status) in
             [("10.0.0.1:5000", 200), ("[2001:db8::1]:5000", 200), ("11.0.0.1:5000", 403)]
         {
-            let asked = request("GET", "/", &[("x-forwarded-for", entry)]);
-            assert_eq!(response(&list, asked).await.status(), status, "{entry}");
+            let incoming = request("GET", "/", &[("x-forwarded-for", entry)]);
+            assert_eq!(response(&list, incoming).await.status(), status, "{entry}");
         }
     }
 

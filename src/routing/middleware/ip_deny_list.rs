@@ -113,8 +113,8 @@ mod tests {
             ("2001:db8::2", 403),
             ("2001:db9::1", 200),
         ] {
-            let asked = request("GET", "/", &[("x-forwarded-for", entry)]);
-            assert_eq!(response(&list, asked).await.status(), status, "{entry}");
+            let incoming = request("GET", "/", &[("x-forwarded-for", entry)]);
+            assert_eq!(response(&list, incoming).await.status(), status, "{entry}");
         }
         assert_eq!(response(&list, request("GET", "/", &[])).await.status(), 403);
     }
@@ -131,8 +131,8 @@ mod tests {
         for (entries, status) in
             [("10.1.2.3, 172.16.0.1", 403), ("10.1.2.3, 11.0.0.1, 172.16.0.1", 200)]
         {
-            let asked = request("GET", "/", &[("x-forwarded-for", entries)]);
-            assert_eq!(response(&list, asked).await.status(), status, "{entries}");
+            let incoming = request("GET", "/", &[("x-forwarded-for", entries)]);
+            assert_eq!(response(&list, incoming).await.status(), status, "{entries}");
         }
     }
 }

@@ -123,11 +123,11 @@ impl Build for PassTlsClientCert {
                 BuildError::option("nginxVerify", "is not a valid header value")
             })?)),
         };
-        let mut told = Vec::new();
-        told.extend(self.pem.then_some(CERTIFICATE));
-        told.extend(self.info.is_some().then_some(INFO));
-        told.extend(verify.iter().flat_map(|_| nginx::NAMES));
-        let claimed = told.into_iter().collect();
+        let mut described = Vec::new();
+        described.extend(self.pem.then_some(CERTIFICATE));
+        described.extend(self.info.is_some().then_some(INFO));
+        described.extend(verify.iter().flat_map(|_| nginx::NAMES));
+        let claimed = described.into_iter().collect();
         Ok(Arc::new(Passer { pem: self.pem, info: self.info.clone(), verify, claimed }))
     }
 }
@@ -169,12 +169,12 @@ impl Middleware for Passer {
             }
             match &self.verify {
                 None | Some(Verify::Silent) => {}
-                Some(Verify::Known(verify)) => nginx::tell(headers, chain, verify.clone()),
+                Some(Verify::Known(verify)) => nginx::add_headers(headers, chain, verify.clone()),
                 Some(Verify::By(wanted)) => {
                     let checked = wanted.split(',').any(|wanted| wanted == options);
                     let verify =
                         if checked { "SUCCESS" } else { "FAILED:not checked for this host" };
-                    nginx::tell(headers, chain, HeaderValue::from_static(verify));
+                    nginx::add_headers(headers, chain, HeaderValue::from_static(verify));
                 }
             }
         });

@@ -22,7 +22,7 @@ const NOT_IN_URL: &AsciiSet = &AsciiSet::EMPTY
     .add(b'}');
 
 /// How a URL was asked for.
-pub(super) struct Asked<'a> {
+pub(super) struct RequestedUrl<'a> {
     /// The entry point removed the header of a client that is not trusted, and set it from the connection.
     pub(super) forwarded_proto: Option<&'a str>,
     pub(super) over_tls: bool,
@@ -32,7 +32,7 @@ pub(super) struct Asked<'a> {
     pub(super) target: &'a str,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> RequestedUrl<'a> {
     pub(super) fn by(request: &'a Request) -> Self {
         let authority = request.uri().authority().map_or("", |authority| authority.as_str());
         Self {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::effect::Effect;
 use super::guard::Access;
-use super::redirect::Asked;
+use super::redirect::RequestedUrl;
 use super::rewrite::Rewrite;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
 
@@ -53,7 +53,7 @@ struct Redirecter {
 #[async_methods]
 impl Middleware for Redirecter {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let old = url(&Asked::by(&request));
+        let old = url(&RequestedUrl::by(&request));
         match self.rewrite.apply(&old) {
             Some(new) => redirect::to(new, &old, self.status, request, next).await,
             None => next.run(request).await,
@@ -63,9 +63,9 @@ impl Middleware for Redirecter {
 
 /// The URL that was asked for, with the port only where `Host` has one. Its scheme is that of the connection to us:
 /// as in Traefik, expressions see `http` behind a proxy that ends TLS, whatever `X-Forwarded-Proto` says.
-fn url(asked: &Asked<'_>) -> String {
-    let scheme = if asked.over_tls { "https" } else { "http" };
-    format!("{scheme}://{}{}", asked.host, asked.target)
+fn url(requested: &RequestedUrl<'_>) -> String {
+    let scheme = if requested.over_tls { "https" } else { "http" };
+    format!("{scheme}://{}{}", requested.host, requested.target)
 }
 
 #[cfg(test)]
@@ -88,11 +88,11 @@ mod tests {
             ("www.blog.test", "https://blog.test/a?b=c"),
             ("www.blog.test:18443", "https://blog.test:18443/a?b=c"),
         ] {
-            let answer =
+            let reply =
                 response(&www_to_apex(true), secure("GET", "/a?b=c", &[("host", host)])).await;
-            assert_eq!(answer.status(), 301);
-            assert_eq!(header(answer.headers(), "location"), location);
-            assert_eq!(text(answer.into_body()).await, "Moved Permanently");
+            assert_eq!(reply.status(), 301);
+            assert_eq!(header(reply.headers(), "location"), location);
+            assert_eq!(text(reply.into_body()).await, "Moved Permanently");
         }
     }
 
@@ -114,8 +114,8 @@ mod tests {
             replacement: "https://new.test/$1".to_owned(),
             ..RedirectRegex::default()
         };
-        let answer = response(&moved, request("GET", "/a", &headers)).await;
-        assert_eq!(header(answer.headers(), "location"), "https://new.test/a");
+        let reply = response(&moved, request("GET", "/a", &headers)).await;
+        assert_eq!(header(reply.headers(), "location"), "https://new.test/a");
     }
 
     #[tokio::test]
@@ -136,9 +136,9 @@ mod tests {
             replacement: "https://a.test/My Page/é/%20/$1".to_owned(),
             ..RedirectRegex::default()
         };
-        let answer = response(&moved, request("GET", "/x?a|b", &[("host", "a.test")])).await;
+        let reply = response(&moved, request("GET", "/x?a|b", &[("host", "a.test")])).await;
         let location = "https://a.test/My%20Page/%C3%A9/%20/x?a|b";
-        assert_eq!(header(answer.headers(), "location"), location);
+        assert_eq!(header(reply.headers(), "location"), location);
     }
 
     #[test]

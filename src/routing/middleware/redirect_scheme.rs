@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::effect::Effect;
 use super::guard::Access;
-use super::redirect::Asked;
+use super::redirect::RequestedUrl;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
 
 /// Redirects to another scheme, usually from HTTP to HTTPS.
@@ -63,25 +63,26 @@ struct Redirecter {
 #[async_methods]
 impl Middleware for Redirecter {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let asked = Asked::by(&request);
-        let scheme = scheme(&asked);
-        let (host, port) = split_port(asked.host);
+        let requested = RequestedUrl::by(&request);
+        let scheme = scheme(&requested);
+        let (host, port) = split_port(requested.host);
         let old_port = if is_default_port(scheme, port) { "" } else { port };
         let same_port = old_port == self.port.trim_start_matches(':');
         if scheme == self.scheme && same_port {
             return next.run(request).await;
         }
-        let new = format!("{}://{host}{}{}", self.scheme, self.port, asked.target);
+        let new = format!("{}://{host}{}{}", self.scheme, self.port, requested.target);
         redirect::to(new, "", self.status, request, next).await
     }
 }
 
 /// The scheme that the client used. The header tells of a WebSocket by its own schemes; what is none of these, such as
 /// `https,http`, does not count.
-fn scheme(asked: &Asked<'_>) -> &'static str {
-    let told = asked.forwarded_proto.unwrap_or_default();
-    let is_one_of = |names: [&str; 2]| names.iter().any(|name| told.eq_ignore_ascii_case(name));
-    let secure = is_one_of(["https", "wss"]) || asked.over_tls && !is_one_of(["http", "ws"]);
+fn scheme(requested: &RequestedUrl<'_>) -> &'static str {
+    let forwarded = requested.forwarded_proto.unwrap_or_default();
+    let is_one_of =
+        |names: [&str; 2]| names.iter().any(|name| forwarded.eq_ignore_ascii_case(name));
+    let secure = is_one_of(["https", "wss"]) || requested.over_tls && !is_one_of(["http", "ws"]);
     if secure { "https" } else { "http" }
 }
 
@@ -116,19 +117,19 @@ mod tests {
             ("[::1]:80", "", "https://[::1]/a?b"),
             ("[::1]", "8443", "https://[::1]:8443/a?b"),
         ] {
-            let answer =
+            let reply =
                 response(&to("https", port), request("GET", "/a?b", &[("host", host)])).await;
-            assert_eq!(answer.status(), 301);
-            assert_eq!(header(answer.headers(), "location"), location);
-            assert_eq!(text(answer.into_body()).await, "Moved Permanently");
+            assert_eq!(reply.status(), 301);
+            assert_eq!(header(reply.headers(), "location"), location);
+            assert_eq!(text(reply.into_body()).await, "Moved Permanently");
         }
     }
 
     #[tokio::test]
     async fn methods_other_than_get_are_kept() {
         for method in ["POST", "HEAD"] {
-            let answer = response(&to("https", ""), request(method, "/", &[("host", "a")])).await;
-            assert_eq!(answer.status(), 308);
+            let reply = response(&to("https", ""), request(method, "/", &[("host", "a")])).await;
+            assert_eq!(reply.status(), 308);
         }
     }
 
@@ -136,8 +137,8 @@ mod tests {
     async fn a_redirection_may_be_for_now_only() {
         for (method, status) in [("GET", 302), ("POST", 307)] {
             let for_now = RedirectScheme { permanent: false, ..to("https", "") };
-            let answer = response(&for_now, request(method, "/", &[("host", "a")])).await;
-            assert_eq!(answer.status(), status);
+            let reply = response(&for_now, request(method, "/", &[("host", "a")])).await;
+            assert_eq!(reply.status(), status);
         }
     }
 
@@ -145,8 +146,8 @@ mod tests {
     async fn a_status_may_be_the_same_for_all_methods() {
         for method in ["GET", "POST"] {
             let fixed = RedirectScheme { status_code: 308, ..to("https", "") };
-            let answer = response(&fixed, request(method, "/", &[("host", "a")])).await;
-            assert_eq!(answer.status(), 308);
+            let reply = response(&fixed, request(method, "/", &[("host", "a")])).await;
+            assert_eq!(reply.status(), 308);
         }
     }
 

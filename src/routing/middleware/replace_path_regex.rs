@@ -45,24 +45,24 @@ impl Build for ReplacePathRegex {
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let rewrite = Rewrite::new(&self.regex, self.replacement.trim())?;
-        let told = match self.forwarded_prefix.as_deref() {
-            None => Told::OldPath,
-            Some("") => Told::Nothing,
-            Some(prefix) => Told::Prefix(Rewrite::new(&self.regex, prefix)?),
+        let rewrite_header = match self.forwarded_prefix.as_deref() {
+            None => RewriteHeader::OldPath,
+            Some("") => RewriteHeader::Nothing,
+            Some(prefix) => RewriteHeader::Prefix(Rewrite::new(&self.regex, prefix)?),
         };
-        let replacer = Replacer { rewrite, told };
+        let replacer = Replacer { rewrite, rewrite_header };
         Ok(context.declare_mapping(Effect::RewritesPath, replacer, |it, old| it.rewrite.apply(old)))
     }
 }
 
 /// What the server is told of a rewrite.
-enum Told {
+enum RewriteHeader {
     OldPath,
     Prefix(Rewrite),
     Nothing,
 }
 
-impl Told {
+impl RewriteHeader {
     fn header(&self, old: &str) -> Result<Option<(HeaderName, HeaderValue)>, ProxyError> {
         let (name, value) = match self {
             Self::OldPath => (REPLACED_PATH, HeaderValue::try_from(old)),
@@ -79,7 +79,7 @@ impl Told {
 
 struct Replacer {
     rewrite: Rewrite,
-    told: Told,
+    rewrite_header: RewriteHeader,
 }
 
 #[async_methods]
@@ -87,7 +87,7 @@ impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let old = path::current(&request);
         let Some(new) = self.rewrite.apply(old) else { return next.run(request).await };
-        let told = self.told.header(old)?;
+        let rewrite_header = self.rewrite_header.header(old)?;
         if path::decode(&new).is_none() {
             return Err(ProxyError::Internal(format!("broken percent-encoding in `{new}`")));
         }
@@ -98,7 +98,7 @@ impl Middleware for Replacer {
             return Err(ProxyError::BadRequest("the rewritten path is not clean"));
         }
         path::replace(&mut request, &new)?;
-        if let Some((name, value)) = told {
+        if let Some((name, value)) = rewrite_header {
             if name == FORWARDED_PREFIX {
                 request.headers_mut().remove(&name);
             }
@@ -125,7 +125,7 @@ fn with_single_slashes(path: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{answered, fine, forwarded, header, passed, refused, request};
+    use crate::testing::{fine, forwarded, header, passed, refused, request, run_with};
 
     fn replacing(regex: &str, replacement: &str) -> ReplacePathRegex {
         let (regex, replacement) = (regex.to_owned(), replacement.to_owned());
@@ -146,8 +146,8 @@ mod tests {
                 forwarded_prefix: Some(prefix.to_owned()),
                 ..replacing("^/(a)/(.*)", "/new/$2")
             };
-            let asked = request("GET", "/a/b", &[("x-forwarded-prefix", "/sent")]);
-            let seen = passed(&options, asked).await;
+            let incoming = request("GET", "/a/b", &[("x-forwarded-prefix", "/sent")]);
+            let seen = passed(&options, incoming).await;
             assert_eq!(seen.uri(), "/new/b");
             assert_eq!(header(seen.headers(), "x-replaced-path"), "");
             assert_eq!(header(seen.headers(), "x-forwarded-prefix"), wanted);
@@ -156,10 +156,10 @@ mod tests {
 
     #[tokio::test]
     async fn what_the_client_says_of_replaced_paths_stays() {
-        let asked = request("GET", "/a", &[("x-replaced-path", "/before")]);
-        let seen = passed(&replacing("^/a$", "/b"), asked).await;
-        let told: Vec<_> = seen.headers().get_all(REPLACED_PATH).iter().collect();
-        assert_eq!(told, ["/before", "/a"]);
+        let incoming = request("GET", "/a", &[("x-replaced-path", "/before")]);
+        let seen = passed(&replacing("^/a$", "/b"), incoming).await;
+        let rewrite_header: Vec<_> = seen.headers().get_all(REPLACED_PATH).iter().collect();
+        assert_eq!(rewrite_header, ["/before", "/a"]);
     }
 
     #[tokio::test]
@@ -172,30 +172,30 @@ mod tests {
     /// `^/api` to `/` was refused for all below `/api`.
     #[tokio::test]
     async fn slashes_that_come_together_are_one() {
-        for (regex, replacement, asked, wanted) in [
+        for (regex, replacement, incoming, wanted) in [
             ("^/api", "/", "/api/x", "/x"),
             ("^/api", "/", "/api", "/"),
             ("^/api", "/", "/api/", "/"),
             ("^/api(.*)", "/b/$1", "/api/x/?q=//", "/b/x/?q=//"),
         ] {
-            let seen = forwarded(&replacing(regex, replacement), asked).await;
-            assert_eq!(seen.uri(), wanted, "{regex} {asked}");
+            let seen = forwarded(&replacing(regex, replacement), incoming).await;
+            assert_eq!(seen.uri(), wanted, "{regex} {incoming}");
         }
     }
 
     #[tokio::test]
     async fn results_that_lead_elsewhere_or_are_broken_are_refused() {
-        for (replacement, asked, status) in [
+        for (replacement, incoming, status) in [
             ("/../x", "/a", 400),
             ("/b/$1", "/a../secret", 400),
             ("/b/$1", "/a%2e%2e/secret", 400),
             ("/b/$1", "/a..;x/secret", 400),
             ("/%", "/a", 500),
         ] {
-            let request = request("GET", asked, &[]);
+            let request = request("GET", incoming, &[]);
             let options = replacing("^/a(.*)$", replacement);
-            let error = answered(&options, request, fine).await.unwrap_err();
-            assert_eq!(error.status(), status, "{replacement} {asked}");
+            let error = run_with(&options, request, fine).await.unwrap_err();
+            assert_eq!(error.status(), status, "{replacement} {incoming}");
         }
     }
 

@@ -56,8 +56,8 @@ impl Middleware for Limit {
         if let Some(route) = Route::of(&mut request) {
             route.deadline = Some(route.deadline.map_or(end, |earlier| earlier.min(end)));
         }
-        let answer = timeout_at(end, next.run(request)).await;
-        let response = answer.unwrap_or(Err(ProxyError::ResponseTimeout))?;
+        let result = timeout_at(end, next.run(request)).await;
+        let response = result.unwrap_or(Err(ProxyError::ResponseTimeout))?;
         Ok(response.map(|body| match body {
             Body::Empty | Body::Full(_) => body,
             Body::Client(_) | Body::Stream(_) => {

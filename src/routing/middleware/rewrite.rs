@@ -9,7 +9,7 @@ use pontoon_http::pattern::{one_line, translate};
 use super::BuildError;
 
 /// Replacements of one text are made up to here, about: a path cannot be so long, so that none is cut in silence.
-const MADE_BYTES_MAX: usize = 256 * 1024;
+const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
 /// A regular expression and what its matches become.
 pub struct Rewrite {
@@ -37,7 +37,7 @@ impl Rewrite {
         }
         let mut made = 0;
         let replaced = self.regex.replace_all(text, |found: &Captures<'_>| {
-            let expanded = self.expand(found, MADE_BYTES_MAX.saturating_sub(made));
+            let expanded = self.expand(found, OUTPUT_BYTES_MAX.saturating_sub(made));
             made += expanded.len();
             expanded
         });
@@ -150,7 +150,7 @@ mod tests {
         for (pattern, replacement) in [(".", "x".repeat(10_000)), (".+", "${0}".repeat(10_000))] {
             let made = Rewrite::new(pattern, &replacement).unwrap().apply(&"a".repeat(10_000));
             let length = made.unwrap().len();
-            assert!((MADE_BYTES_MAX..MADE_BYTES_MAX + 20_000).contains(&length), "{length}");
+            assert!((OUTPUT_BYTES_MAX..OUTPUT_BYTES_MAX + 20_000).contains(&length), "{length}");
         }
     }
 

@@ -107,7 +107,7 @@ pub(super) fn put(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{answered, fine, forwarded, header, request};
+    use crate::testing::{fine, forwarded, header, request, run_with};
 
     fn stripping(prefixes: &[&str]) -> StripPrefix {
         StripPrefix {
@@ -154,7 +154,7 @@ mod tests {
     async fn a_result_that_is_not_clean_is_refused() {
         for uri in ["/v1../admin", "/v1/..", "/v1%2e%2e/admin", "/v1//x"] {
             let request = request("GET", uri, &[]);
-            let error = answered(&stripping(&["/v1"]), request, fine).await.unwrap_err();
+            let error = run_with(&stripping(&["/v1"]), request, fine).await.unwrap_err();
             assert_eq!(error.status(), 400, "{uri}");
         }
     }

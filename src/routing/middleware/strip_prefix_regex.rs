@@ -74,7 +74,7 @@ impl Stripper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{answered, fine, forwarded, header, refused, request};
+    use crate::testing::{fine, forwarded, header, refused, request, run_with};
 
     fn stripping(regex: &[&str]) -> StripPrefixRegex {
         StripPrefixRegex { regex: regex.iter().map(ToString::to_string).collect() }
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn a_result_that_is_not_clean_is_refused() {
         let request = request("GET", "/v1../admin", &[]);
-        let error = answered(&stripping(&["/v1"]), request, fine).await.unwrap_err();
+        let error = run_with(&stripping(&["/v1"]), request, fine).await.unwrap_err();
         assert_eq!(error.status(), 400);
     }
 

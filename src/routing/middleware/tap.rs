@@ -125,7 +125,7 @@ impl Build for Tap {
         Ok(Arc::new(Recorder {
             request: self.request.clone().map(side).transpose()?,
             response: self.response.as_ref().map(TapResponse::common).map(side).transpose()?,
-            told_with_response: names.collect::<Result<_, _>>()?,
+            response_record_headers: names.collect::<Result<_, _>>()?,
         }))
     }
 }
@@ -174,7 +174,7 @@ struct Recorder {
     request: Option<Side>,
     response: Option<Side>,
     /// Option `response.requestHeaders`.
-    told_with_response: Box<[HeaderName]>,
+    response_record_headers: Box<[HeaderName]>,
 }
 
 #[async_methods]
@@ -185,12 +185,12 @@ impl Middleware for Recorder {
             let (_, body, exchange) = request.parts_mut();
             let taken = side.peek(body, exchange).await.map_err(held::Error::of_client)?;
             let record = head.of_request(Described::of(&request, None), &taken);
-            if !side.destination.tell(record).await && side.rejects {
+            if !side.destination.deliver(record).await && side.rejects {
                 return Ok(refusal("request"));
             }
         }
         let Some(side) = &self.response else { return next.run(request).await };
-        let names = Some(&*self.told_with_response).filter(|names| !names.is_empty());
+        let names = Some(&*self.response_record_headers).filter(|names| !names.is_empty());
         let described = names.map(|names| Described::of(&request, Some(names)));
         if side.rejects {
             request.extensions_mut().insert(SuppressInterim);
@@ -198,14 +198,14 @@ impl Middleware for Recorder {
         let exchange = request.exchange().clone();
         // Errors become responses here already, since they are recorded, too.
         let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
-        let answer = record::Answer::new(head, described, &response);
+        let response_head = record::ResponseHead::new(head, described, &response);
         // Who has left HTTP cannot be held back.
         if !side.rejects || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let recorder = side.body_bytes_max.map(|max| {
                 held::Recorder::new(response.body(), max, Lease::new(&exchange, Purpose::Optional))
             });
             let destination = Arc::clone(&side.destination);
-            follow(&mut response, Following { destination, recorder, answer });
+            follow(&mut response, Following { destination, recorder, response_head });
             return Ok(response);
         }
         let taken =
@@ -213,7 +213,7 @@ impl Middleware for Recorder {
                 held::Error::Exhausted(error) => error.into(),
                 held::Error::Aborted(error) => broken_off(&exchange, &error),
             })?;
-        if side.destination.tell(answer.record(&taken)).await {
+        if side.destination.deliver(response_head.record(&taken)).await {
             Ok(response)
         } else {
             Ok(refusal("response"))
@@ -230,7 +230,7 @@ fn refusal(what: &str) -> Response {
 struct Following {
     destination: Arc<Destination>,
     recorder: Option<held::Recorder>,
-    answer: record::Answer,
+    response_head: record::ResponseHead,
 }
 
 impl Following {
@@ -244,7 +244,7 @@ impl Following {
 impl Drop for Following {
     fn drop(&mut self) {
         let taken = self.recorder.as_mut().map(held::Recorder::finish).unwrap_or_default();
-        self.destination.tell_later(self.answer.record(&taken));
+        self.destination.deliver_in_background(self.response_head.record(&taken));
     }
 }
 

@@ -161,23 +161,23 @@ where
 }
 
 /// Shares a service that answers by a function.
-pub(crate) fn service<F>(answer: F) -> SharedHandler
+pub(crate) fn service<F>(respond: F) -> SharedHandler
 where
     F: Fn(Request) -> Result<Response, ProxyError> + Send + Sync + 'static,
 {
-    Arc::new(Service(answer))
+    Arc::new(Service(respond))
 }
 
 /// What `options` make of a request in front of a service that answers by a function.
-pub(crate) async fn answered<F>(
+pub(crate) async fn run_with<F>(
     options: &impl Build,
     request: Request,
-    answer: F,
+    respond: F,
 ) -> Result<Response, ProxyError>
 where
     F: Fn(Request) -> Result<Response, ProxyError> + Send + Sync + 'static,
 {
-    let last = service(answer);
+    let last = service(respond);
     built(options)?.handle(request, Next::directly(&last)).await
 }
 
@@ -197,7 +197,7 @@ pub(crate) fn fine(_: Request) -> Result<Response, ProxyError> {
 pub(crate) async fn passed(options: &impl Build, request: Request) -> Request {
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
-    let outcome = answered(options, request, move |request| {
+    let outcome = run_with(options, request, move |request| {
         *keep.lock() = Some(request);
         Ok(Response::new(Body::Empty))
     })
@@ -213,7 +213,7 @@ pub(crate) async fn forwarded(options: &impl Build, uri: &str) -> Request {
 
 /// What the client gets where the service answers 200.
 pub(crate) async fn response(options: &impl Build, request: Request) -> Response {
-    answered(options, request, fine).await.unwrap_or_else(ProxyError::into_response)
+    run_with(options, request, fine).await.unwrap_or_else(ProxyError::into_response)
 }
 
 /// A body of `ab` whose trailers have these names.

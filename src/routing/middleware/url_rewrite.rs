@@ -159,15 +159,15 @@ impl Middleware for Redirector {
 impl Redirector {
     fn location(&self, request: &Request) -> String {
         let options = &self.options;
-        let asked = super::redirect::Asked::by(request);
-        let own = if asked.over_tls { "https" } else { "http" };
+        let requested = super::redirect::RequestedUrl::by(request);
+        let own = if requested.over_tls { "https" } else { "http" };
         let scheme = match options.scheme.as_str() {
-            "" => asked.forwarded_proto.unwrap_or(own),
+            "" => requested.forwarded_proto.unwrap_or(own),
             scheme => scheme,
         };
-        let (host, port) = match asked.host.rsplit_once(':') {
+        let (host, port) = match requested.host.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => (host, port),
-            _ => (asked.host, ""),
+            _ => (requested.host, ""),
         };
         let host = if options.hostname.is_empty() { host } else { &options.hostname };
         let port = match (options.port, options.scheme.as_str()) {
@@ -177,10 +177,10 @@ impl Redirector {
         };
         let usual = matches!((scheme, port.as_str()), (_, "") | ("http", "80") | ("https", "443"));
         let port = if usual { String::new() } else { format!(":{port}") };
-        let (path, query) = asked
+        let (path, query) = requested
             .target
             .split_once('?')
-            .map_or((asked.target, None), |(path, query)| (path, Some(query)));
+            .map_or((requested.target, None), |(path, query)| (path, Some(query)));
         let path = self.path.of(path).unwrap_or_else(|| path.to_owned());
         let query = query.map(|query| format!("?{query}")).unwrap_or_default();
         format!("{scheme}://{host}{port}{path}{query}")
@@ -223,9 +223,9 @@ mod tests {
             ..RequestRedirect::default()
         };
         let host = [("host", "a.test")];
-        let answer = response(&redirect, request("GET", "/x?q=1", &host)).await;
-        assert_eq!(answer.status(), 308);
-        assert_eq!(header(answer.headers(), "location"), "https://b.test/x?q=1");
+        let reply = response(&redirect, request("GET", "/x?q=1", &host)).await;
+        assert_eq!(reply.status(), 308);
+        assert_eq!(header(reply.headers(), "location"), "https://b.test/x?q=1");
         let redirect = RequestRedirect {
             port: 8080,
             hostname: "b.test".to_owned(),
@@ -233,8 +233,8 @@ mod tests {
             path_prefix: "/x".to_owned(),
             ..RequestRedirect::default()
         };
-        let answer = response(&redirect, request("GET", "/x/y", &host)).await;
-        assert_eq!(header(answer.headers(), "location"), "http://b.test:8080/new/y");
+        let reply = response(&redirect, request("GET", "/x/y", &host)).await;
+        assert_eq!(header(reply.headers(), "location"), "http://b.test:8080/new/y");
     }
 
     #[test]

@@ -68,8 +68,8 @@ impl Store {
             Self::File(path) => Ok(Self::all(path).await?.remove(name)),
             Self::Server(api) => match api.get(&format!("/{}", escaped(name))).await {
                 Err(refused) if refused.is_missing() => Ok(None),
-                answer => {
-                    serde_json::from_value(answer?).map(Some).map_err(|error| error.to_string())
+                response => {
+                    serde_json::from_value(response?).map(Some).map_err(|error| error.to_string())
                 }
             },
         }
@@ -142,14 +142,14 @@ mod tests {
     #[tokio::test]
     async fn a_new_name_gets_an_account_and_is_told_its_alias() {
         let account = json!({"fulldomain": "s1.auth.test", "subdomain": "s1", "username": "u", "password": "p", "allowfrom": []});
-        let provider = Provider::start(move |asked| match &*asked.call {
+        let provider = Provider::start(move |received| match &*received.call {
             "POST /register" => Some((201, account.to_string())),
             "POST /update" => Some((200, r#"{"txt":"v"}"#.to_owned())),
             _ => None,
         })
         .await;
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("accounts.json");
+        let temporary = tempfile::tempdir().unwrap();
+        let file = temporary.path().join("accounts.json");
         let records = records(
             "acme-dns",
             &[
@@ -168,10 +168,10 @@ mod tests {
         let error = records.add(&txt("_acme-challenge.a.test.")).await.unwrap_err();
         assert!(error.ends_with("`_acme-challenge.a.test. CNAME s1.auth.test.`"), "{error}");
         records.add(&txt("s1.auth.test.")).await.unwrap();
-        let asked = provider.asked();
-        let calls: Vec<&str> = asked.iter().map(|one| &*one.call).collect();
+        let received = provider.received();
+        let calls: Vec<&str> = received.iter().map(|one| &*one.call).collect();
         assert_eq!(calls, ["POST /register", "POST /update"], "it is kept");
-        assert_eq!((asked[1].header("x-api-user"), asked[1].header("x-api-key")), ("u", "p"));
-        assert_eq!(asked[1].body, r#"{"subdomain":"s1","txt":"v"}"#);
+        assert_eq!((received[1].header("x-api-user"), received[1].header("x-api-key")), ("u", "p"));
+        assert_eq!(received[1].body, r#"{"subdomain":"s1","txt":"v"}"#);
     }
 }

@@ -58,15 +58,15 @@ impl AllInkl {
             escape(input.to_string())
         );
         let failed = |reason: String| (reason, String::new());
-        let answer = self.api.text(Method::POST, &format!("/{name}.php"), "text/xml", body).await;
-        let answer =
-            Element::parse(&answer.map_err(|refused| failed(refused.into()))?).map_err(failed)?;
-        match answer.find("Fault") {
+        let response = self.api.text(Method::POST, &format!("/{name}.php"), "text/xml", body).await;
+        let response =
+            Element::parse(&response.map_err(|refused| failed(refused.into()))?).map_err(failed)?;
+        match response.find("Fault") {
             Some(fault) => {
                 let text = |name: &str| fault.child(name).map(Element::inner).unwrap_or_default();
                 Err((text("faultstring").to_owned(), text("detail").to_owned()))
             }
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
@@ -78,8 +78,8 @@ impl AllInkl {
             "session_lifetime": SESSION.as_secs() * 2,
             "session_update_lifetime": "Y",
         });
-        let answer = self.send("KasAuth", &input).await.map_err(|(why, _)| why)?;
-        let token = answer.find("return").map(Element::inner).unwrap_or_default();
+        let response = self.send("KasAuth", &input).await.map_err(|(why, _)| why)?;
+        let token = response.find("return").map(Element::inner).unwrap_or_default();
         Ok((token.to_owned(), SESSION))
     }
 
@@ -96,16 +96,16 @@ impl AllInkl {
         loop {
             sleep_until(*next).await;
             tries += 1;
-            let answer = self.send("KasApi", &input).await;
-            let pause = match &answer {
-                Ok(answer) => answer.value("key", "KasFloodDelay").map(Element::inner),
+            let response = self.send("KasApi", &input).await;
+            let pause = match &response {
+                Ok(response) => response.value("key", "KasFloodDelay").map(Element::inner),
                 Err((_, detail)) => Some(&**detail),
             };
             let pause = pause.and_then(|pause| pause.parse().ok()).unwrap_or(0.0_f64);
             let pause = Duration::try_from_secs_f64(pause).unwrap_or_default().min(PAUSE_MAX);
             *next = Instant::now() + pause;
-            match answer {
-                Ok(answer) => return Ok(answer),
+            match response {
+                Ok(response) => return Ok(response),
                 Err((why, _)) if why == "flood_protection" && tries < TRIES => {}
                 Err((why, _)) => return Err(format!("{action}: {why}")),
             }
@@ -115,7 +115,7 @@ impl AllInkl {
     /// A record that another peer has added.
     async fn find(&self, txt: &Txt<'_>) -> Result<Option<String>, String> {
         let zone = format!("{}.", txt.zone.trim_end_matches('.'));
-        let answer = self.call("get_dns_settings", &json!({"zone_host": zone})).await?;
+        let response = self.call("get_dns_settings", &json!({"zone_host": zone})).await?;
         let is_it = |one: &&Element| {
             let text = |key: &str| one.value("key", key).map(Element::inner).unwrap_or_default();
             one.children.iter().all(|child| child.name == "item")
@@ -125,7 +125,7 @@ impl AllInkl {
                     .any(|child| child.child("key").is_some_and(|key| key.text == "record_data"))
                 && text("record_data").trim_matches('"') == txt.value
         };
-        let found = answer.all().into_iter().find(is_it);
+        let found = response.all().into_iter().find(is_it);
         Ok(found.and_then(|one| one.value("key", "record_id")).map(|id| id.inner().to_owned()))
     }
 }
@@ -140,8 +140,8 @@ impl Records for AllInkl {
             "record_data": txt.value,
             "record_aux": 0,
         });
-        let answer = self.call("add_dns_settings", &record).await?;
-        let id = answer.value("key", "ReturnInfo").map(Element::inner).unwrap_or_default();
+        let response = self.call("add_dns_settings", &record).await?;
+        let id = response.value("key", "ReturnInfo").map(Element::inner).unwrap_or_default();
         self.ids.lock().await.insert(txt.value.clone(), id.to_owned());
         Ok(())
     }
@@ -171,8 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn records_come_and_go_in_a_session() {
-        let provider = Provider::start(|asked| {
-            let body = &asked.body;
+        let provider = Provider::start(|received| {
+            let body = &received.body;
             let info = if body.contains("add_dns_settings") {
                 item("ReturnInfo", "77")
             } else if body.contains("get_dns_settings") {
@@ -187,14 +187,14 @@ mod tests {
             } else {
                 item("ReturnString", "TRUE")
             };
-            let answer = match &*asked.call {
+            let response = match &*received.call {
                 "POST /KasAuth.php" => "<return>session-1</return>".to_owned(),
                 _ => format!("<return>{}{info}</return>", item("KasFloodDelay", "0.01")),
             };
             Some((
                 200,
                 format!(
-                    "<SOAP-ENV:Envelope><SOAP-ENV:Body>{answer}</SOAP-ENV:Body></SOAP-ENV:Envelope>"
+                    "<SOAP-ENV:Envelope><SOAP-ENV:Body>{response}</SOAP-ENV:Body></SOAP-ENV:Envelope>"
                 ),
             ))
         })
@@ -203,13 +203,13 @@ mod tests {
         let first = at(&provider.url, &variables, &TERMS);
         change(&first, true).await.unwrap();
         change(&first, false).await.unwrap();
-        let asked = provider.asked();
-        assert_eq!(asked.len(), 3, "one session");
-        assert!(asked[1].body.contains("&quot;kas_auth_data&quot;:&quot;session-1&quot;"));
-        assert!(asked[1].body.contains("&quot;record_name&quot;:&quot;_acme-challenge.a&quot;"));
-        assert!(asked[2].body.contains("&quot;record_id&quot;:&quot;77&quot;"));
+        let received = provider.received();
+        assert_eq!(received.len(), 3, "one session");
+        assert!(received[1].body.contains("&quot;kas_auth_data&quot;:&quot;session-1&quot;"));
+        assert!(received[1].body.contains("&quot;record_name&quot;:&quot;_acme-challenge.a&quot;"));
+        assert!(received[2].body.contains("&quot;record_id&quot;:&quot;77&quot;"));
         change(&at(&provider.url, &variables, &TERMS), false).await.unwrap();
-        let last = provider.asked().pop().unwrap().body;
+        let last = provider.received().pop().unwrap().body;
         assert!(
             last.contains("&quot;record_id&quot;:&quot;77&quot;"),
             "what another peer has added: {last}"

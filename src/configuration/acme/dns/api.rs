@@ -158,7 +158,7 @@ impl Refused {
     }
 
     /// Whether the provider's answer has this text.
-    pub(super) fn says(&self, text: &str) -> bool {
+    pub(super) fn contains(&self, text: &str) -> bool {
         matches!(self, Self::Status { body, .. } if body.contains(text))
     }
 }
@@ -176,13 +176,13 @@ impl From<Refused> for String {
 }
 
 /// The answer of an authority that gives tokens out (RFC 6749 §5.1).
-pub(super) fn granted(answer: &Value) -> Result<(String, Duration), String> {
-    let token = answer.get("access_token").and_then(Value::as_str);
+pub(super) fn granted(response: &Value) -> Result<(String, Duration), String> {
+    let token = response.get("access_token").and_then(Value::as_str);
     let token = token.ok_or("no token was given")?.to_owned();
     // Some tell a number as a text.
-    let lasts = answer.get("expires_in").map(ToString::to_string).unwrap_or_default();
-    let lasts = lasts.trim_matches('"').parse().unwrap_or(300);
-    Ok((token, Duration::from_secs(lasts)))
+    let lifetime = response.get("expires_in").map(ToString::to_string).unwrap_or_default();
+    let lifetime = lifetime.trim_matches('"').parse().unwrap_or(300);
+    Ok((token, Duration::from_secs(lifetime)))
 }
 
 /// The name of a record within its zone; empty for the zone itself.
@@ -193,13 +193,13 @@ pub(super) fn within<'a>(name: &'a str, zone: &str) -> &'a str {
 }
 
 /// A text in an answer (RFC 6901); empty where there is none.
-pub(super) fn text_at<'a>(answer: &'a Value, place: &str) -> &'a str {
-    answer.pointer(place).and_then(Value::as_str).unwrap_or_default()
+pub(super) fn text_at<'a>(response: &'a Value, place: &str) -> &'a str {
+    response.pointer(place).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The elements of a list in an answer.
-pub(super) fn list_at<'a>(answer: &'a Value, place: &str) -> impl Iterator<Item = &'a Value> {
-    answer.pointer(place).and_then(Value::as_array).into_iter().flatten()
+pub(super) fn list_at<'a>(response: &'a Value, place: &str) -> impl Iterator<Item = &'a Value> {
+    response.pointer(place).and_then(Value::as_array).into_iter().flatten()
 }
 
 /// A part of a URL or of a form, encoded.

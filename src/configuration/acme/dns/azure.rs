@@ -41,7 +41,7 @@ enum Proof {
     Token(String),
 }
 
-enum Who {
+enum Auth {
     Application {
         tenant: String,
         client: String,
@@ -55,7 +55,7 @@ enum Who {
     },
 }
 
-impl Who {
+impl Auth {
     /// In the order of Azure's own clients, unless `AZURE_AUTH_METHOD` names one.
     fn new(v: &Variables) -> Result<Self, String> {
         let method = v.public("AZURE_AUTH_METHOD").unwrap_or_default().to_ascii_lowercase();
@@ -68,21 +68,22 @@ impl Who {
         let secret = || v.optional("AZURE_CLIENT_SECRET").map(Proof::Secret);
         let certificate = || v.content("AZURE_CLIENT_CERTIFICATE_PATH").map(Proof::Certificate);
         let federated = || v.public("AZURE_FEDERATED_TOKEN_FILE").map(Proof::File);
-        let told = || {
+        let from_environment = || {
             let file = v.public("AZURE_OIDC_TOKEN_FILE_PATH").map(Proof::File);
             file.or_else(|| v.optional("AZURE_OIDC_TOKEN").map(Proof::Token))
         };
         let proof = Some(()).filter(|()| may("env")).and_then(|()| secret().or_else(certificate));
         let proof = proof.or_else(|| Some(()).filter(|()| may("wli")).and_then(|()| federated()));
-        let proof = proof.or_else(|| Some(()).filter(|()| may("oidc")).and_then(|()| told()));
+        let proof =
+            proof.or_else(|| Some(()).filter(|()| may("oidc")).and_then(|()| from_environment()));
         if let Some(proof) = proof {
             let (tenant, client) = (v.need("AZURE_TENANT_ID"), v.need("AZURE_CLIENT_ID"));
             return Ok(Self::Application { tenant, client, proof });
         }
         match &*method {
-            "env" => v.lacks("AZURE_CLIENT_SECRET or AZURE_CLIENT_CERTIFICATE_PATH"),
-            "wli" => v.lacks("AZURE_FEDERATED_TOKEN_FILE"),
-            "oidc" => v.lacks("AZURE_OIDC_TOKEN or AZURE_OIDC_TOKEN_FILE_PATH"),
+            "env" => v.record_missing("AZURE_CLIENT_SECRET or AZURE_CLIENT_CERTIFICATE_PATH"),
+            "wli" => v.record_missing("AZURE_FEDERATED_TOKEN_FILE"),
+            "oidc" => v.record_missing("AZURE_OIDC_TOKEN or AZURE_OIDC_TOKEN_FILE_PATH"),
             _ => {}
         }
         let client = v.public("AZURE_CLIENT_ID");
@@ -101,7 +102,7 @@ impl Who {
 struct Azure {
     api: Api,
     authority: String,
-    who: Who,
+    auth: Auth,
     token: TokenCache,
     limit: Duration,
     subscription: Option<String>,
@@ -128,7 +129,7 @@ fn at(server: &str, authority: &str, v: &Variables, terms: &Terms) -> Result<Azu
     Ok(Azure {
         api: Api::new(server, terms.limit, &[]),
         authority: authority.trim_end_matches('/').to_owned(),
-        who: Who::new(v)?,
+        auth: Auth::new(v)?,
         token: TokenCache::default(),
         limit: terms.limit,
         subscription: v.public("AZURE_SUBSCRIPTION_ID"),
@@ -163,23 +164,23 @@ fn assertion(pem: &str, audience: &str, client: &str) -> Result<String, String> 
 }
 
 impl Azure {
-    async fn ask(&self) -> Result<(String, Duration), String> {
+    async fn request_token(&self) -> Result<(String, Duration), String> {
         let server = self.api.base();
-        match &self.who {
-            Who::Machine { url, header: (name, value), client } => {
+        match &self.auth {
+            Auth::Machine { url, header: (name, value), client } => {
                 let mut url = format!("{url}&resource={}", escaped(&format!("{server}/")));
                 if let Some(client) = client {
                     url.push_str("&client_id=");
                     url.push_str(&escaped(client));
                 }
-                let said =
+                let token_response =
                     Api::new(&url, MACHINE_MAX, &[(name, value)]).without_proxy().get("").await;
-                granted(&said.map_err(|refused| {
+                granted(&token_response.map_err(|refused| {
                     let why = String::from(refused);
                     format!("no credentials: set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET, or give the machine an identity ({why})")
                 })?)
             }
-            Who::Application { tenant, client, proof } => {
+            Auth::Application { tenant, client, proof } => {
                 let url = format!("{}/{}/oauth2/v2.0/token", self.authority, escaped(tenant));
                 let scope = format!("{server}/.default");
                 let text = match proof {
@@ -206,8 +207,8 @@ impl Azure {
                     ]);
                 }
                 let api = Api::new(&url, self.limit, &[]);
-                let answer = api.text(Method::POST, "", FORM, form(&fields)).await?;
-                granted(&serde_json::from_str(&answer).unwrap_or_default())
+                let response = api.text(Method::POST, "", FORM, form(&fields)).await?;
+                granted(&serde_json::from_str(&response).unwrap_or_default())
             }
         }
     }
@@ -218,10 +219,10 @@ impl Azure {
         path: &str,
         body: &Value,
     ) -> Result<Option<Value>, String> {
-        let bearer = format!("Bearer {}", self.token.token(self.ask()).await?);
+        let bearer = format!("Bearer {}", self.token.token(self.request_token()).await?);
         match self.api.json(method, path, &[("authorization", &bearer)], body).await {
             Err(refused) if refused.is_missing() => Ok(None),
-            answer => Ok(Some(answer?)),
+            response => Ok(Some(response?)),
         }
     }
 
@@ -329,9 +330,9 @@ mod tests {
         "/subscriptions/s/resourceGroups/g/providers/Microsoft.Network/dnsZones/zone.test";
 
     async fn provider() -> Provider {
-        Provider::start(|asked| {
+        Provider::start(|received| {
             let record = format!("{ZONE}/TXT/_acme-challenge.a?api-version=2018-05-01");
-            let answer = match asked.call.split_once(' ')? {
+            let response = match received.call.split_once(' ')? {
                 ("GET", target)
                     if target.starts_with("/token?api-version=2019-08-01&resource=") =>
                 {
@@ -346,7 +347,7 @@ mod tests {
                 ("PUT" | "DELETE", target) if target == record => "{}".to_owned(),
                 _ => return None,
             };
-            Some((200, answer))
+            Some((200, response))
         })
         .await
     }
@@ -360,10 +361,10 @@ mod tests {
             environment(&[("IDENTITY_ENDPOINT", &endpoint), ("IDENTITY_HEADER", "secret")]);
         let azure = at(&provider.url, "http://127.0.0.1:1", &variables, &TERMS).unwrap();
         change(&azure, true).await.unwrap();
-        let asked = provider.asked();
-        assert_eq!(asked[0].header("x-identity-header"), "secret");
-        assert!(asked[1].body.contains("where name =~ 'zone.test'"), "{}", asked[1].body);
-        let last = asked.last().unwrap();
+        let received = provider.received();
+        assert_eq!(received[0].header("x-identity-header"), "secret");
+        assert!(received[1].body.contains("where name =~ 'zone.test'"), "{}", received[1].body);
+        let last = received.last().unwrap();
         assert_eq!(last.header("authorization"), "Bearer of-machine");
         let sent: Value = serde_json::from_str(&last.body).unwrap();
         assert_eq!(sent["properties"]["TXTRecords"], json!([{"value": ["value-1"]}]));
@@ -401,9 +402,9 @@ mod tests {
             let variables = environment(&[&common[..], &[own]].concat());
             let azure = at(&provider.url, "http://127.0.0.1:1", &variables, &TERMS).unwrap();
             change(&azure, true).await.unwrap();
-            let asked = provider.asked();
-            assert!(asked[0].body.contains(sent), "{}", asked[0].body);
-            assert_eq!(asked.last().unwrap().header("authorization"), "Bearer of-app");
+            let received = provider.received();
+            assert!(received[0].body.contains(sent), "{}", received[0].body);
+            assert_eq!(received.last().unwrap().header("authorization"), "Bearer of-app");
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Box<dyn Records> {
     } else {
         let token = v.any(&["CF_DNS_API_TOKEN", "CLOUDFLARE_DNS_API_TOKEN"]);
         let token = token.unwrap_or_else(|| {
-            v.lacks("CF_DNS_API_TOKEN, or CF_API_EMAIL with CF_API_KEY");
+            v.record_missing("CF_DNS_API_TOKEN, or CF_API_EMAIL with CF_API_KEY");
             String::new()
         });
         let of_zones = v.any(&["CF_ZONE_API_TOKEN", "CLOUDFLARE_ZONE_API_TOKEN"]);
@@ -45,9 +45,9 @@ impl Cloudflare {
         let mut name = zone.trim_end_matches('.');
         // A part of a zone may be delegated within it.
         while name.contains('.') {
-            let answer =
+            let response =
                 self.zones.get(&format!("/zones?name={}&per_page=50", escaped(name))).await?;
-            let mut all = list_at(&answer, "/result");
+            let mut all = list_at(&response, "/result");
             if let Some(found) = all.find(|one| text_at(one, "/name") == name) {
                 let id = text_at(found, "/id");
                 return Ok(format!("/zones/{}/dns_records", escaped(id)));
@@ -68,8 +68,8 @@ impl Records for Cloudflare {
         let content = format!("\"{}\"", txt.value);
         let record = json!({"type": "TXT", "name": name, "content": content, "ttl": self.ttl});
         match self.records.post(&place, &record).await {
-            Err(refused) if KNOWN.iter().any(|code| refused.says(code)) => Ok(()),
-            answer => Ok(answer.map(drop)?),
+            Err(refused) if KNOWN.iter().any(|code| refused.contains(code)) => Ok(()),
+            response => Ok(response.map(drop)?),
         }
     }
 
@@ -77,8 +77,8 @@ impl Records for Cloudflare {
         let place = self.place(&txt.zone).await?;
         let name = escaped(txt.name.trim_end_matches('.'));
         let list = format!("{place}?type=TXT&name={name}&per_page=100");
-        let answer = self.records.get(&list).await?;
-        for record in list_at(&answer, "/result") {
+        let response = self.records.get(&list).await?;
+        for record in list_at(&response, "/result") {
             if text_at(record, "/content").trim_matches('"') == txt.value {
                 let id = text_at(record, "/id");
                 let path = format!("{place}/{}", escaped(id));
@@ -97,15 +97,15 @@ mod tests {
     const RECORDS: &str = r#"{"success":true,"result":[{"id":"r0","content":"\"other\""},{"id":"r1","content":"\"value-1\""}]}"#;
 
     async fn provider() -> Provider {
-        Provider::start(|asked| {
-            let answer = match &*asked.call {
+        Provider::start(|received| {
+            let response = match &*received.call {
                 "GET /zones?name=zone.test&per_page=50" => r#"{"success":true,"result":[{"id":"z1","name":"zone.test"}]}"#,
                 "POST /zones/z1/dns_records" => r#"{"success":true,"result":{"id":"r1"}}"#,
                 "GET /zones/z1/dns_records?type=TXT&name=_acme-challenge.a.zone.test&per_page=100" => RECORDS,
                 "DELETE /zones/z1/dns_records/r1" => r#"{"success":true}"#,
                 _ => return None,
             };
-            Some((200, answer.to_owned()))
+            Some((200, response.to_owned()))
         })
         .await
     }
@@ -117,19 +117,20 @@ mod tests {
         let server = ("CLOUDFLARE_BASE_URL", &*provider.url);
         let one = [server, ("CF_DNS_API_TOKEN", "records")];
         change(&*records("cloudflare", &one), true).await.unwrap();
-        let tokens = |asked: Vec<super::super::testing::Asked>| -> Vec<String> {
-            asked.iter().map(|one| one.header("authorization").to_owned()).collect()
+        let tokens = |received: Vec<super::super::testing::Received>| -> Vec<String> {
+            received.iter().map(|one| one.header("authorization").to_owned()).collect()
         };
-        assert_eq!(tokens(provider.asked()), ["Bearer records", "Bearer records"]);
+        assert_eq!(tokens(provider.received()), ["Bearer records", "Bearer records"]);
         let two = [server, ("CF_DNS_API_TOKEN", "records"), ("CLOUDFLARE_ZONE_API_TOKEN", "zones")];
         change(&*records("cloudflare", &two), true).await.unwrap();
-        assert_eq!(tokens(provider.asked()), ["Bearer zones", "Bearer records"]);
+        assert_eq!(tokens(provider.received()), ["Bearer zones", "Bearer records"]);
         let key = [server, ("CLOUDFLARE_EMAIL", "a@b.test"), ("CF_API_KEY", "global")];
         change(&*records("cloudflare", &key), true).await.unwrap();
-        let asked = provider.asked().pop().unwrap();
-        let sent = ["x-auth-email", "x-auth-key", "authorization"].map(|name| asked.header(name));
+        let received = provider.received().pop().unwrap();
+        let sent =
+            ["x-auth-email", "x-auth-key", "authorization"].map(|name| received.header(name));
         assert_eq!(sent, ["a@b.test", "global", ""]);
-        let record: Value = serde_json::from_str(&asked.body).unwrap();
+        let record: Value = serde_json::from_str(&received.body).unwrap();
         assert_eq!(record["name"], "_acme-challenge.a.zone.test");
         assert_eq!((&record["content"], &record["ttl"]), (&json!("\"value-1\""), &json!(120)));
     }

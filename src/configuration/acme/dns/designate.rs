@@ -19,7 +19,7 @@ const TOKEN: Duration = Duration::from_mins(20);
 struct Designate {
     /// Who gives out tokens, and what is sent there.
     identity: String,
-    who: Value,
+    auth: Value,
     region: Option<String>,
     zone: Option<String>,
     limit: Duration,
@@ -38,7 +38,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
     let server = if server.ends_with("/v3") { server.to_owned() } else { format!("{server}/v3") };
     Ok(Box::new(Designate {
         identity: format!("{server}/auth/tokens"),
-        who: who(v),
+        auth: auth(v),
         region: v.public("OS_REGION_NAME"),
         zone: v.public("DESIGNATE_ZONE_NAME"),
         limit: terms.limit,
@@ -48,7 +48,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
 }
 
 /// What the identity service is told (Identity API v3).
-fn who(v: &Variables) -> Value {
+fn auth(v: &Variables) -> Value {
     let domain = |kind: &str| {
         let id = v.any(&[&format!("OS_{kind}_DOMAIN_ID"), "OS_DOMAIN_ID"]);
         let name = v.any(&[&format!("OS_{kind}_DOMAIN_NAME"), "OS_DOMAIN_NAME"]);
@@ -96,12 +96,12 @@ impl Designate {
             return Ok(api.clone());
         }
         let identity = Api::new(&self.identity, self.limit, &[]);
-        let response = identity.send(Method::POST, "", &[], self.who.to_string()).await;
+        let response = identity.send(Method::POST, "", &[], self.auth.to_string()).await;
         let response = response.map_err(|error| format!("signing in at OS_AUTH_URL: {error}"))?;
         let token = response.headers().get("x-subject-token").and_then(|token| token.to_str().ok());
         let token = token.ok_or("signing in at OS_AUTH_URL: no token was given")?;
-        let answer: Value = serde_json::from_str(response.body()).unwrap_or_default();
-        let services = list_at(&answer, "/token/catalog");
+        let decoded: Value = serde_json::from_str(response.body()).unwrap_or_default();
+        let services = list_at(&decoded, "/token/catalog");
         let dns = services.filter(|one| text_at(one, "/type") == "dns");
         let mut endpoints = dns.flat_map(|one| list_at(one, "/endpoints")).filter(|one| {
             let region =
@@ -167,9 +167,9 @@ mod tests {
     async fn a_user_signs_in_once_and_keeps_other_values() {
         let url = std::sync::Arc::new(std::sync::OnceLock::<String>::new());
         let own = url.clone();
-        let provider = Provider::start(move |asked| {
+        let provider = Provider::start(move |received| {
             let endpoint = |region: &str, url: &str| json!({"interface": "public", "region": region, "url": url});
-            let answer = match &*asked.call {
+            let decoded = match &*received.call {
                 "POST /v3/auth/tokens" => json!({"token": {"catalog": [
                     {"type": "compute", "endpoints": [endpoint("r2", "http://127.0.0.1:1")]},
                     {"type": "dns", "endpoints": [endpoint("r1", "http://127.0.0.1:1"), endpoint("r2", own.get()?)]},
@@ -181,7 +181,7 @@ mod tests {
                 "PUT /v2/zones/z1/recordsets/s1" => json!({}),
                 _ => return None,
             };
-            Some((200, answer.to_string()))
+            Some((200, decoded.to_string()))
         })
         .await;
         url.set(provider.url.clone()).unwrap();
@@ -196,11 +196,11 @@ mod tests {
             ],
         );
         change(&*records, true).await.unwrap();
-        let asked = provider.asked();
-        let who: Value = serde_json::from_str(&asked[0].body).unwrap();
-        assert_eq!(who["auth"]["identity"]["password"]["user"]["name"], "ann");
-        assert_eq!(who["auth"]["scope"]["project"]["name"], "web");
-        let last = asked.last().unwrap();
+        let received = provider.received();
+        let auth: Value = serde_json::from_str(&received[0].body).unwrap();
+        assert_eq!(auth["auth"]["identity"]["password"]["user"]["name"], "ann");
+        assert_eq!(auth["auth"]["scope"]["project"]["name"], "web");
+        let last = received.last().unwrap();
         assert_eq!(last.header("x-auth-token"), "of-cloud");
         let sent: Value = serde_json::from_str(&last.body).unwrap();
         assert_eq!(sent["records"], json!(["\"other\"", "\"value-1\""]));

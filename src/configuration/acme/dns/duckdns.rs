@@ -33,8 +33,12 @@ impl DuckDns {
         let query =
             form(&[("domains", domain), ("token", &self.token), ("clear", clear), ("txt", value)]);
         let path = format!("/update?{query}");
-        let answer = self.api.text(Method::GET, &path, "", String::new()).await?;
-        if answer.trim() == "OK" { Ok(()) } else { Err(format!("it returned `{}`", answer.trim())) }
+        let response = self.api.text(Method::GET, &path, "", String::new()).await?;
+        if response.trim() == "OK" {
+            Ok(())
+        } else {
+            Err(format!("it returned `{}`", response.trim()))
+        }
     }
 }
 

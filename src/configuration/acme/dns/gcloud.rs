@@ -60,8 +60,8 @@ impl GoogleCloud {
         let mut page = String::new();
         for _ in 0..PAGES_MAX {
             let list = format!("{zones}?dnsName={}{page}", escaped(&txt.zone));
-            let answer = self.call(Method::GET, &list, &Value::Null).await?;
-            let all = list_at(&answer, "/managedZones");
+            let response = self.call(Method::GET, &list, &Value::Null).await?;
+            let all = list_at(&response, "/managedZones");
             for zone in all.filter(|one| text_at(one, "/dnsName") == txt.zone) {
                 let name = text_at(zone, "/name");
                 let place = format!("{zones}/{}", escaped(name));
@@ -70,7 +70,7 @@ impl GoogleCloud {
                 }
                 private.get_or_insert(place);
             }
-            match text_at(&answer, "/nextPageToken") {
+            match text_at(&response, "/nextPageToken") {
                 "" => break,
                 next => page = format!("&pageToken={}", escaped(next)),
             }
@@ -86,8 +86,8 @@ impl Sets for GoogleCloud {
     async fn change(&self, txt: &Txt<'_>, values: Change<'_>) -> Result<(), String> {
         let place = self.place(txt).await?;
         let list = format!("{place}/rrsets?name={}&type=TXT", escaped(&txt.name));
-        let mut answer = self.call(Method::GET, &list, &Value::Null).await?;
-        let old = answer.pointer_mut("/rrsets/0").map(Value::take);
+        let mut response = self.call(Method::GET, &list, &Value::Null).await?;
+        let old = response.pointer_mut("/rrsets/0").map(Value::take);
         let there = old.iter().flat_map(|old| list_at(old, "/rrdatas"));
         let there = there.filter_map(Value::as_str).map(str::to_owned);
         let there: Vec<String> = there.collect();
@@ -110,10 +110,10 @@ mod tests {
 
     /// A machine that gives tokens, and two pages of zones: the private one comes first.
     async fn provider() -> Provider {
-        Provider::start(|asked| {
+        Provider::start(|received| {
             let zones = "/dns/v1/projects/p-1/managedZones";
-            let (method, target) = asked.call.split_once(' ')?;
-            let answer = match (method, target.strip_prefix(zones).unwrap_or(target)) {
+            let (method, target) = received.call.split_once(' ')?;
+            let response = match (method, target.strip_prefix(zones).unwrap_or(target)) {
                 (_, "/computeMetadata/v1/project/project-id") => "p-1".to_owned(),
                 (_, "/computeMetadata/v1/instance/service-accounts/default/token") => {
                     r#"{"access_token":"lent","expires_in":3600}"#.to_owned()
@@ -136,7 +136,7 @@ mod tests {
                 ("POST", "/outer/changes") => "{}".to_owned(),
                 _ => return None,
             };
-            Some((200, answer))
+            Some((200, response))
         })
         .await
     }
@@ -151,8 +151,8 @@ mod tests {
             &[("CLOUDSDK_API_ENDPOINT_OVERRIDES_DNS", &provider.url), ("GCE_METADATA_HOST", host)],
         );
         change(&*records, true).await.unwrap();
-        let asked = provider.asked();
-        let last = asked.last().unwrap();
+        let received = provider.received();
+        let last = received.last().unwrap();
         assert_eq!(last.header("authorization"), "Bearer lent");
         let sent: Value = serde_json::from_str(&last.body).unwrap();
         assert_eq!(sent["additions"][0]["rrdatas"], json!(["\"other\"", "\"value-1\""]));

@@ -9,29 +9,29 @@ use super::variables::Secrets;
 use super::{Records, Txt};
 
 /// Takes credentials out of what a client tells: some stand in addresses.
-pub(super) struct Discreet {
+pub(super) struct Redacting {
     pub(super) records: Box<dyn Records>,
     pub(super) secrets: Secrets,
 }
 
 #[async_methods]
-impl Records for Discreet {
+impl Records for Redacting {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
-        self.records.add(txt).await.map_err(|told| self.secrets.hide(&told))
+        self.records.add(txt).await.map_err(|message| self.secrets.redact(&message))
     }
 
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String> {
-        self.records.remove(txt).await.map_err(|told| self.secrets.hide(&told))
+        self.records.remove(txt).await.map_err(|message| self.secrets.redact(&message))
     }
 }
 
 /// Makes a client for each change, where it needs what does not last or has to be asked for.
-pub(super) struct Afresh<F> {
+pub(super) struct ClientPerChange<F> {
     pub(super) make: F,
     pub(super) ttl: u32,
 }
 
-impl<F, M> Afresh<F>
+impl<F, M> ClientPerChange<F>
 where
     F: Fn() -> M + Send + Sync,
     M: Future<Output = Result<DnsUpdater, String>> + Send,
@@ -42,7 +42,7 @@ where
 }
 
 #[async_methods]
-impl<F, M> Records for Afresh<F>
+impl<F, M> Records for ClientPerChange<F>
 where
     F: Fn() -> M + Send + Sync,
     M: Future<Output = Result<DnsUpdater, String>> + Send,
@@ -68,7 +68,7 @@ impl Updates {
     }
 }
 
-fn told(error: &dns_update::Error) -> String {
+fn message(error: &dns_update::Error) -> String {
     let text = error.to_string();
     // How the client calls a refusal that nothing signs.
     if text.contains("truncated HMACs") {
@@ -91,7 +91,7 @@ impl Records for Updates {
             }
             done => done,
         };
-        done.map_err(|error| told(&error))
+        done.map_err(|error| message(&error))
     }
 
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String> {
@@ -105,6 +105,6 @@ impl Records for Updates {
             Err(dns_update::Error::NotFound) => Ok(()),
             done => done,
         };
-        done.map_err(|error| told(&error))
+        done.map_err(|error| message(&error))
     }
 }

@@ -49,20 +49,20 @@ impl Loopia {
         let body = format!(
             "<?xml version=\"1.0\"?><methodCall><methodName>{method}</methodName><params>{parameters}</params></methodCall>"
         );
-        let answer = self.api.text(Method::POST, "", "text/xml", body).await?;
-        let answer = Element::parse(&answer)?;
-        match answer.find("fault") {
+        let response = self.api.text(Method::POST, "", "text/xml", body).await?;
+        let response = Element::parse(&response)?;
+        match response.find("fault") {
             Some(fault) => {
                 let why = fault.value("name", "faultString").map(Element::inner);
                 Err(format!("{method}: {}", why.unwrap_or_default()))
             }
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
     async fn done(&self, method: &str, txt: &Txt<'_>, more: &str) -> Result<(), String> {
-        let answer = self.call(method, txt, more).await?;
-        match answer.inner() {
+        let response = self.call(method, txt, more).await?;
+        match response.inner() {
             "OK" => Ok(()),
             other => Err(format!("{method}: {other}")),
         }
@@ -87,9 +87,9 @@ impl Records for Loopia {
     }
 
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String> {
-        let answer = self.call("getZoneRecords", txt, "").await?;
+        let response = self.call("getZoneRecords", txt, "").await?;
         let records: Vec<&Element> =
-            answer.all().into_iter().filter(|one| one.name == "struct").collect();
+            response.all().into_iter().filter(|one| one.name == "struct").collect();
         let mut left = records.len();
         for record in &records {
             let text =
@@ -114,15 +114,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_record_goes_and_its_name_with_it() {
-        let provider = Provider::start(|asked| {
-            let value = if asked.body.contains("getZoneRecords") {
+        let provider = Provider::start(|received| {
+            let value = if received.body.contains("getZoneRecords") {
                 "<array><data><value><struct><member><name>rdata</name><value><string>value-1</string></value></member>\
                  <member><name>record_id</name><value><int>42</int></value></member></struct></value></data></array>"
             } else {
                 "<string>OK</string>"
             };
-            let answer = format!("<?xml version=\"1.0\"?><methodResponse><params><param><value>{value}</value></param></params></methodResponse>");
-            Some((200, answer))
+            let response = format!("<?xml version=\"1.0\"?><methodResponse><params><param><value>{value}</value></param></params></methodResponse>");
+            Some((200, response))
         })
         .await;
         let variables = [
@@ -132,7 +132,7 @@ mod tests {
         ];
         let records = records("loopia", &variables);
         change(&*records, true).await.unwrap();
-        let added = provider.asked().remove(0).body;
+        let added = provider.received().remove(0).body;
         for part in [
             "<methodName>addZoneRecord<",
             "<string>a&lt;b<",
@@ -143,9 +143,9 @@ mod tests {
             assert!(added.contains(part), "{part} in {added}");
         }
         change(&*records, false).await.unwrap();
-        let asked = provider.asked();
-        assert!(asked[1].body.contains("<methodName>removeZoneRecord<"));
-        assert!(asked[1].body.contains("<int>42<"));
-        assert!(asked[2].body.contains("<methodName>removeSubdomain<"));
+        let received = provider.received();
+        assert!(received[1].body.contains("<methodName>removeZoneRecord<"));
+        assert!(received[1].body.contains("<int>42<"));
+        assert!(received[2].body.contains("<methodName>removeSubdomain<"));
     }
 }

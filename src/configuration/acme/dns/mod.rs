@@ -44,7 +44,7 @@ use tracing::{debug, warn};
 use self::query::NameServers;
 use self::single_value_lock::Places;
 use self::variables::Variables;
-use self::visible::Looks;
+use self::visible::PropagationCheck;
 use super::challenge::{Challenge, SolveError, Solver};
 use super::options::DnsChallenge;
 
@@ -111,7 +111,7 @@ pub(crate) struct Dns {
     /// Who knows the zones, where that is not `names`.
     zones: Option<NameServers>,
     follows_aliases: bool,
-    looks: Looks,
+    checker: PropagationCheck,
 }
 
 impl Dns {
@@ -137,7 +137,11 @@ impl Dns {
             names,
             zones: provider.zones,
             follows_aliases: !disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")),
-            looks: Looks::new(options, provider.patience, provider.interval),
+            checker: PropagationCheck::new(
+                options,
+                provider.propagation_timeout,
+                provider.interval,
+            ),
         })
     }
 
@@ -150,7 +154,7 @@ impl Dns {
         }
         // Some name servers know no SOA records: who needs none does not ask.
         let own = matches!(&*self.code, "exec" | "httpreq");
-        let zone = if own && !self.looks.need_zone() {
+        let zone = if own && !self.checker.need_zone() {
             String::new()
         } else {
             let servers = self.zones.as_ref().unwrap_or(&self.names);
@@ -203,7 +207,7 @@ impl Solver for Dns {
         debug!(name = %txt.name, zone = %txt.zone, provider = %self.code, "adding a TXT record");
         self.add(&txt).await?;
         let servers = self.zones.as_ref().unwrap_or(&self.names);
-        if let Err(reason) = self.looks.until_visible(&self.names, servers, &txt).await {
+        if let Err(reason) = self.checker.until_visible(&self.names, servers, &txt).await {
             // Whoever asked does not look at it now.
             if let Err(error) = self.remove(&txt).await {
                 warn!(%error, "a TXT record was not removed");

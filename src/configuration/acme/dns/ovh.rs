@@ -27,7 +27,7 @@ const ENDPOINTS: &[(&str, &str, &str)] = &[
     ("soyoustart-ca", "https://ca.api.soyoustart.com/1.0", ""),
 ];
 
-enum Who {
+enum Auth {
     Keys { application: String, secret: String, consumer: String },
     Client { api: Api, id: String, secret: String, token: TokenCache },
     Token(String),
@@ -35,7 +35,7 @@ enum Who {
 
 struct Ovh {
     api: Api,
-    who: Who,
+    auth: Auth,
     ttl: u32,
     /// Records that were added here, by their values: with the usual rights they cannot be looked up.
     ids: Mutex<HashMap<String, String>>,
@@ -57,38 +57,38 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
     };
     let client = v.optional("OVH_CLIENT_ID").zip(v.optional("OVH_CLIENT_SECRET"));
     let names = ["OVH_APPLICATION_KEY", "OVH_APPLICATION_SECRET", "OVH_CONSUMER_KEY"];
-    let who = if let Some((id, secret)) = client {
+    let auth = if let Some((id, secret)) = client {
         if tokens.is_empty() {
             return Err("OVH_CLIENT_ID: this endpoint does not support OAuth2 clients".to_owned());
         }
-        Who::Client {
+        Auth::Client {
             api: Api::new(&tokens, terms.limit, &[]),
             id,
             secret,
             token: TokenCache::default(),
         }
     } else if let Some(token) = v.optional("OVH_ACCESS_TOKEN") {
-        Who::Token(token)
+        Auth::Token(token)
     } else if names.iter().all(|name| v.optional(name).is_none()) {
-        v.lacks("OVH_APPLICATION_KEY with OVH_APPLICATION_SECRET and OVH_CONSUMER_KEY, or OVH_CLIENT_ID with OVH_CLIENT_SECRET, or OVH_ACCESS_TOKEN");
-        Who::Token(String::new())
+        v.record_missing("OVH_APPLICATION_KEY with OVH_APPLICATION_SECRET and OVH_CONSUMER_KEY, or OVH_CLIENT_ID with OVH_CLIENT_SECRET, or OVH_ACCESS_TOKEN");
+        Auth::Token(String::new())
     } else {
         let [application, secret, consumer] = names.map(|name| v.need(name));
-        Who::Keys { application, secret, consumer }
+        Auth::Keys { application, secret, consumer }
     };
     let api = Api::new(&server, terms.limit, &[]);
-    Ok(Box::new(Ovh { api, who, ttl: terms.ttl, ids: Mutex::default() }))
+    Ok(Box::new(Ovh { api, auth, ttl: terms.ttl, ids: Mutex::default() }))
 }
 
 impl Ovh {
     async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Refused> {
-        let headers: Vec<(&'static str, String)> = match &self.who {
-            Who::Token(token) => vec![("authorization", format!("Bearer {token}"))],
-            Who::Client { api, id, secret, token } => {
+        let headers: Vec<(&'static str, String)> = match &self.auth {
+            Auth::Token(token) => vec![("authorization", format!("Bearer {token}"))],
+            Auth::Client { api, id, secret, token } => {
                 let token = token.token(granted_to(api, id, secret)).await?;
                 vec![("authorization", format!("Bearer {token}"))]
             }
-            Who::Keys { application, secret, consumer } => {
+            Auth::Keys { application, secret, consumer } => {
                 // By its own clock: ours may be wrong.
                 let time = self.api.get("/auth/time").await?.to_string();
                 let text = if body.is_null() { String::new() } else { body.to_string() };
@@ -137,8 +137,8 @@ async fn granted_to(
         ("client_secret", secret),
         ("scope", "all"),
     ];
-    let answer = api.text(Method::POST, "", FORM, form(&fields)).await?;
-    granted(&serde_json::from_str(&answer).unwrap_or_default())
+    let response = api.text(Method::POST, "", FORM, form(&fields)).await?;
+    granted(&serde_json::from_str(&response).unwrap_or_default())
 }
 
 #[async_methods]
@@ -183,8 +183,8 @@ mod tests {
     use super::*;
 
     async fn provider() -> Provider {
-        Provider::start(|asked| {
-            let answer = match &*asked.call {
+        Provider::start(|received| {
+            let response = match &*received.call {
                 "GET /auth/time" => "1700000000",
                 "POST /auth/oauth2/token" => r#"{"access_token":"lent","expires_in":3600}"#,
                 "POST /domain/zone/zone.test/record" => r#"{"id":7}"#,
@@ -192,7 +192,7 @@ mod tests {
                 | "DELETE /domain/zone/zone.test/record/7" => "null",
                 _ => return None,
             };
-            Some((200, answer.to_owned()))
+            Some((200, response.to_owned()))
         })
         .await
     }
@@ -212,8 +212,8 @@ mod tests {
         );
         change(&*records, true).await.unwrap();
         change(&*records, false).await.unwrap();
-        let asked = provider.asked();
-        let calls: Vec<&str> = asked
+        let received = provider.received();
+        let calls: Vec<&str> = received
             .iter()
             .map(|one| &*one.call)
             .filter(|call| !call.ends_with("/auth/time"))
@@ -227,7 +227,7 @@ mod tests {
                 "POST /domain/zone/zone.test/refresh",
             ]
         );
-        let (first, body) = (&asked[1], &asked[1].body);
+        let (first, body) = (&received[1], &received[1].body);
         let url = format!("{}/domain/zone/zone.test/record", provider.url);
         let text = format!("secret+consumer+POST+{url}+{body}+1700000000");
         let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
@@ -249,9 +249,9 @@ mod tests {
             ],
         );
         change(&*records, true).await.unwrap();
-        let asked = provider.asked();
-        assert_eq!((&*asked[0].call, asked.len()), ("POST /auth/oauth2/token", 3));
-        assert!(asked[0].body.contains("client_secret=secret"));
-        assert_eq!(asked[2].header("authorization"), "Bearer lent");
+        let received = provider.received();
+        assert_eq!((&*received[0].call, received.len()), ("POST /auth/oauth2/token", 3));
+        assert!(received[0].body.contains("client_secret=secret"));
+        assert_eq!(received[2].header("authorization"), "Bearer lent");
     }
 }

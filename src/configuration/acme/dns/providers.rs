@@ -7,7 +7,7 @@ use std::time::Duration;
 use dns_update::DnsUpdater;
 use dns_update::http::HttpClientBuilder;
 
-use super::library::{Discreet, Updates};
+use super::library::{Redacting, Updates};
 use super::programs::{Program, Server};
 use super::query::NameServers;
 use super::variables::{Terms, Variables};
@@ -33,7 +33,7 @@ pub(super) struct Provider {
     /// Who is asked for its zones, where only its own server knows them.
     pub(super) zones: Option<NameServers>,
     /// Until a record must be visible.
-    pub(super) patience: Duration,
+    pub(super) propagation_timeout: Duration,
     /// Between two looks.
     pub(super) interval: Duration,
     /// Between two values, where only one can be there.
@@ -345,7 +345,7 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
         let found = prefixed(name).iter().find_map(|name| variables.time(name));
         found.map(|time| time.min(TIME_MAX))
     };
-    let [patience, interval, ttl] = known.times;
+    let [propagation_timeout, interval, ttl] = known.times;
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let terms = Terms {
         limit: time("HTTP_TIMEOUT").unwrap_or(CALL_MAX),
@@ -373,18 +373,18 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
     let secrets = variables.secrets();
     let records = records.map_err(|reason| Error::Refused {
         code: code.to_owned(),
-        reason: secrets.hide(&reason),
+        reason: secrets.redact(&reason),
     })?;
     let one_value =
         ONE_VALUE.contains(&known.code) || (name == "joker" && special::is_joker_svc(variables));
     Ok(Provider {
-        records: Box::new(Discreet { records, secrets }),
+        records: Box::new(Redacting { records, secrets }),
         // Only the server itself knows zones that are not delegated to it.
         zones: Some(name)
             .filter(|name| *name == "rfc2136")
             .and_then(|_| rfc2136::name_server(variables))
             .and_then(|server| NameServers::new(&[server]).ok()),
-        patience: time("PROPAGATION_TIMEOUT").unwrap_or(seconds(patience)),
+        propagation_timeout: time("PROPAGATION_TIMEOUT").unwrap_or(seconds(propagation_timeout)),
         interval: time("POLLING_INTERVAL").unwrap_or(seconds(interval)),
         pause: time("SEQUENCE_INTERVAL").or(one_value.then_some(PAUSE)),
     })
@@ -546,7 +546,7 @@ mod tests {
             ("VULTR_POLLING_INTERVAL", "5"),
         ];
         let provider = provider("vultr", &environment(&variables)).unwrap();
-        assert_eq!(provider.patience, Duration::from_mins(5));
+        assert_eq!(provider.propagation_timeout, Duration::from_mins(5));
         assert_eq!(provider.interval, Duration::from_secs(5));
     }
 

@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// Longest wait for one answer, as lego's.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Aliases of aliases that are followed.
 const ALIASES_MAX: usize = 10;
 const DNS_PORT: u16 = 53;
@@ -48,12 +48,14 @@ impl NameServers {
     }
 
     /// The first answer; an error where none of them has one.
-    async fn ask(&self, name: &str, kind: RecordType) -> Result<Message, String> {
+    async fn lookup(&self, name: &str, kind: RecordType) -> Result<Message, String> {
         let mut last = "there is no name server".to_owned();
         for server in &self.0 {
-            match ask(server, name, kind).await {
-                Ok(answer) if answered(&answer) => return Ok(answer),
-                Ok(answer) => last = format!("{server} returned {}", answer.metadata.response_code),
+            match lookup(server, name, kind).await {
+                Ok(response) if is_conclusive(&response) => return Ok(response),
+                Ok(response) => {
+                    last = format!("{server} returned {}", response.metadata.response_code);
+                }
                 Err(reason) => last = reason,
             }
         }
@@ -64,8 +66,8 @@ impl NameServers {
     pub(super) async fn behind_aliases(&self, name: &str) -> Result<String, String> {
         let mut name = name.to_owned();
         for _ in 0..ALIASES_MAX {
-            let answer = self.ask(&name, RecordType::CNAME).await?;
-            let alias = answer.answers.iter().find_map(|record| match &record.data {
+            let response = self.lookup(&name, RecordType::CNAME).await?;
+            let alias = response.answers.iter().find_map(|record| match &record.data {
                 RData::CNAME(alias) if is(&record.name, &name) => Some(alias.0.to_ascii()),
                 _ => None,
             });
@@ -81,8 +83,8 @@ impl NameServers {
     pub(super) async fn zone_of(&self, name: &str) -> Result<String, String> {
         let mut rest = name;
         while !rest.is_empty() {
-            let answer = self.ask(rest, RecordType::SOA).await?;
-            let is_zone = answer
+            let response = self.lookup(rest, RecordType::SOA).await?;
+            let is_zone = response
                 .answers
                 .iter()
                 .any(|record| matches!(record.data, RData::SOA(_)) && is(&record.name, rest));
@@ -96,8 +98,8 @@ impl NameServers {
 
     /// The servers that hold a zone, each with all of its addresses.
     pub(super) async fn authorities(&self, zone: &str) -> Result<Vec<Vec<String>>, String> {
-        let answer = self.ask(zone, RecordType::NS).await?;
-        let names = answer.answers.iter().filter_map(|record| match &record.data {
+        let response = self.lookup(zone, RecordType::NS).await?;
+        let names = response.answers.iter().filter_map(|record| match &record.data {
             RData::NS(name) => Some(name.0.to_ascii()),
             _ => None,
         });
@@ -116,8 +118,8 @@ impl NameServers {
     async fn addresses(&self, name: &str) -> Result<Vec<String>, String> {
         let mut addresses = Vec::new();
         for kind in [RecordType::A, RecordType::AAAA] {
-            let answer = self.ask(name, kind).await?;
-            let found = answer.answers.iter().filter_map(|record| record.data.ip_addr());
+            let response = self.lookup(name, kind).await?;
+            let found = response.answers.iter().filter_map(|record| record.data.ip_addr());
             addresses.extend(found.map(|address| SocketAddr::new(address, DNS_PORT).to_string()));
         }
         Ok(addresses)
@@ -128,17 +130,17 @@ impl NameServers {
 pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String>, String> {
     let mut last = Err("it has no address".to_owned());
     for address in addresses {
-        last = ask(address, name, RecordType::TXT).await;
+        last = lookup(address, name, RecordType::TXT).await;
         if last.is_ok() {
             break;
         }
     }
-    let answer = last?;
-    if !answered(&answer) {
+    let response = last?;
+    if !is_conclusive(&response) {
         let server = addresses.join(", ");
-        return Err(format!("{server} returned {}", answer.metadata.response_code));
+        return Err(format!("{server} returned {}", response.metadata.response_code));
     }
-    let texts = answer.answers.iter().filter_map(|record| match &record.data {
+    let texts = response.answers.iter().filter_map(|record| match &record.data {
         RData::TXT(text) => Some(String::from_utf8_lossy(&text.txt_data.concat()).into_owned()),
         _ => None,
     });
@@ -146,8 +148,8 @@ pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String
 }
 
 /// No such name is an answer, too.
-fn answered(answer: &Message) -> bool {
-    matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+fn is_conclusive(response: &Message) -> bool {
+    matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
 fn is(name: &Name, text: &str) -> bool {
@@ -167,35 +169,35 @@ fn with_port(server: &str) -> Result<String, String> {
 
 /// Tells a server something, and gives its answer.
 pub(super) async fn send(server: &str, message: &Message) -> Result<Message, String> {
-    let answer = timeout(ANSWER_MAX, exchange(server, message)).await;
-    answer
-        .map_err(|_elapsed| format!("{server} did not respond within {ANSWER_MAX:?}"))?
+    let response = timeout(QUERY_TIMEOUT, exchange(server, message)).await;
+    response
+        .map_err(|_elapsed| format!("{server} did not respond within {QUERY_TIMEOUT:?}"))?
         .map_err(|error| format!("querying {server}: {error}"))
 }
 
-async fn ask(server: &str, name: &str, kind: RecordType) -> Result<Message, String> {
+async fn lookup(server: &str, name: &str, kind: RecordType) -> Result<Message, String> {
     let name =
         Name::from_ascii(name).map_err(|error| format!("`{name}` is not a valid name: {error}"))?;
-    let mut question = Message::query();
-    question.metadata.recursion_desired = true;
-    question.add_query(Query::query(name, kind));
-    send(server, &question).await
+    let mut request = Message::query();
+    request.metadata.recursion_desired = true;
+    request.add_query(Query::query(name, kind));
+    send(server, &request).await
 }
 
 /// Asks a server at the first of its addresses that can be reached.
-async fn exchange(server: &str, question: &Message) -> std::io::Result<Message> {
+async fn exchange(server: &str, request: &Message) -> std::io::Result<Message> {
     let mut last = std::io::Error::other("it has no address");
     for address in pontoon_upstream::resolver::lookup_address(server).await? {
-        match exchange_with(address, question).await {
-            Ok(answer) => return Ok(answer),
+        match exchange_with(address, request).await {
+            Ok(response) => return Ok(response),
             Err(error) => last = error,
         }
     }
     Err(last)
 }
 
-async fn exchange_with(address: SocketAddr, question: &Message) -> std::io::Result<Message> {
-    let bytes = question.to_vec().map_err(std::io::Error::other)?;
+async fn exchange_with(address: SocketAddr, request: &Message) -> std::io::Result<Message> {
+    let bytes = request.to_vec().map_err(std::io::Error::other)?;
     let local = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(local).await?;
     socket.connect(address).await?;
@@ -203,10 +205,10 @@ async fn exchange_with(address: SocketAddr, question: &Message) -> std::io::Resu
     let mut buffer = [0; 4096];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        let answer = Message::from_vec(buffer.get(..length).unwrap_or_default());
-        match answer {
-            Ok(answer) if answer.metadata.truncation && belongs(&answer, question) => break,
-            Ok(answer) if belongs(&answer, question) => return Ok(answer),
+        let response = Message::from_vec(buffer.get(..length).unwrap_or_default());
+        match response {
+            Ok(response) if response.metadata.truncation && belongs(&response, request) => break,
+            Ok(response) if belongs(&response, request) => return Ok(response),
             // Of an earlier question, or of nobody who was asked.
             _ => {}
         }
@@ -216,18 +218,18 @@ async fn exchange_with(address: SocketAddr, question: &Message) -> std::io::Resu
     stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
     let mut bytes = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut bytes).await?;
-    let answer = Message::from_vec(&bytes).map_err(std::io::Error::other)?;
-    if belongs(&answer, question) {
-        Ok(answer)
+    let response = Message::from_vec(&bytes).map_err(std::io::Error::other)?;
+    if belongs(&response, request) {
+        Ok(response)
     } else {
         Err(std::io::Error::other("the response is for another query"))
     }
 }
 
-fn belongs(answer: &Message, question: &Message) -> bool {
+fn belongs(response: &Message, request: &Message) -> bool {
     // The answer to an update need not repeat its zone (RFC 2136 §3.8).
-    answer.metadata.id == question.metadata.id
-        && (answer.queries == question.queries || question.metadata.op_code == OpCode::Update)
+    response.metadata.id == request.metadata.id
+        && (response.queries == request.queries || request.metadata.op_code == OpCode::Update)
 }
 
 #[cfg(test)]
@@ -239,17 +241,17 @@ mod tests {
     async fn a_server_is_asked_at_its_next_address_where_one_cannot_be_reached() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let there = server.local_addr().unwrap().to_string();
-        let answer = async {
+        let response = async {
             let mut buffer = [0; 512];
             let (length, client) = server.recv_from(&mut buffer).await.unwrap();
-            let mut answer = Message::from_vec(&buffer[..length]).unwrap();
-            answer.metadata.response_code = ResponseCode::NXDomain;
-            server.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+            let mut response = Message::from_vec(&buffer[..length]).unwrap();
+            response.metadata.response_code = ResponseCode::NXDomain;
+            server.send_to(&response.to_vec().unwrap(), client).await.unwrap();
         };
         // Nobody is there: a socket on loopback hears it at once.
         let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let addresses = [closed.to_string(), there];
-        let (texts, ()) = tokio::join!(texts(&addresses, "a.test."), answer);
+        let (texts, ()) = tokio::join!(texts(&addresses, "a.test."), response);
         assert!(texts.unwrap().is_empty());
     }
 

@@ -172,8 +172,8 @@ impl Rest {
             None => filled(field, value, str::to_owned),
         });
         let body = fields.collect::<Vec<_>>().join("&");
-        let answer = self.api.text(method.clone(), &path, FORM, body).await?;
-        Ok(serde_json::from_str(&answer).unwrap_or(Value::String(answer)))
+        let response = self.api.text(method.clone(), &path, FORM, body).await?;
+        Ok(serde_json::from_str(&response).unwrap_or(Value::String(response)))
     }
 
     /// What the provider calls the thing that is searched for.
@@ -183,7 +183,7 @@ impl Rest {
         txt: &Txt<'_>,
         zone: &str,
     ) -> Result<Option<String>, String> {
-        let answer = self.call(&search.call, txt, zone, "").await?;
+        let response = self.call(&search.call, txt, zone, "").await?;
         let is_it = |one: &&Value| {
             search.has.iter().all(|(at, text)| {
                 let wanted = filled(text, |name| self.value(name, txt, zone, ""), str::to_owned);
@@ -192,7 +192,7 @@ impl Rest {
                 is.trim_matches('"').trim_end_matches('.').eq_ignore_ascii_case(&wanted)
             })
         };
-        let all = answer.pointer(search.list).and_then(Value::as_array);
+        let all = response.pointer(search.list).and_then(Value::as_array);
         let found = all.into_iter().flatten().find(is_it);
         Ok(found.and_then(|one| one.pointer(search.id)).map(text_of))
     }
@@ -204,19 +204,19 @@ impl Rest {
     }
 
     /// Some refuse with a status that says yes.
-    fn checked(&self, answer: Value) -> Result<Value, String> {
+    fn checked(&self, response: Value) -> Result<Value, String> {
         let is = |(at, text): &(&str, &str)| {
-            let is = answer.pointer(at).map(text_of).unwrap_or_default();
+            let is = response.pointer(at).map(text_of).unwrap_or_default();
             // A whole answer that is a text says more behind it.
             is.eq_ignore_ascii_case(text) || (at.is_empty() && is.starts_with(text))
         };
         if self.description.good.iter().all(is) {
-            return Ok(answer);
+            return Ok(response);
         }
         const SHOWN_MAX: usize = 500;
         Err(format!(
             "the provider returned {}",
-            answer.to_string().chars().take(SHOWN_MAX).collect::<String>()
+            response.to_string().chars().take(SHOWN_MAX).collect::<String>()
         ))
     }
 }
@@ -225,10 +225,10 @@ impl Rest {
 impl Records for Rest {
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = self.zone(txt).await?;
-        let answer = self.call(&self.description.add, txt, &zone, "").await?;
-        let answer = self.checked(answer)?;
+        let response = self.call(&self.description.add, txt, &zone, "").await?;
+        let response = self.checked(response)?;
         let id = Some(self.description.id).filter(|id| !id.is_empty());
-        if let Some(id) = id.and_then(|id| answer.pointer(id)) {
+        if let Some(id) = id.and_then(|id| response.pointer(id)) {
             // One of them tells a path that ends with it.
             let id = text_of(id).rsplit('/').next().unwrap_or_default().to_owned();
             self.ids.lock().insert(txt.value.clone(), id);
@@ -252,7 +252,7 @@ impl Records for Rest {
         let id = id.unwrap_or_default();
         match self.call(&self.description.remove, txt, &zone, &id).await {
             Err(refused) if refused.is_missing() => Ok(()),
-            answer => self.checked(answer?).map(drop),
+            response => self.checked(response?).map(drop),
         }
     }
 }
@@ -262,7 +262,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::described::{CIVO, IONOSCLOUD, JOKER, NJALLA, REGRU, TECHNITIUM, VARIOMEDIA};
-    use super::super::testing::{Asked, Provider, TERMS, change};
+    use super::super::testing::{Provider, Received, TERMS, change};
     use super::super::variables::testing::environment;
     use super::*;
 
@@ -279,17 +279,17 @@ mod tests {
         Rest::at(&server, description, &v, &TERMS)
     }
 
-    fn body(asked: &Asked) -> Value {
-        serde_json::from_str(&asked.body).unwrap()
+    fn body(received: &Received) -> Value {
+        serde_json::from_str(&received.body).unwrap()
     }
 
     /// As Civo's and IONOS's references have it; another leader finds what was added.
     #[tokio::test]
     async fn records_are_objects_in_zones() {
-        let provider = Provider::start(|asked| {
+        let provider = Provider::start(|received| {
             let record = json!({"id": "r-1", "name": "_acme-challenge.a", "value": "value-1"});
             let properties = json!({"name": "_acme-challenge.a", "content": "value-1"});
-            let answer = match &*asked.call {
+            let response = match &*received.call {
                 "GET /dns" => {
                     json!([{"id": "z-0", "name": "other.test"}, {"id": "z-1", "name": "zone.test"}])
                 }
@@ -309,14 +309,14 @@ mod tests {
                 }
                 _ => return None,
             };
-            Some((200, answer.to_string()))
+            Some((200, response.to_string()))
         })
         .await;
         for (description, token) in [(&CIVO, "civo_token"), (&IONOSCLOUD, "ionoscloud_api_token")] {
             let first = at(&provider.url, description);
             change(&first, true).await.unwrap();
-            let asked = provider.asked();
-            let added = asked.last().unwrap();
+            let received = provider.received();
+            let added = received.last().unwrap();
             assert_eq!(added.header("authorization"), format!("Bearer {token}"));
             let record = body(added);
             let record = record.get("properties").unwrap_or(&record);
@@ -334,8 +334,8 @@ mod tests {
     /// Forms, and refusals with a status that says yes.
     #[tokio::test]
     async fn forms_are_encoded_and_refusals_are_told() {
-        let provider = Provider::start(|asked| {
-            let answer = match &*asked.call {
+        let provider = Provider::start(|received| {
+            let response = match &*received.call {
                 "POST /api/zones/records/add" => r#"{"status":"ok"}"#,
                 "POST /api/zones/records/delete" => {
                     r#"{"status":"error","errorMessage":"no access"}"#
@@ -346,12 +346,12 @@ mod tests {
                 "POST /nic/replace" => "OK: 1 inserted, 0 deleted",
                 _ => return None,
             };
-            Some((200, answer.to_owned()))
+            Some((200, response.to_owned()))
         })
         .await;
         let technitium = at(&provider.url, &TECHNITIUM);
         change(&technitium, true).await.unwrap();
-        let sent = provider.asked().remove(0);
+        let sent = provider.received().remove(0);
         assert_eq!(
             sent.body,
             "token=a%26b&domain=_acme-challenge.a.zone.test&type=TXT&ttl=120&text=value-1"
@@ -360,7 +360,7 @@ mod tests {
         let error = change(&technitium, false).await.unwrap_err();
         assert!(error.contains("no access"), "{error}");
         change(&at(&provider.url, &REGRU), true).await.unwrap();
-        let sent = provider.asked().pop().unwrap().body;
+        let sent = provider.received().pop().unwrap().body;
         let fields: HashMap<&str, String> = sent
             .split('&')
             .map(|field| field.split_once('=').unwrap())
@@ -378,7 +378,7 @@ mod tests {
         change(&joker, true).await.unwrap();
         change(&joker, false).await.unwrap();
         assert!(
-            provider.asked()[1].body.ends_with("&type=TXT&value="),
+            provider.received()[1].body.ends_with("&type=TXT&value="),
             "an empty value takes it away"
         );
     }
@@ -388,23 +388,25 @@ mod tests {
         let provider = Provider::start(|_| Some((200, "OK".to_owned()))).await;
         let v = environment(&[("JOKER_USERNAME", "ann"), ("JOKER_PASSWORD", r#"a"b\c"#)]);
         change(&Rest::at(&provider.url, &JOKER, &v, &TERMS), true).await.unwrap();
-        let sent = provider.asked().remove(0).body;
+        let sent = provider.received().remove(0).body;
         assert!(sent.starts_with("username=ann&password=a%22b%5Cc&"), "{sent}");
     }
 
     #[tokio::test]
     async fn an_id_may_stand_at_the_end_of_a_path() {
-        let provider = Provider::start(|asked| {
-            let answer = match &*asked.call {
+        let provider = Provider::start(|received| {
+            let response = match &*received.call {
                 "POST /dns-records" => {
                     json!({"data": {"links": {"dns-record": "https://x.test/dns-records/77"}}})
                 }
                 "DELETE /dns-records/77" => json!({}),
-                "POST /api/1/" if asked.body.contains("add-record") => json!({"result": {"id": 5}}),
-                "POST /api/1/" if asked.body.contains(r#""id":"5""#) => json!({"result": {}}),
+                "POST /api/1/" if received.body.contains("add-record") => {
+                    json!({"result": {"id": 5}})
+                }
+                "POST /api/1/" if received.body.contains(r#""id":"5""#) => json!({"result": {}}),
                 _ => return None,
             };
-            Some((200, answer.to_string()))
+            Some((200, response.to_string()))
         })
         .await;
         for description in [&VARIOMEDIA, &NJALLA] {
@@ -412,9 +414,9 @@ mod tests {
             change(&records, true).await.unwrap();
             change(&records, false).await.unwrap();
         }
-        let asked = provider.asked();
-        assert_eq!(asked[0].header("content-type"), "application/vnd.api+json");
-        assert_eq!((asked.len(), &*asked[1].call), (4, "DELETE /dns-records/77"));
+        let received = provider.received();
+        assert_eq!(received[0].header("content-type"), "application/vnd.api+json");
+        assert_eq!((received.len(), &*received[1].call), (4, "DELETE /dns-records/77"));
     }
 
     /// A mistake in a description would be told by the first user only.
@@ -422,26 +424,26 @@ mod tests {
     async fn every_description_makes_whole_requests() {
         use super::super::described::ALL;
 
-        let provider = Provider::start(|asked| {
+        let provider = Provider::start(|received| {
             // Whatever is looked for is there.
             let one = json!({
                 "id": "1", "recordId": "1", "record_id": "1", "name": "zone.test", "domain": "zone.test",
                 "unicode_fqdn": "zone.test", "properties": {"zoneName": "zone.test"},
             });
             let all = json!([one]);
-            let list = matches!(asked.call.split('?').next().unwrap(), "GET /" | "GET /dns" | "GET /domain/");
-            let answer = json!({
+            let list = matches!(received.call.split('?').next().unwrap(), "GET /" | "GET /dns" | "GET /domain/");
+            let response = json!({
                 "id": "1", "recordId": "1", "status": "ok", "result": "success", "success": "true", "message": "ok",
                 "data": all, "items": all, "domains": all, "answer": {"domains": [{"result": "success"}]},
             });
-            Some((200, if list { all } else { answer }.to_string()))
+            Some((200, if list { all } else { response }.to_string()))
         })
         .await;
         for (number, description) in ALL.iter().enumerate() {
             let records = at(&provider.url, description);
             let added = change(&records, true).await;
             assert!(added.is_ok() || !description.good.is_empty(), "{number}: {added:?}");
-            let sent = provider.asked().pop().unwrap();
+            let sent = provider.received().pop().unwrap();
             let whole = format!("{}{}", sent.call, sent.body);
             assert!(!whole.contains(['<', '>']), "{number}: {whole}");
             let text = description.add.2;

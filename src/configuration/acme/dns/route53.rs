@@ -12,7 +12,7 @@ use pontoon_config::value::Secret;
 use quick_xml::escape::escape;
 
 use super::api::{escaped, form};
-use super::library::Afresh;
+use super::library::ClientPerChange;
 use super::sets::{Change, Sets};
 use super::variables::{Terms, Variables};
 use super::xml::Element;
@@ -77,16 +77,16 @@ impl Route53 {
         let target = format!("{VERSION}{target}");
         let call =
             Call { method, target: &target, headers: HeaderMap::new(), body: Bytes::from(body) };
-        let answer = self.service.send(&keys, call).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(answer.body());
-        if answer.status().is_success() {
+        let response = self.service.send(&keys, call).await;
+        let response = response.map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(response.body());
+        if response.status().is_success() {
             return Element::parse(&text);
         }
         self.credentials.forget().await;
-        let told = Element::parse(&text).unwrap_or_default();
-        let part = |name: &str| told.find(name).map(|one| one.text.clone()).unwrap_or_default();
-        Err(format!("AWS returned {}: {} {}", answer.status(), part("Code"), part("Message")))
+        let document = Element::parse(&text).unwrap_or_default();
+        let part = |name: &str| document.find(name).map(|one| one.text.clone()).unwrap_or_default();
+        Err(format!("AWS returned {}: {} {}", response.status(), part("Code"), part("Message")))
     }
 
     /// The zone with the very name, a public one unless a private one is asked for.
@@ -204,7 +204,7 @@ pub(super) fn lightsail(v: &Variables, terms: &Terms) -> Box<dyn Records> {
             updater.map_err(|error| error.to_string())
         }
     };
-    Box::new(Afresh { make, ttl: terms.ttl })
+    Box::new(ClientPerChange { make, ttl: terms.ttl })
 }
 
 #[cfg(test)]
@@ -215,7 +215,7 @@ mod tests {
 
     /// As the API's reference has it: the private zone of the same name comes first.
     async fn provider() -> Provider {
-        Provider::start(|asked| {
+        Provider::start(|received| {
             let zone = |id: &str, name: &str, private: bool| {
                 format!("<HostedZone><Id>/hostedzone/{id}</Id><Name>{name}</Name><Config><PrivateZone>{private}</PrivateZone></Config></HostedZone>")
             };
@@ -223,7 +223,7 @@ mod tests {
                 format!("<ListHostedZonesByNameResponse><HostedZones>{zones}</HostedZones>{more}</ListHostedZonesByNameResponse>")
             };
             let more = "<IsTruncated>true</IsTruncated><NextDNSName>zone.test.</NextDNSName><NextHostedZoneId>ZPUB</NextHostedZoneId>";
-            let answer = match &*asked.call {
+            let response = match &*received.call {
                 "GET /2013-04-01/hostedzonesbyname?dnsname=zone.test" => zones(zone("ZPRIV", "zone.test.", true), more),
                 "GET /2013-04-01/hostedzonesbyname?dnsname=zone.test.&hostedzoneid=ZPUB" => {
                     zones(zone("ZPUB", "zone.test.", false) + &zone("ZX", "zoneb.test.", false), "<IsTruncated>false</IsTruncated>")
@@ -237,7 +237,7 @@ mod tests {
                 "POST /2013-04-01/hostedzone/ZPUB/rrset" | "POST /2013-04-01/hostedzone/ZPRIV/rrset" => "<R/>".to_owned(),
                 _ => return None,
             };
-            Some((200, answer))
+            Some((200, response))
         })
         .await
     }
@@ -257,7 +257,7 @@ mod tests {
     async fn the_record_goes_into_the_public_zone_unless_the_private_one_is_asked_for() {
         let provider = provider().await;
         change(&at(&provider.url, "false"), false).await.unwrap();
-        let last = provider.asked().pop().unwrap();
+        let last = provider.received().pop().unwrap();
         assert_eq!(last.call, "POST /2013-04-01/hostedzone/ZPUB/rrset");
         assert!(
             last.body.contains("<Action>DELETE</Action>") && last.body.contains("<TTL>7</TTL>"),
@@ -266,7 +266,7 @@ mod tests {
         );
         assert!(last.header("authorization").contains("/us-east-1/route53/aws4_request"));
         change(&at(&provider.url, "true"), true).await.unwrap();
-        let last = provider.asked().pop().unwrap();
+        let last = provider.received().pop().unwrap();
         assert_eq!(last.call, "POST /2013-04-01/hostedzone/ZPRIV/rrset");
         assert!(last.body.contains("<Value>&quot;value-1&quot;</Value>"), "{}", last.body);
     }

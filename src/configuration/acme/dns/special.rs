@@ -15,13 +15,13 @@ use dns_update::{DnsUpdater, Error, Result};
 use http::Method;
 
 use super::api::Api;
-use super::library::{Afresh, Updates};
+use super::library::{ClientPerChange, Updates};
 use super::rest;
 use super::variables::{Terms, Variables};
 use super::{Records, described};
 
 type Limit = Option<Duration>;
-type Made = std::result::Result<Box<dyn Records>, String>;
+type Built = std::result::Result<Box<dyn Records>, String>;
 
 pub(super) fn alidns(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
     let (key, secret) = (v.need("ALICLOUD_ACCESS_KEY"), v.need("ALICLOUD_SECRET_KEY"));
@@ -74,7 +74,7 @@ pub(super) fn edgedns(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 }
 
 /// With `DNSIMPLE_ACCOUNT_ID`, or with the account that the token is for.
-pub(super) fn dnsimple(v: &Variables, terms: &Terms) -> Made {
+pub(super) fn dnsimple(v: &Variables, terms: &Terms) -> Built {
     let Some(account) = v.public("DNSIMPLE_ACCOUNT_ID") else {
         return Ok(rest::records(&described::DNSIMPLE, v, terms));
     };
@@ -85,8 +85,8 @@ pub(super) fn dnsimple(v: &Variables, terms: &Terms) -> Made {
 }
 
 /// Without `NAMECHEAP_CLIENT_IP`, Namecheap tells by which address it knows us: its API wants to hear that.
-pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Made {
-    const TELLS: &str = "https://dynamicdns.park-your-domain.com";
+pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Built {
+    const IP_SERVICE_URL: &str = "https://dynamicdns.park-your-domain.com";
     if v.is_true("NAMECHEAP_SANDBOX") {
         return Err(
             "NAMECHEAP_SANDBOX is not supported: its records are not published in DNS".to_owned()
@@ -94,25 +94,26 @@ pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Made {
     }
     let (user, key) = (v.need("NAMECHEAP_API_USER"), v.need("NAMECHEAP_API_KEY"));
     let (known, limit) = (v.public("NAMECHEAP_CLIENT_IP"), terms.limit);
-    let teller = Arc::new(Api::new(TELLS, limit, &[]));
+    let ip_service = Arc::new(Api::new(IP_SERVICE_URL, limit, &[]));
     let make = move || {
-        let (user, key, known, teller) = (user.clone(), key.clone(), known.clone(), teller.clone());
+        let (user, key, known, ip_service) =
+            (user.clone(), key.clone(), known.clone(), ip_service.clone());
         async move {
             let address = if let Some(address) = known {
                 address
             } else {
-                let told = teller.text(Method::GET, "/getip", "", String::new()).await;
-                let told = told.map_err(|refused| {
+                let response = ip_service.text(Method::GET, "/getip", "", String::new()).await;
+                let response = response.map_err(|refused| {
                     let why = String::from(refused);
                     format!("cannot determine the public address; set NAMECHEAP_CLIENT_IP: {why}")
                 })?;
-                told.trim().to_owned()
+                response.trim().to_owned()
             };
             let updater = DnsUpdater::new_namecheap(user, key, address, None::<&str>, Some(limit));
             updater.map_err(|error| error.to_string())
         }
     };
-    Ok(Box::new(Afresh { make, ttl: terms.ttl }))
+    Ok(Box::new(ClientPerChange { make, ttl: terms.ttl }))
 }
 
 /// `HURRICANE_TOKENS`: `DOMAIN:TOKEN` and more of them after commas.
@@ -159,7 +160,7 @@ pub(super) fn inwx(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 }
 
 /// `JOKER_API_MODE`: `DMAPI`, or `SVC` with the credentials that a domain has for dynamic DNS.
-pub(super) fn joker(v: &Variables, terms: &Terms) -> Made {
+pub(super) fn joker(v: &Variables, terms: &Terms) -> Built {
     if is_joker_svc(v) {
         return Ok(rest::records(&described::JOKER, v, terms));
     }

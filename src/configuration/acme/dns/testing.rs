@@ -17,7 +17,7 @@ use crate::challenge::Challenge;
 
 /// What a provider was asked.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Asked {
+pub(super) struct Received {
     /// Method and target.
     pub(super) call: String,
     /// As they came, in lower case up to the colon.
@@ -25,7 +25,7 @@ pub(super) struct Asked {
     pub(super) body: String,
 }
 
-impl Asked {
+impl Received {
     pub(super) fn header(&self, name: &str) -> &str {
         let line = self.headers.iter().find_map(|line| line.strip_prefix(&format!("{name}: ")));
         line.unwrap_or_default()
@@ -33,12 +33,12 @@ impl Asked {
 }
 
 /// Status and body.
-type Answer = (u16, String);
+type Response = (u16, String);
 
 /// Ends with the test that has it.
 pub(super) struct Provider {
     pub(super) url: String,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    received: Arc<Mutex<Vec<Received>>>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -49,23 +49,23 @@ impl Drop for Provider {
 }
 
 impl Provider {
-    /// Answers as `answer` says; what that does not know, with 404.
+    /// Answers as `respond` says; what that does not know, with 404.
     pub(super) async fn start(
-        answer: impl Fn(&Asked) -> Option<Answer> + Send + Sync + 'static,
+        respond: impl Fn(&Received) -> Option<Response> + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let (seen, answer) = (asked.clone(), Arc::new(answer));
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let (seen, respond) = (received.clone(), Arc::new(respond));
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (seen, answer) = (seen.clone(), answer.clone());
+                let (seen, respond) = (seen.clone(), respond.clone());
                 tokio::spawn(async move {
                     let mut stream = BufReader::new(stream);
                     while let Some(one) = read(&mut stream).await {
-                        let (status, body) =
-                            answer(&one).unwrap_or_else(|| (404, r#"{"error":"none"}"#.to_owned()));
+                        let (status, body) = respond(&one)
+                            .unwrap_or_else(|| (404, r#"{"error":"none"}"#.to_owned()));
                         seen.lock().push(one);
                         let length = body.len();
                         let head = format!(
@@ -76,20 +76,20 @@ impl Provider {
                 });
             }
         });
-        Self { url, asked, task }
+        Self { url, received, task }
     }
 
     /// All that it was asked since the last question.
-    pub(super) fn asked(&self) -> Vec<Asked> {
-        std::mem::take(&mut self.asked.lock())
+    pub(super) fn received(&self) -> Vec<Received> {
+        std::mem::take(&mut self.received.lock())
     }
 
     pub(super) fn calls(&self) -> Vec<String> {
-        self.asked().into_iter().map(|one| one.call).collect()
+        self.received().into_iter().map(|one| one.call).collect()
     }
 }
 
-async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
+async fn read(stream: &mut BufReader<TcpStream>) -> Option<Received> {
     let mut lines = Vec::new();
     loop {
         let mut line = String::new();
@@ -105,10 +105,10 @@ async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
         format!("{}:{value}", name.to_ascii_lowercase())
     };
     let headers = lines.into_iter().map(lower).collect();
-    let asked = Asked { call, headers, body: String::new() };
-    let mut body = vec![0; asked.header("content-length").parse().unwrap_or(0)];
+    let received = Received { call, headers, body: String::new() };
+    let mut body = vec![0; received.header("content-length").parse().unwrap_or(0)];
     stream.read_exact(&mut body).await.unwrap();
-    Some(Asked { body: String::from_utf8(body).unwrap(), ..asked })
+    Some(Received { body: String::from_utf8(body).unwrap(), ..received })
 }
 
 pub(super) const TERMS: Terms = Terms { limit: Duration::from_secs(5), ttl: 120 };

@@ -10,7 +10,7 @@ use super::Error;
 use super::api::escaped;
 
 /// What replaces a secret in texts.
-const HIDDEN: &str = "***";
+const REDACTED: &str = "***";
 /// A shorter value is no secret, and would tear texts apart.
 const SECRET_BYTES_MIN: usize = 8;
 
@@ -28,7 +28,7 @@ pub(super) struct Terms {
 pub(super) struct Variables {
     read: Read,
     missing: RefCell<Vec<String>>,
-    broken: RefCell<Option<Error>>,
+    file_error: RefCell<Option<Error>>,
     /// What was read: credentials for the most part.
     values: RefCell<Vec<String>>,
 }
@@ -42,7 +42,7 @@ impl Variables {
         Self {
             read: Box::new(read),
             missing: RefCell::default(),
-            broken: RefCell::default(),
+            file_error: RefCell::default(),
             values: RefCell::default(),
         }
     }
@@ -73,7 +73,7 @@ impl Variables {
             Ok(text) => Some(text.trim_end_matches(['\r', '\n']).to_owned()),
             Err(source) => {
                 let error = Error::File { name: name.to_owned(), path, source };
-                self.broken.borrow_mut().get_or_insert(error);
+                self.file_error.borrow_mut().get_or_insert(error);
                 None
             }
         }
@@ -87,13 +87,13 @@ impl Variables {
     /// The first of these that is set. Where none is, an empty text: [`Variables::complete`] then says so.
     pub(super) fn first(&self, names: &[&str]) -> String {
         self.any(names).unwrap_or_else(|| {
-            self.lacks(&names.join(" or "));
+            self.record_missing(&names.join(" or "));
             String::new()
         })
     }
 
     /// Notes that there is no provider without these.
-    pub(super) fn lacks(&self, names: &str) {
+    pub(super) fn record_missing(&self, names: &str) {
         self.missing.borrow_mut().push(names.to_owned());
     }
 
@@ -118,7 +118,7 @@ impl Variables {
 
     /// Tells what was missing of all that was asked for.
     pub(super) fn complete(&self, code: &str) -> Result<(), Error> {
-        if let Some(error) = self.broken.take() {
+        if let Some(error) = self.file_error.take() {
             return Err(error);
         }
         let names = self.missing.take();
@@ -138,8 +138,8 @@ impl Variables {
 pub(super) struct Secrets(Vec<String>);
 
 impl Secrets {
-    pub(super) fn hide(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN))
+    pub(super) fn redact(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED))
     }
 }
 
@@ -193,11 +193,11 @@ mod tests {
         variables.need("TOKEN");
         variables.need("REGION");
         variables.need("PASSWORD");
-        let of_form = variables.secrets().hide("?password=a%26b%20c%26d%26e");
+        let of_form = variables.secrets().redact("?password=a%26b%20c%26d%26e");
         assert_eq!(of_form, "?password=***");
         let text = "sending to https://dns.test/update?token=0123456789&region=eu";
         assert_eq!(
-            variables.secrets().hide(text),
+            variables.secrets().redact(text),
             "sending to https://dns.test/update?token=***&region=eu"
         );
     }

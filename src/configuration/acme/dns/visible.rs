@@ -10,7 +10,7 @@ use crate::options::DnsChallenge;
 
 /// The options, with the deprecated ones among them.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Looks {
+pub(super) struct PropagationCheck {
     delay: Duration,
     /// Whether anybody is asked at all.
     any: bool,
@@ -19,12 +19,16 @@ pub(super) struct Looks {
     /// All of `resolvers`.
     recursive: bool,
     /// After which time it counts as failed.
-    patience: Duration,
+    propagation_timeout: Duration,
     interval: Duration,
 }
 
-impl Looks {
-    pub(super) fn new(options: &DnsChallenge, patience: Duration, interval: Duration) -> Self {
+impl PropagationCheck {
+    pub(super) fn new(
+        options: &DnsChallenge,
+        propagation_timeout: Duration,
+        interval: Duration,
+    ) -> Self {
         let propagation = options.propagation.clone().unwrap_or_default();
         let delay = propagation.delay_before_checks.positive();
         let delay = delay.or(options.delay_before_check.positive()).unwrap_or_default();
@@ -33,7 +37,7 @@ impl Looks {
             any: !(propagation.disable_checks || options.disable_propagation_check),
             authorities: !propagation.disable_ans_checks,
             recursive: propagation.require_all_rns,
-            patience,
+            propagation_timeout,
             interval,
         }
     }
@@ -54,17 +58,17 @@ impl Looks {
         if !self.any {
             return Ok(());
         }
-        let end = Instant::now() + self.patience;
+        let end = Instant::now() + self.propagation_timeout;
         loop {
-            let Err(reason) = self.look(names, zones, txt).await else { return Ok(()) };
+            let Err(reason) = self.check(names, zones, txt).await else { return Ok(()) };
             if Instant::now() + self.interval >= end {
-                return Err(format!("not visible after {:?}: {reason}", self.patience));
+                return Err(format!("not visible after {:?}: {reason}", self.propagation_timeout));
             }
             sleep(self.interval).await;
         }
     }
 
-    async fn look(
+    async fn check(
         &self,
         names: &NameServers,
         zones: &NameServers,
@@ -98,8 +102,8 @@ mod tests {
     use super::*;
     use crate::options::Propagation;
 
-    fn looks(options: &DnsChallenge) -> Looks {
-        Looks::new(options, Duration::from_mins(1), Duration::from_secs(2))
+    fn checker(options: &DnsChallenge) -> PropagationCheck {
+        PropagationCheck::new(options, Duration::from_mins(1), Duration::from_secs(2))
     }
 
     #[test]
@@ -117,22 +121,22 @@ mod tests {
             }),
             ..DnsChallenge::default()
         };
-        assert_eq!(looks(&old), looks(&new));
-        assert!(looks(&DnsChallenge::default()).authorities);
+        assert_eq!(checker(&old), checker(&new));
+        assert!(checker(&DnsChallenge::default()).authorities);
     }
 
     #[test]
     fn who_is_asked_is_as_the_options_say() {
-        let asked = |propagation| {
+        let enabled_checks = |propagation| {
             let options =
                 DnsChallenge { propagation: Some(propagation), ..DnsChallenge::default() };
-            let looks = looks(&options);
-            (looks.authorities, looks.recursive)
+            let checker = checker(&options);
+            (checker.authorities, checker.recursive)
         };
-        assert_eq!(asked(Propagation::default()), (true, false));
+        assert_eq!(enabled_checks(Propagation::default()), (true, false));
         let without = Propagation { disable_ans_checks: true, ..Propagation::default() };
-        assert!(!asked(without).0);
+        assert!(!enabled_checks(without).0);
         let all = Propagation { require_all_rns: true, ..Propagation::default() };
-        assert_eq!(asked(all), (true, true));
+        assert_eq!(enabled_checks(all), (true, true));
     }
 }

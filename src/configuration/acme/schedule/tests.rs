@@ -21,7 +21,7 @@ struct World {
     held: BTreeMap<Place, Leaf>,
     others: BTreeSet<String>,
     state: State,
-    answers: BTreeMap<Place, RenewalInfo>,
+    renewal_infos: BTreeMap<Place, RenewalInfo>,
     is_on_demand: bool,
     /// Of all certificates.
     issuer: &'static str,
@@ -71,7 +71,7 @@ impl World {
             next_query: NOW + DAY,
             ..RenewalInfo::default()
         });
-        self.answers.extend(info.map(|info| (place(all), info)));
+        self.renewal_infos.extend(info.map(|info| (place(all), info)));
         self
     }
 
@@ -109,8 +109,8 @@ impl World {
             Agenda::new(resolvers.map(|(name, ca)| (name.to_owned(), policy(name, ca))).into());
         let asked = Asked { wanted: self.wanted.clone(), others: self.others.clone() };
         agenda.follow(self.book().inventory(), Arc::new(asked));
-        for (place, info) in &self.answers {
-            agenda.answer(place.clone(), info.clone());
+        for (place, info) in &self.renewal_infos {
+            agenda.set_renewal_info(place.clone(), info.clone());
         }
         agenda.decide(&self.running, NOW)
     }

@@ -201,7 +201,7 @@ impl Model {
         self.leader.scheduler.end(&place);
     }
 
-    /// Takes the place of `Desk::carry_out`.
+    /// Takes the place of `JobContext::carry_out`.
     fn respond(&mut self, job: &mut Job) -> Result<Outcome, Failure> {
         let (now, names) = (self.now.seconds, job.record.names.clone());
         let is_allowed = |name: &String| {

@@ -171,15 +171,15 @@ impl Built {
     /// Garbage collection, by marking from the routers: lets go of what nothing uses any more, if one of `touched` is such; says
     /// what.
     pub(crate) fn sweep(&mut self, touched: &BTreeSet<Key>, routers: &All) -> Vec<Key> {
-        let is_asked_for = |key: &Key| {
+        let is_referenced = |key: &Key| {
             let users = self.users.get(key).into_iter().flat_map(Map::keys);
             users.filter_map(|name| routers.get(name)).any(|router| !router.is_idle())
         };
-        if !touched.iter().any(|key| !is_asked_for(key) && self.has(key)) {
+        if !touched.iter().any(|key| !is_referenced(key) && self.has(key)) {
             return Vec::new();
         }
         let mut live: HashSet<&Key> = HashSet::new();
-        let mut open: Vec<&Key> = self.users.keys().filter(|key| is_asked_for(key)).collect();
+        let mut open: Vec<&Key> = self.users.keys().filter(|key| is_referenced(key)).collect();
         while let Some(key) = open.pop() {
             if live.insert(key) {
                 open.extend(self.needs(key));

@@ -19,7 +19,7 @@ pub(crate) struct All {
     /// Those, and the routers that they name as their parents, as written: a change of one may change any other.
     pub(super) family: Arc<BTreeSet<Arc<str>>>,
     /// Routers that ask for other TLS options than the default.
-    pub(super) specials: usize,
+    pub(super) custom_tls_count: usize,
     /// All of them, where two have the same name, or TLS options are in conflict: then a change of one router may
     /// change any other.
     pub(super) irregular: Option<Arc<[Arc<Kept>]>>,
@@ -68,7 +68,7 @@ impl All {
             several,
             layered: layered.collect(),
             family: Arc::default(),
-            specials: routers.iter().filter(|router| router.asks_other_tls()).count(),
+            custom_tls_count: routers.iter().filter(|router| router.asks_other_tls()).count(),
             irregular: (conflicts || names.len() != routers.len()).then(|| routers.into()),
             names,
         };
@@ -93,7 +93,7 @@ impl All {
             next.names.remove(&*router.name);
             next.several.remove(&**router.origin());
             next.layered.remove(&router.name);
-            next.specials -= usize::from(router.asks_other_tls());
+            next.custom_tls_count -= usize::from(router.asks_other_tls());
         }
         let mut groups: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
         for router in added {
@@ -103,7 +103,7 @@ impl All {
             if router.is_layered() {
                 next.layered.insert(router.name.clone());
             }
-            next.specials += usize::from(router.asks_other_tls());
+            next.custom_tls_count += usize::from(router.asks_other_tls());
             groups.entry(router.origin()).or_default().push(router.name.clone());
         }
         for (origin, names) in groups {
@@ -125,5 +125,5 @@ pub(crate) struct Outcome {
     pub(crate) removed: Vec<Arc<Kept>>,
     pub(crate) added: Vec<Arc<Kept>>,
     /// Names do not tell routers apart, now or before.
-    pub anew: bool,
+    pub is_irregular: bool,
 }

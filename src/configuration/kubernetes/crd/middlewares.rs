@@ -70,9 +70,9 @@ impl Context<'_> {
             }
             "tap" => {
                 for side in ["request", "response"] {
-                    if let Some(Value::Object(told)) = members.get_mut(side) {
+                    if let Some(Value::Object(side_options)) = members.get_mut(side) {
                         let name = format!("{own}-tap-{side}-service");
-                        self.name_service(object, told, &name, draft)?;
+                        self.name_service(object, side_options, &name, draft)?;
                     }
                 }
             }

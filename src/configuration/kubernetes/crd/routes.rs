@@ -11,7 +11,7 @@ use super::resources::{
 };
 use super::services::{Parent, Target};
 use super::tls::DEFAULT;
-use crate::backends::Wish;
+use crate::backends::Selection;
 use crate::core::Service;
 use crate::draft::{
     Draft, MIDDLEWARES, Place, ROUTERS, SERVICES, TCP_MIDDLEWARES, TCP_ROUTERS, TCP_SERVICES,
@@ -46,7 +46,7 @@ fn is_lost_guard(key: &str) -> bool {
 }
 
 impl Spot<'_> {
-    fn tell(self, problem: impl std::fmt::Display, draft: &mut Draft) {
+    fn report(self, problem: impl std::fmt::Display, draft: &mut Draft) {
         let problem = format!("route `{}`: {problem}", self.route.rule);
         draft.problem(self.kind, &self.meta.namespace, &self.meta.name, problem);
     }
@@ -63,9 +63,9 @@ impl Spot<'_> {
     }
 
     /// Without an unknown key, a route does less for those who may come; but see [`Self::check_keys`].
-    fn tell_unknown(self, draft: &mut Draft) {
+    fn report_unknown(self, draft: &mut Draft) {
         for key in self.unknown_keys().iter().filter(|key| !is_lost_guard(key)) {
-            self.tell(format!("`{key}` is unknown and ignored"), draft);
+            self.report(format!("`{key}` is unknown and ignored"), draft);
         }
     }
 
@@ -102,7 +102,7 @@ impl Spot<'_> {
 
     /// Reports a route that cannot be served. If it may have a guard, returns a router that keeps its requests from other routers.
     fn refuse(self, problem: &str, parents: &[String], draft: &mut Draft) -> Option<Value> {
-        self.tell(problem, draft);
+        self.report(problem, draft);
         let Self { meta, spec, route, .. } = self;
         (self.may_have_guard() && !route.rule.is_empty()).then(|| {
             self.router([
@@ -134,11 +134,11 @@ impl Context<'_> {
 
     pub(super) fn http(&self, object: &Object<IngressRoute>, draft: &mut Draft) {
         let meta = &object.meta;
-        let tell = |draft: &mut Draft, problem: String| {
+        let report = |draft: &mut Draft, problem: String| {
             draft.problem("IngressRoute", &meta.namespace, &meta.name, problem);
         };
         if let Some(problem) = self.certificate(meta, &object.spec, draft).err() {
-            tell(draft, problem);
+            report(draft, problem);
         }
         let (mut parents, mut unresolved) = (Vec::new(), None);
         for parent in &object.spec.parent_refs {
@@ -151,10 +151,10 @@ impl Context<'_> {
         if parents.is_empty()
             && let Some(problem) = &unresolved
         {
-            return tell(draft, problem.clone());
+            return report(draft, problem.clone());
         }
         for spot in spots::<IngressRoute>(meta, &object.spec) {
-            spot.tell_unknown(draft);
+            spot.report_unknown(draft);
             let made = match &unresolved {
                 Some(problem) => Err(problem.clone()),
                 None => self.http_router(spot, &parents, draft),
@@ -185,7 +185,7 @@ impl Context<'_> {
             Ok(service) => service,
             // Whether the middlewares are guards is known only when all providers are merged.
             Err(problem) if spot.may_have_guard() && !spot.has_guarded_service() => {
-                spot.tell(problem, draft);
+                spot.report(problem, draft);
                 absent(&meta.namespace, route.services.first().map_or("", |it| &it.name))
             }
             Err(problem) => return Err(problem),
@@ -270,7 +270,7 @@ impl Context<'_> {
             draft.problem("IngressRouteTCP", &meta.namespace, &meta.name, problem);
         }
         for spot in spots::<IngressRouteTcp>(meta, &object.spec) {
-            spot.tell_unknown(draft);
+            spot.report_unknown(draft);
             let made = self.tcp_router(spot, draft);
             if let Some(made) = made.map_or_else(|why| spot.refuse(&why, &[], draft), Some) {
                 draft.put(TCP_ROUTERS, self.route_name(TCP_ROUTERS, spot), made);
@@ -302,7 +302,7 @@ impl Context<'_> {
     pub(super) fn udp(&self, object: &Object<IngressRouteUdp>, draft: &mut Draft) {
         let meta = &object.meta;
         for spot in spots::<IngressRouteUdp>(meta, &object.spec) {
-            spot.tell_unknown(draft);
+            spot.report_unknown(draft);
             let balancer = |backend: &Backend| {
                 let addresses = self.stream_servers(&meta.namespace, backend)?;
                 let servers = addresses.iter().map(|address| json!({"address": address}));
@@ -360,9 +360,9 @@ impl Context<'_> {
 
     fn stream_servers(&self, own: &str, backend: &Backend) -> Result<Vec<String>, String> {
         let namespace = self.references.namespace(own, &backend.namespace)?;
-        let wish =
-            Wish { native: backend.native_lb, node_ports: backend.node_port_lb, ready: true };
-        let found = self.backends.find(namespace, &backend.name, &backend.port, wish)?;
+        let selection =
+            Selection { native: backend.native_lb, node_ports: backend.node_port_lb, ready: true };
+        let found = self.backends.find(namespace, &backend.name, &backend.port, selection)?;
         Ok(found.addresses)
     }
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::resources::{
     Backend, Failover, Mirroring, Reference, ServersTransport, Several, TraefikService,
 };
-use crate::backends::{Found, Wish};
+use crate::backends::{Found, Selection};
 use crate::core::Service;
 use crate::draft::{Draft, SERVICES, TRANSPORTS, absent, object};
 use crate::names::Bearer;
@@ -57,8 +57,8 @@ impl Context<'_> {
         let native = backend.native_lb.unwrap_or(self.backends.rules.native);
         // The service's own address goes first; for TCP and UDP it is the other way round.
         let node_ports = backend.node_port_lb && !native;
-        let wish = Wish { native: Some(native), node_ports, ready: false };
-        let found = self.backends.find(namespace, &backend.name, &backend.port, wish)?;
+        let selection = Selection { native: Some(native), node_ports, ready: false };
+        let found = self.backends.find(namespace, &backend.name, &backend.port, selection)?;
         if !found.external && !backend.health_check.is_null() {
             return Err(format!(
                 "service `{namespace}/{}`: `healthCheck` is for services of the type `ExternalName` only",

@@ -604,8 +604,8 @@ fn the_older_of_two_keeps_a_name_and_nobody_gets_the_others() {
     // A service of Kubernetes that is referred to, and one of ours that is called like it and its port.
     assert!(http.services["a-web-80"].load_balancer.is_none(), "it has a date, and the other none");
     assert!(http.services["a_web_80"].load_balancer.is_some());
-    let told = "Middleware `a-b/c`: its name `a-b-c` is already used by Middleware `a/b-c`, which is older: it is renamed to `a-b_c`";
-    assert!(made.problems.iter().any(|problem| problem == told), "{:?}", made.problems);
+    let expected = "Middleware `a-b/c`: its name `a-b-c` is already used by Middleware `a/b-c`, which is older: it is renamed to `a-b_c`";
+    assert!(made.problems.iter().any(|problem| problem == expected), "{:?}", made.problems);
 }
 
 #[test]

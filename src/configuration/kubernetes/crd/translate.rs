@@ -64,8 +64,8 @@ impl Translate for KubernetesCrd {
 
     fn translate(&self, objects: &Objects) -> Translation {
         let names = Names::safe(self.safe_naming);
-        let (mut draft, told) = names.settled(|names| draft(self, objects, names));
-        draft.problems.extend(told);
+        let (mut draft, collisions) = names.settled(|names| draft(self, objects, names));
+        draft.problems.extend(collisions);
         Translation::of(draft)
     }
 }

@@ -31,15 +31,15 @@ pub(super) struct Range {
 impl Range {
     /// What the options say. A machine has all of 127.0.0.0/8, so that an address there stands for those behind it, too. The
     /// error is a sentence.
-    pub(super) fn of(told: &StatusAddress) -> Result<Option<Self>, String> {
-        if !told.range.is_empty() {
-            let network: IpNet = told.range.trim().parse().map_err(|_error| {
-                format!("range: `{}` is not a network: write `192.0.2.8/29`", told.range)
+    pub(super) fn of(published: &StatusAddress) -> Result<Option<Self>, String> {
+        if !published.range.is_empty() {
+            let network: IpNet = published.range.trim().parse().map_err(|_error| {
+                format!("range: `{}` is not a network: write `192.0.2.8/29`", published.range)
             })?;
             let first = network.hosts().next().unwrap_or_else(|| network.addr());
             return Ok(Some(Self { first, network }));
         }
-        let first = told.ip.parse::<Ipv4Addr>().ok().filter(Ipv4Addr::is_loopback);
+        let first = published.ip.parse::<Ipv4Addr>().ok().filter(Ipv4Addr::is_loopback);
         let network = IpNet::new(Ipv4Addr::LOCALHOST.into(), 8).ok();
         Ok(first.zip(network).map(|(first, network)| Self { first: first.into(), network }))
     }
@@ -81,7 +81,7 @@ fn identity(gateway: &Object<Gateway>) -> [String; 3] {
 /// Where a gateway is.
 pub(super) struct Placed {
     /// For its status, or why it is not where it is to be.
-    pub(super) told: Result<Vec<Value>, Condition>,
+    pub(super) published: Result<Vec<Value>, Condition>,
     /// Addresses that no other gateway has.
     pub(super) own: Vec<IpAddr>,
 }
@@ -95,7 +95,7 @@ pub(super) fn place(
 ) -> Vec<Placed> {
     let Some(range) = range else {
         let placed = |gateway: &&Object<Gateway>| Placed {
-            told: addresses(&gateway.spec.addresses, ours),
+            published: addresses(&gateway.spec.addresses, ours),
             own: Vec::new(),
         };
         return gateways.iter().map(placed).collect();
@@ -108,11 +108,12 @@ pub(super) fn place(
     let placed = gateways.iter().zip(given).map(|(gateway, given)| {
         let outside = |address: &IpAddr| Outside { ip: address.to_string(), ..Outside::default() };
         let there: Vec<Outside> = given.iter().map(outside).collect();
-        let told = addresses(&gateway.spec.addresses, if there.is_empty() { ours } else { &there });
+        let published =
+            addresses(&gateway.spec.addresses, if there.is_empty() { ours } else { &there });
         let is_own = |address: &IpAddr| gateways.len() > 1 && users.get(address) == Some(&1);
         let own =
-            if told.is_ok() { given.into_iter().filter(is_own).collect() } else { Vec::new() };
-        Placed { told, own }
+            if published.is_ok() { given.into_iter().filter(is_own).collect() } else { Vec::new() };
+        Placed { published, own }
     });
     placed.collect()
 }
@@ -132,8 +133,8 @@ fn give(gateways: &[&Object<Gateway>], range: Range, last: &Given) -> Vec<Vec<Ip
     by_age.sort_by_cached_key(|(gateway, _)| Age::of(&gateway.meta));
     for (gateway, given) in &mut by_age {
         let known = last.get(&identity(gateway)).copied().filter(|one| range.contains(*one));
-        let told = || gateway.status["addresses"][0]["value"].as_str().and_then(within);
-        let known = known.or_else(told);
+        let published = || gateway.status["addresses"][0]["value"].as_str().and_then(within);
+        let known = known.or_else(published);
         given.extend(known.filter(|address| taken.insert(*address)));
     }
     let named = gateways.iter().flat_map(named);
@@ -192,11 +193,11 @@ fn addresses(wanted: &[Address], outside: &[Outside]) -> Result<Vec<Value>, Cond
 mod tests {
     use super::*;
 
-    fn gateway(name: &str, asks: &str, has: &str) -> Object<Gateway> {
+    fn gateway(name: &str, requests: &str, has: &str) -> Object<Gateway> {
         let mut body = Gateway::default();
-        if !asks.is_empty() {
-            let asked = Address { kind: String::new(), value: asks.to_owned() };
-            body.spec.addresses.push(asked);
+        if !requests.is_empty() {
+            let requested = Address { kind: String::new(), value: requests.to_owned() };
+            body.spec.addresses.push(requested);
         }
         if !has.is_empty() {
             body.status = json!({"addresses": [{"type": "IPAddress", "value": has}]});
@@ -206,7 +207,7 @@ mod tests {
 
     /// The address of each gateway, in brackets where it shares it.
     fn placed(gateways: &[Object<Gateway>], ip: &str, range: &str) -> Vec<String> {
-        let told = StatusAddress {
+        let published = StatusAddress {
             ip: ip.to_owned(),
             range: range.to_owned(),
             service: None,
@@ -214,11 +215,13 @@ mod tests {
         };
         let ours = [Outside { ip: ip.to_owned(), ..Outside::default() }];
         let gateways: Vec<_> = gateways.iter().collect();
-        let placed = place(&gateways, &ours, Range::of(&told).unwrap(), &Given::default());
-        let text = |one: Placed| match one.told {
-            Ok(told) if one.own.is_empty() => format!("({})", told[0]["value"].as_str().unwrap()),
-            Ok(told) => {
-                assert_eq!(told[0]["value"], one.own[0].to_string());
+        let placed = place(&gateways, &ours, Range::of(&published).unwrap(), &Given::default());
+        let text = |one: Placed| match one.published {
+            Ok(published) if one.own.is_empty() => {
+                format!("({})", published[0]["value"].as_str().unwrap())
+            }
+            Ok(published) => {
+                assert_eq!(published[0]["value"], one.own[0].to_string());
                 one.own[0].to_string()
             }
             Err(why) => why.reason.to_owned(),
@@ -238,13 +241,13 @@ mod tests {
         let known =
             [gateway("a", "", ""), gateway("b", "", "127.0.0.1"), gateway("c", "", "127.0.0.1")];
         assert_eq!(placed(&known, "127.0.0.1", ""), ["127.0.0.2", "127.0.0.1", "127.0.0.3"]);
-        let asking = [
+        let requesting = [
             gateway("a", "127.0.0.1", ""),
             gateway("b", "", "127.0.0.1"),
             gateway("c", "192.0.2.1", ""),
         ];
         assert_eq!(
-            placed(&asking, "127.0.0.1", ""),
+            placed(&requesting, "127.0.0.1", ""),
             ["(127.0.0.1)", "(127.0.0.1)", "AddressNotUsable"]
         );
         let many: Vec<_> = ["a", "b", "c"].map(|name| gateway(name, "", "")).into();
@@ -256,9 +259,9 @@ mod tests {
 
     #[test]
     fn a_range_that_is_none_is_told() {
-        let told = StatusAddress { range: "192.0.2.8-12".to_owned(), ..Default::default() };
+        let published = StatusAddress { range: "192.0.2.8-12".to_owned(), ..Default::default() };
         assert_eq!(
-            Range::of(&told).unwrap_err(),
+            Range::of(&published).unwrap_err(),
             "range: `192.0.2.8-12` is not a network: write `192.0.2.8/29`"
         );
     }

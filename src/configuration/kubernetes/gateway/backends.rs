@@ -16,8 +16,8 @@ use super::listeners::Open;
 use super::order::Order;
 use super::policies;
 use super::resources::{BackendRef, BackendTlsPolicy, ObjectRef, RouteRule};
-use super::sites::Shown;
-use crate::backends::{Backends, Found, Wish};
+use super::sites::ClientCertificate;
+use crate::backends::{Backends, Found, Selection};
 use crate::core::{PortRef, Service, ServicePort};
 use crate::crd::resources::{AiService, TraefikService};
 use crate::draft::{Draft, MIDDLEWARES, Place, SERVICES, TCP_SERVICES, UDP_SERVICES, object};
@@ -47,7 +47,7 @@ pub(super) struct Route<'a> {
     pub(super) kind: &'static str,
     pub(super) namespace: &'a str,
     /// What backends with a policy are shown.
-    pub(super) shown: &'a Shown,
+    pub(super) client_certificate: &'a ClientCertificate,
     /// TLS of connections ends here: then backends may be spoken to over TLS again.
     pub(super) ends_tls: bool,
 }
@@ -353,8 +353,8 @@ impl Finder<'_> {
         };
         let native = native(&service.meta.annotations)
             .map_err(|why| not_found(format!("parsing service annotations config: {why}")))?;
-        let wish = Wish { native, ready: true, ..Wish::default() };
-        let found = self.backends.find(namespace, name, &wanted, wish).map_err(not_found)?;
+        let selection = Selection { native, ready: true, ..Selection::default() };
+        let found = self.backends.find(namespace, name, &wanted, selection).map_err(not_found)?;
         if found.addresses.is_empty() && !self.backends.has_slices(namespace, name) {
             return Err(not_found("endpointslices not found".to_owned()));
         }
@@ -414,12 +414,12 @@ pub(super) fn refusing(route: Route<'_>, name: String, draft: &mut Draft) -> Str
     if route.streams() {
         return draft.share(route.services(), name, json!({"loadBalancer": {"servers": []}}));
     }
-    answering(if route.kind == "GRPCRoute" { 503 } else { 500 }, name, draft)
+    fixed_response(if route.kind == "GRPCRoute" { 503 } else { 500 }, name, draft)
 }
 
 /// Adds a service that answers all requests alike.
-pub(super) fn answering(status: u16, name: String, draft: &mut Draft) -> String {
-    let answer = format!("answers-{status}");
-    draft.put(MIDDLEWARES, answer.clone(), json!({"fixedStatus": {"status": status}}));
-    draft.share(SERVICES, name, json!({"loadBalancer": {}, "middlewares": [answer]}))
+pub(super) fn fixed_response(status: u16, name: String, draft: &mut Draft) -> String {
+    let responder = format!("answers-{status}");
+    draft.put(MIDDLEWARES, responder.clone(), json!({"fixedStatus": {"status": status}}));
+    draft.share(SERVICES, name, json!({"loadBalancer": {}, "middlewares": [responder]}))
 }

@@ -22,7 +22,7 @@ impl Condition {
     }
 
     /// What all is well with: type and reason are the same word.
-    pub(super) fn well(kind: &'static str, message: &str) -> Self {
+    pub(super) fn satisfied(kind: &'static str, message: &str) -> Self {
         Self::holds(kind, kind).saying(message)
     }
 

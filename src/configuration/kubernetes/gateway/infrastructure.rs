@@ -21,7 +21,7 @@ use crate::status::Status;
 /// The label with the name of the gateway, by the specification.
 const GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
 /// Our annotation: it says that the object is ours, and what it was made of.
-const MADE_OF: &str = "pontoon/made-of";
+const HASH_ANNOTATION: &str = "pontoon/made-of";
 /// Names of services are names of hosts.
 const NAME_MAX: usize = 63;
 
@@ -40,24 +40,24 @@ pub(super) fn wanted(
     draft: &mut Draft,
 ) -> Vec<Status> {
     let gateway = site.gateway;
-    let asked = &gateway.spec.infrastructure;
-    if !asked.is_given() || site.refused.is_some() {
+    let requested = &gateway.spec.infrastructure;
+    if !requested.is_given() || site.refused.is_some() {
         return Vec::new();
     }
     let name = name_of(gateway);
     let namespace = gateway.meta.namespace.as_str();
     let known = objects.get::<Service>(namespace, &name).map(|known| &known.meta);
-    if known.is_some_and(|known| !known.annotations.contains_key(MADE_OF)) {
+    if known.is_some_and(|known| !known.annotations.contains_key(HASH_ANNOTATION)) {
         let why =
             format!("infrastructure: the service `{name}` exists, and is not managed by Pontoon");
         draft.problem("Gateway", namespace, &gateway.meta.name, why);
         return Vec::new();
     }
     let meta = |more: &[(&str, &str)]| {
-        let mut labels = asked.labels.clone();
+        let mut labels = requested.labels.clone();
         let own = more.iter().copied().chain([(GATEWAY, gateway.meta.name.as_str())]);
         labels.extend(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        json!({"labels": labels, "annotations": asked.annotations, "ownerReferences": [{
+        json!({"labels": labels, "annotations": requested.annotations, "ownerReferences": [{
             "apiVersion": Gateway::KIND.api_version(), "kind": "Gateway",
             "name": gateway.meta.name, "uid": gateway.meta.uid,
         }]})
@@ -115,11 +115,11 @@ fn update_if_changed(
     known: Option<&Meta>,
     mut object: Value,
 ) -> Option<Status> {
-    let made_of = hash(&[&object.to_string()]);
-    if known.is_some_and(|known| known.annotations.get(MADE_OF) == Some(&made_of)) {
+    let desired_hash = hash(&[&object.to_string()]);
+    if known.is_some_and(|known| known.annotations.get(HASH_ANNOTATION) == Some(&desired_hash)) {
         return None;
     }
-    object["metadata"]["annotations"][MADE_OF] = made_of.into();
+    object["metadata"]["annotations"][HASH_ANNOTATION] = desired_hash.into();
     Some(Status::whole(kind, namespace, name, object))
 }
 
@@ -130,7 +130,7 @@ pub(super) fn unwanted(sites: &[Site<'_>], objects: &Objects) -> Vec<Status> {
     let names: BTreeSet<(&str, String)> =
         silent.map(|gateway| (gateway.meta.namespace.as_str(), name_of(gateway))).collect();
     let is_left = |meta: &&Meta| {
-        meta.annotations.contains_key(MADE_OF)
+        meta.annotations.contains_key(HASH_ANNOTATION)
             && names.contains(&(meta.namespace.as_str(), meta.name.clone()))
     };
     let services = objects.all::<Service>().map(|one| &one.meta).filter(is_left);

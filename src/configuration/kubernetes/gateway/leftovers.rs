@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
-use super::backends::{answering, refusing};
+use super::backends::{fixed_response, refusing};
 use super::hosts::Hosts;
 use super::listeners::Open;
 use super::routes::route_of;
@@ -72,7 +72,7 @@ fn not_found(open: &Open<'_>, entry_point: &str, draft: &mut Draft) {
     let hostname = if open.listener.hostname.is_empty() { "*" } else { &open.listener.hostname };
     let hosts = Hosts { names: vec![hostname.to_owned()], except: open.except.clone() };
     let rule = rules::listener(&hosts);
-    let service = answering(404, "not-found".to_owned(), draft);
+    let service = fixed_response(404, "not-found".to_owned(), draft);
     let guard = open.guard(draft);
     let made = object([
         ("entryPoints", json!([entry_point])),

@@ -79,17 +79,17 @@ impl Open<'_> {
 
     /// Its conditions: what is wrong, and what follows from it.
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let told = |kind: &str| self.problems.iter().find(|one| one.kind == kind).cloned();
-        let conflict = told("Conflicted");
+        let reported = |kind: &str| self.problems.iter().find(|one| one.kind == kind).cloned();
+        let conflict = reported("Conflicted");
         let ours = ["Accepted", "ResolvedRefs", "Programmed"].into_iter().map(|kind| {
-            told(kind).unwrap_or_else(|| match (&conflict, kind) {
+            reported(kind).unwrap_or_else(|| match (&conflict, kind) {
                 (Some(conflict), "Accepted" | "Programmed") => {
                     Condition::fails(kind, conflict.reason, conflict.message.clone())
                 }
                 (_, "Programmed") if self.is_closed => {
                     Condition::fails(kind, "Invalid", "the listener cannot be served")
                 }
-                _ => Condition::well(kind, "No error found"),
+                _ => Condition::satisfied(kind, "No error found"),
             })
         });
         ours.chain(conflict.clone()).collect()

@@ -8,7 +8,7 @@ use super::conditions::{CONTROLLER, Condition, written};
 use super::grants::Realm;
 use super::listeners::Open;
 use super::resources::{AltName, BackendTlsPolicy, GROUP};
-use super::sites::Shown;
+use super::sites::ClientCertificate;
 use crate::draft::{Draft, TCP_TRANSPORTS, TRANSPORTS, object};
 use crate::objects::{Object, Objects, Resource as _, key};
 use crate::status::{List, Status, Subject};
@@ -37,10 +37,12 @@ pub(super) fn transport(
     // Without its authorities nobody could be trusted.
     let authorities: Result<Vec<String>, Unusable> = authorities(policy, objects).collect();
     let authorities = authorities.map_err(Unusable::why)?;
-    let certificates = match route.shown {
-        Shown::Nothing => Value::Null,
-        Shown::Pair(certificate, key) => json!([{"certFile": certificate, "keyFile": key}]),
-        Shown::Broken(why) => return Err(why.message.clone()),
+    let certificates = match route.client_certificate {
+        ClientCertificate::Absent => Value::Null,
+        ClientCertificate::Pair(certificate, key) => {
+            json!([{"certFile": certificate, "keyFile": key}])
+        }
+        ClientCertificate::Invalid(why) => return Err(why.message.clone()),
     };
     let validation = &policy.spec.validation;
     let names: Vec<Value> = validation.subject_alt_names.iter().map(peer_name).collect();
@@ -159,10 +161,10 @@ pub(super) fn status(policy: &Policy, realm: &Realm<'_>, listeners: &[Open<'_>])
             "name": parent.name,
             "sectionName": open.listener.name,
         });
-        let mut told = known.iter().filter(|one| is_ours(one));
-        let told = told.find(|one| one["ancestorRef"] == place);
-        let told = told.map_or(&Value::Null, |one| &one["conditions"]);
-        let conditions = written(&conditions, policy.meta.generation, told);
+        let mut reported = known.iter().filter(|one| is_ours(one));
+        let reported = reported.find(|one| one["ancestorRef"] == place);
+        let reported = reported.map_or(&Value::Null, |one| &one["conditions"]);
+        let conditions = written(&conditions, policy.meta.generation, reported);
         Some(json!({"ancestorRef": place, "controllerName": CONTROLLER, "conditions": conditions}))
     });
     let ours: Vec<Value> = ours.collect();
@@ -209,12 +211,12 @@ fn conditions(policy: &Policy, objects: &Objects, open: &Open<'_>) -> Option<Vec
         }
     }
     let accepted = if good {
-        Condition::well("Accepted", "")
+        Condition::satisfied("Accepted", "")
     } else {
         Condition::fails("Accepted", "NoValidCACertificate", "")
     };
     let resolved = match problem {
-        None => Condition::well("ResolvedRefs", ""),
+        None => Condition::satisfied("ResolvedRefs", ""),
         Some(Unusable::Kind(why)) => Condition::fails("ResolvedRefs", "InvalidKind", why),
         Some(Unusable::Object(why)) => {
             Condition::fails("ResolvedRefs", "InvalidCACertificateRef", why)

@@ -52,7 +52,7 @@ struct Spot<'a> {
     open: &'a Open<'a>,
     entry_point: &'a str,
     /// Where others have a rule already, that is told. Elsewhere the gateway is served at addresses of its own.
-    is_told: bool,
+    reports_conflicts: bool,
     hosts: &'a Hosts,
     precision: Precision,
     rule: &'a RouteRule,
@@ -63,7 +63,7 @@ struct Spot<'a> {
 
 /// What the status of a route is to say.
 #[derive(Default)]
-struct Told {
+struct Findings {
     /// What is wrong with a reference.
     problem: Option<Condition>,
     /// Why a rule is not served though all is well with it. Empty: all are.
@@ -73,7 +73,7 @@ struct Told {
 /// Who refers to backends: a route of a namespace at a listener.
 pub(super) fn route_of<'a>(kind: &'static str, namespace: &'a str, open: &Open<'a>) -> Route<'a> {
     let ends_tls = open.listener.protocol == "TLS" && !open.passes_tls_on();
-    Route { kind, namespace, shown: &open.site.certificate, ends_tls }
+    Route { kind, namespace, client_certificate: &open.site.certificate, ends_tls }
 }
 
 impl Any<'_> {
@@ -167,14 +167,18 @@ impl Any<'_> {
             }
             finder.note(self.route(open), &self.spec.rules, open);
             is_tried = true;
-            let told = self.serve(open, !open.serves(), finder, draft);
-            if let Some(problem) = told.problem {
+            let findings = self.serve(open, !open.serves(), finder, draft);
+            if let Some(problem) = findings.problem {
                 resolved = problem;
             }
             if open.serves() {
-                let said = std::mem::take(&mut accepted.message);
-                let said = if accepted.holds && told.taken.is_empty() { said } else { told.taken };
-                accepted = Condition::holds("Accepted", "Accepted").saying(said);
+                let detail = std::mem::take(&mut accepted.message);
+                let detail = if accepted.holds && findings.taken.is_empty() {
+                    detail
+                } else {
+                    findings.taken
+                };
+                accepted = Condition::holds("Accepted", "Accepted").saying(detail);
             }
         }
         // What is wrong with references is told whether or not somebody takes the route.
@@ -204,8 +208,8 @@ impl Any<'_> {
         is_trial: bool,
         finder: &Finder<'_>,
         draft: &mut Draft,
-    ) -> Told {
-        let mut told = Told::default();
+    ) -> Findings {
+        let mut findings = Findings::default();
         let mut unused = Draft::default();
         let draft = if is_trial { &mut unused } else { draft };
         let names = common(&open.listener.hostname, &self.spec.hostnames).unwrap_or_default();
@@ -214,7 +218,7 @@ impl Any<'_> {
         let (is_trial, hosts) = (is_trial || hosts.is_none(), hosts.unwrap_or_default());
         let (groups, places) = (hosts.groups(), open.places());
         for (place, entry_point) in places.iter().enumerate() {
-            let is_told = place + 1 == places.len();
+            let reports_conflicts = place + 1 == places.len();
             for (precision, hosts) in &groups {
                 for (number, rule) in self.spec.rules.iter().enumerate() {
                     let precision = *precision;
@@ -222,7 +226,7 @@ impl Any<'_> {
                         finder,
                         open,
                         entry_point,
-                        is_told,
+                        reports_conflicts,
                         hosts,
                         precision,
                         rule,
@@ -230,14 +234,14 @@ impl Any<'_> {
                         is_trial,
                     };
                     if self.route(open).streams() {
-                        self.add_stream_router(at, draft, &mut told);
+                        self.add_stream_router(at, draft, &mut findings);
                     } else {
-                        self.add_http_routers(at, draft, &mut told);
+                        self.add_http_routers(at, draft, &mut findings);
                     }
                 }
             }
         }
-        told
+        findings
     }
 
     /// The name of a router. No two come to the same, however their parts are spelled.
@@ -265,7 +269,7 @@ impl Any<'_> {
     }
 
     /// Whether a rule gets a router here. If not, why is told, unless it has one already.
-    fn claim(&self, at: Spot<'_>, text: &str, draft: &mut Draft, told: &mut Told) -> bool {
+    fn claim(&self, at: Spot<'_>, text: &str, draft: &mut Draft, findings: &mut Findings) -> bool {
         if at.is_trial {
             return false;
         }
@@ -278,16 +282,16 @@ impl Any<'_> {
         match at.finder.order.borrow_mut().take(claim, route, at.number) {
             Verdict::Served => true,
             Verdict::Known => false,
-            Verdict::Taken(_) if !at.is_told => false,
+            Verdict::Taken(_) if !at.reports_conflicts => false,
             Verdict::Taken(why) => {
                 draft.problem(self.kind.name, &self.meta.namespace, &self.meta.name, &why);
-                told.taken = why;
+                findings.taken = why;
                 false
             }
         }
     }
 
-    fn add_http_routers(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+    fn add_http_routers(&self, at: Spot<'_>, draft: &mut Draft, findings: &mut Findings) {
         let Spot { finder, rule, .. } = at;
         let anything = [anything()];
         let matches: &[Match] = if rule.matches.is_empty() { &anything } else { &rule.matches };
@@ -295,13 +299,13 @@ impl Any<'_> {
         let hosts = at.open.named(at.hosts);
         for one in matches {
             let wanted = make(&hosts, one);
-            let is_served = self.claim(at, &wanted.text, draft, told);
+            let is_served = self.claim(at, &wanted.text, draft, findings);
             let mut unused = Draft::default();
             let draft = if is_served { &mut *draft } else { &mut unused };
             let router = self.router(at, &wanted.text);
             let owner =
                 Owner { route: self.route(at.open), name: &router, prefix: &prefix(one), finder };
-            let (service, mut middlewares) = self.add_service(rule, owner, draft, told);
+            let (service, mut middlewares) = self.add_service(rule, owner, draft, findings);
             if let Some(guard) = at.open.guard(draft) {
                 middlewares.insert(0, guard);
             }
@@ -327,15 +331,16 @@ impl Any<'_> {
         rule: &RouteRule,
         owner: Owner<'_>,
         draft: &mut Draft,
-        told: &mut Told,
+        findings: &mut Findings,
     ) -> (String, Vec<String>) {
         let Owner { route, name: router, finder, .. } = owner;
         match filtered(&rule.filters, owner, draft) {
             Ok(mut filtered) => {
                 let (service, wrong) = finder.service(owner, &rule.backend_refs, draft);
-                told.problem = wrong.or(filtered.problem.take()).or_else(|| told.problem.take());
-                if let Some(asked) = &rule.session_persistence
-                    && let Err(why) = sessions::keep(asked, &service, draft)
+                findings.problem =
+                    wrong.or(filtered.problem.take()).or_else(|| findings.problem.take());
+                if let Some(requested) = &rule.session_persistence
+                    && let Err(why) = sessions::keep(requested, &service, draft)
                 {
                     draft.problem(self.kind.name, &self.meta.namespace, &self.meta.name, why);
                 }
@@ -345,7 +350,7 @@ impl Any<'_> {
             }
             // What a filter was to do must not be left out.
             Err(why) => {
-                told.problem = Some(Condition::fails("ResolvedRefs", "InvalidFilter", why));
+                findings.problem = Some(Condition::fails("ResolvedRefs", "InvalidFilter", why));
                 (self.without_filter(route, router, draft), Vec::new())
             }
         }
@@ -377,18 +382,18 @@ impl Any<'_> {
         name
     }
 
-    fn add_stream_router(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+    fn add_stream_router(&self, at: Spot<'_>, draft: &mut Draft, findings: &mut Findings) {
         let Spot { finder, open, .. } = at;
         let (over_tls, over_udp) =
             (open.listener.protocol == "TLS", open.listener.protocol == "UDP");
         let wanted = if over_tls { sni(at.hosts) } else { sni(&Hosts::default()) };
-        let is_served = self.claim(at, &wanted.text, draft, told);
+        let is_served = self.claim(at, &wanted.text, draft, findings);
         let mut unused = Draft::default();
         let draft = if is_served { &mut *draft } else { &mut unused };
         let router = self.router(at, &wanted.text);
         let owner = Owner { route: self.route(open), name: &router, prefix: "/", finder };
         let (service, wrong) = finder.service(owner, &at.rule.backend_refs, draft);
-        told.problem = wrong.or_else(|| told.problem.take());
+        findings.problem = wrong.or_else(|| findings.problem.take());
         let entry_points = [at.entry_point];
         if over_udp {
             let made = json!({"entryPoints": entry_points, "service": service});

@@ -10,18 +10,25 @@ use crate::draft::{Draft, SERVICES};
 
 /// Makes the service of a rule, and those that it spreads requests over, sticky. The error is a sentence.
 pub(super) fn keep(
-    asked: &SessionPersistence,
+    requested: &SessionPersistence,
     service: &str,
     draft: &mut Draft,
 ) -> Result<(), String> {
-    if !matches!(asked.kind.as_str(), "" | "Cookie") {
-        return Err(format!("sessionPersistence of the type `{}` is not supported", asked.kind));
+    if !matches!(requested.kind.as_str(), "" | "Cookie") {
+        return Err(format!(
+            "sessionPersistence of the type `{}` is not supported",
+            requested.kind
+        ));
     }
-    let is_permanent = asked.cookie_config.lifetime_type == "Permanent";
-    let age = Some(asked.absolute_timeout.as_str()).filter(|text| is_permanent && !text.is_empty());
+    let is_permanent = requested.cookie_config.lifetime_type == "Permanent";
+    let age =
+        Some(requested.absolute_timeout.as_str()).filter(|text| is_permanent && !text.is_empty());
     let age = age.map(str::parse::<Duration>).transpose();
     let age = age.map_err(|_error| {
-        format!("sessionPersistence.absoluteTimeout `{}` is not a duration", asked.absolute_timeout)
+        format!(
+            "sessionPersistence.absoluteTimeout `{}` is not a duration",
+            requested.absolute_timeout
+        )
     })?;
     let age = age.map_or(0, |age| std::time::Duration::from(age).as_secs());
     let cookie = |name: String| json!({"cookie": {"name": name, "maxAge": age, "httpOnly": true}});
@@ -31,7 +38,7 @@ pub(super) fn keep(
         let named = services["services"].as_array().into_iter().flatten();
         children.extend(named.filter_map(|one| Some(one["name"].as_str()?.to_owned())));
         if children.len() > 1 {
-            let name = match asked.session_name.as_str() {
+            let name = match requested.session_name.as_str() {
                 "" => String::new(),
                 name => format!("{name}-backend"),
             };
@@ -41,7 +48,7 @@ pub(super) fn keep(
     for child in children {
         draft.change(SERVICES, &child, |service: &mut Value| {
             if service["loadBalancer"].is_object() {
-                service["loadBalancer"]["sticky"] = cookie(asked.session_name.clone());
+                service["loadBalancer"]["sticky"] = cookie(requested.session_name.clone());
             }
         });
     }

@@ -19,7 +19,7 @@ pub(super) struct Site<'a> {
     /// Those that may add listeners, the oldest first.
     pub(super) sets: Vec<&'a Object<ListenerSet>>,
     /// What backends that a policy is for are shown.
-    pub(super) certificate: Shown,
+    pub(super) certificate: ClientCertificate,
     /// Where it is, or why it is not where it is to be.
     pub(super) addresses: Result<Vec<Value>, Condition>,
     /// Addresses that are its alone.
@@ -27,17 +27,17 @@ pub(super) struct Site<'a> {
 }
 
 /// The certificate that a gateway shows to backends.
-pub(super) enum Shown {
-    Nothing,
+pub(super) enum ClientCertificate {
+    Absent,
     /// Certificate and key.
     Pair(String, String),
     /// It cannot be used.
-    Broken(Condition),
+    Invalid(Condition),
 }
 
 impl<'a> Site<'a> {
     pub(super) fn new(gateway: &'a Object<Gateway>, objects: &'a Objects, placed: Placed) -> Self {
-        let Placed { told: addresses, own } = placed;
+        let Placed { published: addresses, own } = placed;
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|to| {
             let why = format!("infrastructure.parametersRef: {}/{} is unknown", to.group, to.kind);
             Condition::fails("Accepted", "InvalidParameters", why)
@@ -46,7 +46,7 @@ impl<'a> Site<'a> {
         Self {
             refused: parameters.or_else(|| misplaced.cloned()),
             sets: sets(gateway, objects),
-            certificate: shown(gateway, objects),
+            certificate: client_certificate(gateway, objects),
             gateway,
             addresses,
             own,
@@ -55,13 +55,15 @@ impl<'a> Site<'a> {
 }
 
 /// The certificate for backends.
-fn shown(gateway: &Object<Gateway>, objects: &Objects) -> Shown {
-    let Some(to) = &gateway.spec.tls.backend.client_certificate_ref else { return Shown::Nothing };
+fn client_certificate(gateway: &Object<Gateway>, objects: &Objects) -> ClientCertificate {
+    let Some(to) = &gateway.spec.tls.backend.client_certificate_ref else {
+        return ClientCertificate::Absent;
+    };
     match pair(objects, "Gateway", &gateway.meta.namespace, to, "ClientCertificateRef") {
-        Ok((_, (certificate, key))) => Shown::Pair(certificate, key),
+        Ok((_, (certificate, key))) => ClientCertificate::Pair(certificate, key),
         Err((is_allowed, why)) => {
             let reason = if is_allowed { "InvalidClientCertificateRef" } else { "RefNotPermitted" };
-            Shown::Broken(Condition::fails("ResolvedRefs", reason, why))
+            ClientCertificate::Invalid(Condition::fails("ResolvedRefs", reason, why))
         }
     }
 }

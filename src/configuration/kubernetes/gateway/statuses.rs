@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::conditions::{Condition, written};
 use super::listeners::Open;
 use super::resources::{GROUP, Gateway, ListenerSet};
-use super::sites::{Shown, Site, names};
+use super::sites::{ClientCertificate, Site, names};
 use super::validation::is_insecure;
 use crate::objects::{Objects, Resource as _};
 use crate::status::Status;
@@ -25,8 +25,10 @@ impl Site<'_> {
             conditions.push(misplaced.clone());
         }
         conditions.push(match &self.certificate {
-            Shown::Broken(why) => why.clone(),
-            Shown::Nothing | Shown::Pair(..) => Condition::holds("ResolvedRefs", "ResolvedRefs"),
+            ClientCertificate::Invalid(why) => why.clone(),
+            ClientCertificate::Absent | ClientCertificate::Pair(..) => {
+                Condition::holds("ResolvedRefs", "ResolvedRefs")
+            }
         });
         if is_insecure(gateway) {
             let why = "clients are accepted without a verified certificate";
@@ -37,7 +39,7 @@ impl Site<'_> {
         let known = &gateway.status;
         let mut status = json!({
             "conditions": written(&conditions, gateway.meta.generation, &known["conditions"]),
-            "listeners": told(&own, gateway.meta.generation, &known["listeners"]),
+            "listeners": listener_statuses(&own, gateway.meta.generation, &known["listeners"]),
         });
         if accepted_sets > 0 || !known["attachedListenerSets"].is_null() {
             status["attachedListenerSets"] = accepted_sets.into();
@@ -52,27 +54,27 @@ impl Site<'_> {
 }
 
 /// What is said of listeners as a whole: those that are well serve, whatever the others are.
-fn summary(listeners: &[&Open<'_>], well: &str) -> Vec<Condition> {
+fn summary(listeners: &[&Open<'_>], message: &str) -> Vec<Condition> {
     let invalid = "ListenersNotValid";
     if listeners.iter().all(|open| open.problems.is_empty()) {
-        return ["Accepted", "Programmed"].map(|kind| Condition::well(kind, well)).to_vec();
+        return ["Accepted", "Programmed"].map(|kind| Condition::satisfied(kind, message)).to_vec();
     }
     let why = "All Listeners must be valid";
     if listeners.iter().any(|open| open.serves()) {
         let accepted = Condition::holds("Accepted", invalid).saying(why);
-        return vec![accepted, Condition::well("Programmed", well)];
+        return vec![accepted, Condition::satisfied("Programmed", message)];
     }
     ["Accepted", "Programmed"].map(|kind| Condition::fails(kind, invalid, why)).to_vec()
 }
 
 /// Statuses of listeners.
-fn told(listeners: &[&Open<'_>], generation: i64, known: &Value) -> Value {
+fn listener_statuses(listeners: &[&Open<'_>], generation: i64, known: &Value) -> Value {
     let known = |name: &str| {
         let listeners = known.as_array().into_iter().flatten();
         let found = listeners.into_iter().find(|one| one["name"] == name);
         found.cloned().unwrap_or_default()
     };
-    let told = listeners.iter().map(|open| {
+    let listener_statuses = listeners.iter().map(|open| {
         let kinds = open.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind}));
         let known = known(&open.listener.name);
         // Traefik counts a route as often as it names the gateway: two programs must not correct each other for ever.
@@ -85,7 +87,7 @@ fn told(listeners: &[&Open<'_>], generation: i64, known: &Value) -> Value {
             "conditions": written(&open.conditions(), generation, &known["conditions"]),
         })
     });
-    told.collect()
+    listener_statuses.collect()
 }
 
 /// What has become of the sets of listeners, for those whose status says something else; and how many of each gateway, by
@@ -119,7 +121,7 @@ pub(super) fn set_statuses(
             "conditions": written(&conditions, generation, &known["conditions"]),
         });
         if is_allowed || !known["listeners"].is_null() {
-            status["listeners"] = told(&own, generation, &known["listeners"]);
+            status["listeners"] = listener_statuses(&own, generation, &known["listeners"]);
         }
         if *known != status {
             statuses.push(Status::of(ListenerSet::KIND, &set.meta, status));

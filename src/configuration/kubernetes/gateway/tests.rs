@@ -59,7 +59,7 @@ fn status<'a>(made: &'a Translation, kind: &str, name: &str) -> &'a Value {
 }
 
 /// `TYPE=REASON` of conditions, with a `!` where one does not hold.
-fn told(conditions: &Value) -> Vec<String> {
+fn reported(conditions: &Value) -> Vec<String> {
     let conditions = conditions.as_array().unwrap().iter().map(|one| {
         let not = if one["status"] == "True" { "" } else { "!" };
         format!("{not}{}={}", one["type"].as_str().unwrap(), one["reason"].as_str().unwrap())
@@ -119,12 +119,18 @@ http:
     assert_configuration(&made.configuration, &expected);
     let parent = &status(&made, "HTTPRoute", "r")["parents"][0];
     assert_eq!(parent["controllerName"], "traefik.io/gateway-controller");
-    assert_eq!(told(&parent["conditions"]), ["Accepted=Accepted", "!ResolvedRefs=BackendNotFound"]);
+    assert_eq!(
+        reported(&parent["conditions"]),
+        ["Accepted=Accepted", "!ResolvedRefs=BackendNotFound"]
+    );
     let gateway = status(&made, "Gateway", "edge");
-    let well = ["Accepted=Accepted", "Programmed=Programmed", "ResolvedRefs=ResolvedRefs"];
-    assert_eq!(told(&gateway["conditions"]), well);
+    let satisfied = ["Accepted=Accepted", "Programmed=Programmed", "ResolvedRefs=ResolvedRefs"];
+    assert_eq!(reported(&gateway["conditions"]), satisfied);
     assert_eq!(gateway["listeners"][0]["attachedRoutes"], 1);
-    assert_eq!(told(&status(&made, "GatewayClass", "pontoon")["conditions"]), ["Accepted=Handled"]);
+    assert_eq!(
+        reported(&status(&made, "GatewayClass", "pontoon")["conditions"]),
+        ["Accepted=Handled"]
+    );
 }
 
 #[test]
@@ -159,7 +165,8 @@ spec: {spec}
             + &route("kind", "{parentRefs: [{name: edge, sectionName: pass}]}")
             + &route("other", "{parentRefs: [{name: foreign}]}")),
     );
-    let reasons = |name: &str| told(&status(&made, "HTTPRoute", name)["parents"][0]["conditions"]);
+    let reasons =
+        |name: &str| reported(&status(&made, "HTTPRoute", name)["parents"][0]["conditions"]);
     assert_eq!(reasons("port")[0], "!Accepted=NoMatchingParent");
     assert_eq!(reasons("kind")[0], "!Accepted=NotAllowedByListeners");
     assert!(made.statuses.iter().all(|one| one.name != "other"), "it is not ours");
@@ -179,7 +186,7 @@ spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, namespace:
 ---
 ";
     let reason = |made: &Translation| {
-        told(&status(made, "HTTPRoute", "r")["parents"][0]["conditions"])[1].clone()
+        reported(&status(made, "HTTPRoute", "r")["parents"][0]["conditions"])[1].clone()
     };
     assert_eq!(reason(&translated(&cluster)), "!ResolvedRefs=RefNotPermitted");
     let granted = translated(
@@ -237,10 +244,10 @@ spec:
         ],
     ];
     for (number, expected) in expected.iter().enumerate() {
-        assert_eq!(told(&listeners[number]["conditions"]), *expected, "listener {number}");
+        assert_eq!(reported(&listeners[number]["conditions"]), *expected, "listener {number}");
     }
     assert!(listeners[1]["supportedKinds"].as_array().unwrap().is_empty());
-    let conditions = told(&status(&made, "Gateway", "bad")["conditions"]);
+    let conditions = reported(&status(&made, "Gateway", "bad")["conditions"]);
     assert_eq!(conditions, ["Accepted=ListenersNotValid", "Programmed=Programmed", resolved]);
 }
 
@@ -367,7 +374,7 @@ spec: {parentRefs: [{name: edge, sectionName: http}], rules: [{backendRefs: [{na
     let ancestor = |name: &str| &status(&made, "BackendTLSPolicy", name)["ancestors"][0];
     let place = &ancestor("one")["ancestorRef"];
     assert_eq!((&place["name"], &place["sectionName"]), (&"edge".into(), &"http".into()));
-    let reasons = |name: &str| told(&ancestor(name)["conditions"]);
+    let reasons = |name: &str| reported(&ancestor(name)["conditions"]);
     assert_eq!(reasons("one"), ["Accepted=Accepted", "ResolvedRefs=ResolvedRefs"]);
     assert_eq!(reasons("two"), ["!Accepted=Conflicted"]);
     assert_eq!(
@@ -710,7 +717,7 @@ kind: HTTPRoute
 metadata: {name: r}
 spec: {parentRefs: [{name: edge, sectionName: http}], rules: [{}]}
 ";
-    let told = |json: &str| {
+    let reported = |json: &str| {
         let entry_points =
             vec![EntryPoint { name: "web".to_owned(), port: 80, udp: false, tls: false }];
         let gateways = gateways(options(json), entry_points);
@@ -719,11 +726,11 @@ spec: {parentRefs: [{name: edge, sectionName: http}], rules: [{}]}
         names.sort();
         names.join(" ")
     };
-    assert_eq!(told("{}"), "edge far pontoon r second");
-    assert_eq!(told(r#"{"experimentalChannel": true}"#), told("{}"));
-    assert_eq!(told(r#"{"gatewayClass": "second"}"#), "far second");
+    assert_eq!(reported("{}"), "edge far pontoon r second");
+    assert_eq!(reported(r#"{"experimentalChannel": true}"#), reported("{}"));
+    assert_eq!(reported(r#"{"gatewayClass": "second"}"#), "far second");
     let one = r#"{"gateways": [{"name": "far", "namespace": "shop"}, {"name": "edge", "namespace": "x"}]}"#;
-    assert_eq!(told(one), "far pontoon second");
+    assert_eq!(reported(one), "far pontoon second");
 }
 
 /// A gateway of listeners, each with all namespaces allowed.
@@ -793,7 +800,7 @@ fn a_request_is_for_the_listener_that_fits_best() {
     let rules: Vec<&str> = http.routers.values().map(|router| &*router.rule).collect();
     assert_eq!(rules, [r#"!Host("b.test") && PathPrefix("/")"#]);
     let accepted = &status(&made, "HTTPRoute", "s")["parents"][0]["conditions"];
-    assert_eq!(told(accepted)[0], "Accepted=Accepted", "it is attached all the same");
+    assert_eq!(reported(accepted)[0], "Accepted=Accepted", "it is attached all the same");
 }
 
 #[test]
@@ -847,15 +854,16 @@ fn clients_of_a_gateway_show_the_certificates_that_it_wants() {
         let kind = options.client_auth.as_ref().unwrap().client_auth_type.clone();
         (routers.len(), kind)
     };
-    let listener =
-        |made: &Translation| told(&status(made, "Gateway", "https")["listeners"][0]["conditions"]);
+    let listener = |made: &Translation| {
+        reported(&status(made, "Gateway", "https")["listeners"][0]["conditions"])
+    };
     let made = cluster("caCertificateRefs: [{kind: ConfigMap, name: authority}]");
     assert_eq!(options(&made), (2, "RequireAndVerifyClientCert".to_owned()));
     let made = cluster(
         "mode: AllowInsecureFallback, caCertificateRefs: [{kind: ConfigMap, name: authority}]",
     );
     assert_eq!(options(&made), (2, "RequestClientCert".to_owned()));
-    let conditions = told(&status(&made, "Gateway", "https")["conditions"]);
+    let conditions = reported(&status(&made, "Gateway", "https")["conditions"]);
     assert_eq!(conditions[3], "InsecureFrontendValidationMode=ConfigurationChanged");
     for (to, reason) in [
         ("kind: ConfigMap, name: gone", "InvalidCACertificateRef"),
@@ -917,7 +925,7 @@ spec:
     assert_eq!(transport, expected);
     let made = cluster("gone");
     assert!(urls(&made.configuration).is_empty());
-    let conditions = told(&status(&made, "Gateway", "edge")["conditions"]);
+    let conditions = reported(&status(&made, "Gateway", "edge")["conditions"]);
     assert_eq!(conditions[2], "!ResolvedRefs=InvalidClientCertificateRef");
 }
 
@@ -947,7 +955,7 @@ fn rules_limit_repeat_and_copy_requests() {
         (&1.into(), &3.into())
     );
     let resolved = &status(&made, "HTTPRoute", "r")["parents"][0]["conditions"];
-    assert_eq!(told(resolved)[1], "!ResolvedRefs=BackendNotFound");
+    assert_eq!(reported(resolved)[1], "!ResolvedRefs=BackendNotFound");
 }
 
 #[test]
@@ -977,15 +985,18 @@ spec: {{parentRef: {{name: edge, namespace: default}}, listeners: [{listeners}]}
     let rules: Vec<&str> = rules.map(|router| &*router.rule).collect();
     assert_eq!(rules, [r#"Host("shop.test") && PathPrefix("/")"#]);
     let first = status(&made, "ListenerSet", "a");
-    assert_eq!(told(&first["conditions"]), ["Accepted=ListenersNotValid", "Programmed=Programmed"]);
+    assert_eq!(
+        reported(&first["conditions"]),
+        ["Accepted=ListenersNotValid", "Programmed=Programmed"]
+    );
     assert_eq!(first["listeners"][0]["attachedRoutes"], 1);
-    assert_eq!(told(&first["listeners"][1]["conditions"])[3], "Conflicted=HostnameConflict");
-    let second = told(&status(&made, "ListenerSet", "b")["conditions"]);
+    assert_eq!(reported(&first["listeners"][1]["conditions"])[3], "Conflicted=HostnameConflict");
+    let second = reported(&status(&made, "ListenerSet", "b")["conditions"]);
     assert_eq!(second, ["!Accepted=ListenersNotValid", "!Programmed=ListenersNotValid"]);
     assert_eq!(status(&made, "Gateway", "edge")["attachedListenerSets"], 1);
     let made = cluster("{}");
     assert!(made.configuration.http.is_none());
-    let refused = told(&status(&made, "ListenerSet", "a")["conditions"]);
+    let refused = reported(&status(&made, "ListenerSet", "a")["conditions"]);
     assert_eq!(refused, ["!Accepted=NotAllowed", "!Programmed=NotAllowed"]);
 }
 
@@ -1024,7 +1035,7 @@ spec: {{parentRefs: [{{name: dns}}], rules: [{{backendRefs: [{{name: names, port
     assert_eq!(servers.map(|one| &*one.servers[0].address).collect::<Vec<_>>(), ["10.0.0.1:53"]);
     let listeners = &status(&made, "Gateway", "dns")["listeners"];
     assert_eq!(listeners[0]["attachedRoutes"], 2);
-    assert_eq!(told(&listeners[1]["conditions"])[0], "!Accepted=PortUnavailable");
+    assert_eq!(reported(&listeners[1]["conditions"])[0], "!Accepted=PortUnavailable");
 }
 
 /// A long path for all hosts below a name once came before the host's own route.
@@ -1097,7 +1108,7 @@ fn references_are_looked_at_though_no_listener_takes_the_route() {
     let spec =
         "parentRefs: [{name: edge, port: 81}], rules: [{backendRefs: [{name: gone, port: 80}]}]";
     let made = translated(&(GATEWAY.to_owned() + &route("r", spec)));
-    let conditions = told(&status(&made, "HTTPRoute", "r")["parents"][0]["conditions"]);
+    let conditions = reported(&status(&made, "HTTPRoute", "r")["parents"][0]["conditions"]);
     assert_eq!(conditions, ["!Accepted=NoMatchingParent", "!ResolvedRefs=BackendNotFound"]);
     assert!(made.configuration.http.is_none() && made.problems.is_empty());
 }
@@ -1112,7 +1123,7 @@ fn a_gateway_gets_the_addresses_that_it_asks_for_if_they_are_ours() {
         let cluster = GATEWAY.replace("  listeners:", &format!("  {addresses}\n  listeners:"));
         let made = gateways.translate(&of_yaml(&gateways.watched(), &cluster));
         let status = status(&made, "Gateway", "edge");
-        (told(&status["conditions"])[..2].join(" "), status["addresses"][0]["value"].clone())
+        (reported(&status["conditions"])[..2].join(" "), status["addresses"][0]["value"].clone())
     };
     let good = "Accepted=ListenersNotValid Programmed=Programmed".to_owned();
     for addresses in ["addresses: [{type: IPAddress}]", "addresses: [{value: 192.0.2.1}]"] {
@@ -1172,29 +1183,33 @@ fn a_gateway_with_an_address_of_its_own_has_its_rules_there() {
     assert_eq!(status(&made, "Gateway", "b")["addresses"][0]["value"], "127.0.0.2");
     let routers = serde_json::to_value(&made.configuration).unwrap()["http"]["routers"].take();
     let routers = routers.as_object().unwrap().values();
-    let told = routers.map(|one| (one["entryPoints"][0].clone(), one["service"].clone()));
-    let mut told: Vec<_> = told.map(|(at, to)| format!("{at} {to}").replace('"', "")).collect();
-    told.sort();
+    let reported = routers.map(|one| (one["entryPoints"][0].clone(), one["service"].clone()));
+    let mut reported: Vec<_> =
+        reported.map(|(at, to)| format!("{at} {to}").replace('"', "")).collect();
+    reported.sort();
     // Elsewhere the older route has the rule that both want.
     assert_eq!(
-        told,
+        reported,
         ["web api@internal", "web@127.0.0.1 api@internal", "web@127.0.0.2 ping@internal"]
     );
     assert!(made.problems.is_empty(), "{:?}", made.problems);
-    assert_eq!(told_of(&made, "second"), ["Accepted=Accepted", "ResolvedRefs=ResolvedRefs"]);
+    assert_eq!(
+        route_conditions(&made, "second"),
+        ["Accepted=Accepted", "ResolvedRefs=ResolvedRefs"]
+    );
 }
 
-fn told_of(made: &Translation, route: &str) -> Vec<String> {
-    told(&status(made, "HTTPRoute", route)["parents"][0]["conditions"])
+fn route_conditions(made: &Translation, route: &str) -> Vec<String> {
+    reported(&status(made, "HTTPRoute", route)["parents"][0]["conditions"])
 }
 
 #[test]
 fn a_gateway_with_labels_for_its_infrastructure_gets_a_service() {
-    let asking = GATEWAY.replace(
+    let requesting = GATEWAY.replace(
         "  listeners:",
         "  infrastructure: {labels: {team: a}, annotations: {dns: x.test}}\n  listeners:",
     );
-    let made = translated(&asking);
+    let made = translated(&requesting);
     let service = status(&made, "Service", "edge-pontoon").clone();
     assert_eq!(service["metadata"]["labels"]["team"], "a");
     assert_eq!(service["metadata"]["labels"]["gateway.networking.k8s.io/gateway-name"], "edge");
@@ -1212,9 +1227,9 @@ fn a_gateway_with_labels_for_its_infrastructure_gets_a_service() {
             translated(&yaml).statuses.into_iter().filter(|one| one.kind.name == "Service");
         services.map(|one| one.value.to_string()).collect()
     };
-    assert!(left(asking.clone() + &ours).is_empty());
+    assert!(left(requesting.clone() + &ours).is_empty());
     assert_eq!(left(GATEWAY.to_owned() + &ours), ["null"], "it is to go");
-    let foreign = translated(&(asking + &there(&serde_json::json!({}))));
+    let foreign = translated(&(requesting + &there(&serde_json::json!({}))));
     assert!(foreign.statuses.iter().all(|one| one.kind.name != "Service"));
     assert_eq!(
         foreign.problems,

@@ -143,7 +143,7 @@ impl Translate for Gateways {
         let custom = self.custom_resources.as_ref();
         let names = Names::safe(custom.is_some_and(|custom| custom.safe_naming));
         // The provider of these objects tells whose names are others'.
-        let ((draft, statuses), _told) = names.settled(|names| {
+        let ((draft, statuses), _collisions) = names.settled(|names| {
             for one in objects.all::<Middleware>() {
                 names.object::<Middleware>(
                     objects,
@@ -220,8 +220,8 @@ impl Gateways {
         leftovers::add(&listeners, &mut draft);
         let policies = objects.all::<BackendTlsPolicy>();
         statuses.extend(policies.filter_map(|policy| policies::status(policy, &realm, &listeners)));
-        let (told, accepted) = set_statuses(&sites, &listeners, objects);
-        statuses.extend(told);
+        let (reported, accepted) = set_statuses(&sites, &listeners, objects);
+        statuses.extend(reported);
         for (site, accepted) in sites.iter().zip(accepted) {
             let own = listeners.iter().filter(|open| std::ptr::eq(open.site, site));
             let own: Vec<_> = own.collect();
@@ -243,12 +243,15 @@ impl Gateways {
 
     /// Where gateways are reached, as their status is to say.
     fn outside(&self, objects: &Objects, draft: &mut Draft) -> Vec<Outside> {
-        let Some(told) = &self.options.status_address else { return Vec::new() };
-        if !told.ip.is_empty() || !told.hostname.is_empty() {
-            return vec![Outside { ip: told.ip.clone(), hostname: told.hostname.clone() }];
+        let Some(configured) = &self.options.status_address else { return Vec::new() };
+        if !configured.ip.is_empty() || !configured.hostname.is_empty() {
+            return vec![Outside {
+                ip: configured.ip.clone(),
+                hostname: configured.hostname.clone(),
+            }];
         }
-        let Some(service) = &told.service else {
-            if told.range.is_empty() {
+        let Some(service) = &configured.service else {
+            if configured.range.is_empty() {
                 let why = "statusAddress: set `ip`, `hostname`, `range` or `service`";
                 draft.problems.push(why.to_owned());
             }
@@ -301,8 +304,9 @@ fn class_status(class: &Object<GatewayClass>) -> Option<Status> {
     let features: Value = FEATURES.iter().map(|name| json!({"name": name})).collect();
     // Older definitions do not keep the features: their absence is no reason to write again.
     let known = &class.status["supportedFeatures"];
-    let told = *known == features || (known.is_null() && class.status["conditions"] == conditions);
+    let has_features =
+        *known == features || (known.is_null() && class.status["conditions"] == conditions);
     let status = json!({"conditions": conditions, "supportedFeatures": features});
-    (class.status["conditions"] != status["conditions"] || !told)
+    (class.status["conditions"] != status["conditions"] || !has_features)
         .then(|| Status::of(GatewayClass::KIND, &class.meta, status))
 }

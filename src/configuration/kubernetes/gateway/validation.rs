@@ -72,9 +72,9 @@ pub(super) fn clients(
 fn trusted(objects: &Objects, own: &str, to: &ObjectRef) -> Result<String, (&'static str, String)> {
     let namespace = if to.namespace.is_empty() { own } else { &to.namespace };
     let kind = if to.kind.is_empty() { "ConfigMap" } else { &to.kind };
-    let asked = ObjectRef { kind: kind.to_owned(), ..to.clone() };
+    let requested = ObjectRef { kind: kind.to_owned(), ..to.clone() };
     if matches!(kind, "ConfigMap" | "Secret")
-        && !is_granted(objects, "Gateway", own, &asked, namespace)
+        && !is_granted(objects, "Gateway", own, &requested, namespace)
     {
         let why = format!("{kind} {namespace}/{}: missing ReferenceGrant", to.name);
         return Err(("RefNotPermitted", why));

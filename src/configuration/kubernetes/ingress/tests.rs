@@ -127,7 +127,7 @@ spec:
 fn a_host_with_a_wildcard_stays_as_it_is() {
     let new = ingresses(&KubernetesIngress::default());
     let old = Ingresses { rule_syntax: "v2".to_owned(), ..new.clone() };
-    let of = |ingresses, says| rules(ingresses, "*.a.test", "path: ''", says).remove(0);
+    let of = |ingresses, annotated| rules(ingresses, "*.a.test", "path: ''", annotated).remove(0);
     let (host, pattern) =
         (r#"Host("*.a.test")"#, r#"HostRegexp("{subdomain:[a-zA-Z0-9-]+}.a.test")"#);
     assert_eq!(of(&new, ""), host);
@@ -141,8 +141,8 @@ fn the_type_of_a_path_chooses_its_matcher() {
     let strict = KubernetesIngress { strict_prefix_matching: true, ..Default::default() };
     let [usual, strict] = [KubernetesIngress::default(), strict].map(|options| ingresses(&options));
     let of = |ingresses, path, matcher: &str| {
-        let says = format!("traefik.ingress.kubernetes.io/router.pathmatcher: '{matcher}'");
-        rules(ingresses, "", path, &says).join("")
+        let annotated = format!("traefik.ingress.kubernetes.io/router.pathmatcher: '{matcher}'");
+        rules(ingresses, "", path, &annotated).join("")
     };
     let (open, prefix) =
         ("path: /a, pathType: ImplementationSpecific", "path: /a, pathType: Prefix");
@@ -298,11 +298,11 @@ status: {loadBalancer: {ingress: [{hostname: lb.test}]}}
     let made = translated(&fixed("", "pontoon/edge"), &cluster);
     let wanted = json!({"loadBalancer": {"ingress": [{"hostname": "lb.test"}]}});
     assert_eq!(made.statuses[0].value, wanted);
-    let told = cluster.replace(
+    let reported = cluster.replace(
         "spec:\n  tls:",
         "status: {loadBalancer: {ingress: [{hostname: lb.test}]}}\nspec:\n  tls:",
     );
-    assert!(translated(&fixed("", "pontoon/edge"), &told).statuses.is_empty());
+    assert!(translated(&fixed("", "pontoon/edge"), &reported).statuses.is_empty());
     assert!(translated(&KubernetesIngress::default(), &cluster).statuses.is_empty());
     let named = options(r#"{"ingressEndpoint": {"hostname": "edge.test"}}"#);
     let wanted = json!({"loadBalancer": {"ingress": [{"hostname": "edge.test"}]}});
@@ -402,8 +402,8 @@ metadata: {name: i}
 spec: {rules: []}
 ";
     let made = translated(&options(r#"{"reportNodeInternalIPs": true}"#), cluster);
-    let told = &made.statuses[0].value["loadBalancer"]["ingress"];
-    assert_eq!(*told, serde_json::json!([{"ip": "10.1.0.1"}, {"ip": "10.1.0.2"}]));
+    let reported = &made.statuses[0].value["loadBalancer"]["ingress"];
+    assert_eq!(*reported, serde_json::json!([{"ip": "10.1.0.1"}, {"ip": "10.1.0.2"}]));
 }
 
 /// `a-b/c` and `a/b-c` once had one name, for routers and for services.

@@ -10,7 +10,7 @@ use super::KubernetesIngress;
 use super::annotations::{OfRouter, OfService, may_name_guard, usable};
 use super::order::Order;
 use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
-use crate::backends::{Backends, Rules, Wish};
+use crate::backends::{Backends, Rules, Selection};
 use crate::core::{EndpointSlice, Node, Outside, Secret, Service};
 use crate::crd::services::servers;
 use crate::draft::{Draft, ROUTERS, SERVICES, absent};
@@ -200,15 +200,15 @@ impl Context<'_> {
     ) -> Option<(String, Value)> {
         let Location { ingress, host, path } = location;
         let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
-        let tell = |problem: &str, draft: &mut Draft| {
+        let report = |problem: &str, draft: &mut Draft| {
             draft.problem("Ingress", namespace, name, format!("`{host}{}`: {problem}", path.path));
         };
-        let text = self.rule(host, path, annotations).inspect_err(|why| tell(why, draft)).ok()?;
+        let text = self.rule(host, path, annotations).inspect_err(|why| report(why, draft)).ok()?;
         let mut router = annotations.router.clone();
         router["service"] = match self.service(namespace, &path.backend, draft) {
             Ok(service) => service.into(),
             Err(problem) => {
-                tell(&problem, draft);
+                report(&problem, draft);
                 let wanted = path.backend.service.as_ref().map_or("", |service| &service.name);
                 let service = self.objects.get::<Service>(namespace, wanted);
                 if service.is_some_and(|it| may_name_guard(&it.meta.annotations, "service")) {
@@ -244,8 +244,8 @@ impl Context<'_> {
     /// The rule of a path; it is empty, and no rule, where neither host nor path is named.
     ///
     /// Differs: a path matcher that is more than a name is refused, since it could be a rule for the hosts of others.
-    fn rule(&self, host: &str, path: &HttpPath, says: &OfRouter) -> Result<String, String> {
-        let syntax = says.router["ruleSyntax"].as_str().unwrap_or(self.rule_syntax);
+    fn rule(&self, host: &str, path: &HttpPath, annotated: &OfRouter) -> Result<String, String> {
+        let syntax = annotated.router["ruleSyntax"].as_str().unwrap_or(self.rule_syntax);
         let host = match host.strip_prefix("*.") {
             _ if host.is_empty() => None,
             Some(rest) if syntax == "v2" => {
@@ -255,7 +255,7 @@ impl Context<'_> {
             _ => Some(format!("Host({})", quoted(host))),
         };
         let matcher = match path.path_type.as_str() {
-            "" | "ImplementationSpecific" => says.path_matcher.as_str(),
+            "" | "ImplementationSpecific" => annotated.path_matcher.as_str(),
             "Exact" => "Path",
             _ => "PathPrefix",
         };
@@ -328,26 +328,27 @@ impl Context<'_> {
         let wanted = wanted.ok_or("names no service; other resources cannot be backends")?;
         let service = self.backends.service(namespace, &wanted.name)?;
         let about = |problem| format!("service `{namespace}/{}`: {problem}", wanted.name);
-        let says = OfService::read(&usable("Service", &service.meta, draft)).map_err(about)?;
-        let wish = Wish { native: says.native, node_ports: says.node_ports, ready: false };
+        let annotated = OfService::read(&usable("Service", &service.meta, draft)).map_err(about)?;
+        let selection =
+            Selection { native: annotated.native, node_ports: annotated.node_ports, ready: false };
         let port = wanted.port.wanted();
-        let found = self.backends.find(namespace, &wanted.name, &port, wish)?;
-        let mut balancer = match says.balancer {
+        let found = self.backends.find(namespace, &wanted.name, &port, selection)?;
+        let mut balancer = match annotated.balancer {
             Value::Null => json!({}),
             balancer => balancer,
         };
         let transport = balancer["serversTransport"].as_str().filter(|name| name.contains('@'));
         let absolute =
-            says.middlewares.iter().map(String::as_str).filter(|name| name.contains('@'));
+            annotated.middlewares.iter().map(String::as_str).filter(|name| name.contains('@'));
         for name in absolute.chain(transport) {
             self.references.check_absolute(namespace, name).map_err(about)?;
         }
-        balancer["servers"] = servers(&found, &says.scheme).map_err(about)?;
+        balancer["servers"] = servers(&found, &annotated.scheme).map_err(about)?;
         let name = normalized(&format!("{namespace}-{}-{port}", wanted.name));
         let bearer = Bearer::of("Service", &service.meta).part(port.to_string());
         let safe = format!("{namespace}_{}_{port}", wanted.name);
         let name = self.names.of(SERVICES, bearer, name, &safe);
-        Ok((name, json!({"loadBalancer": balancer, "middlewares": says.middlewares})))
+        Ok((name, json!({"loadBalancer": balancer, "middlewares": annotated.middlewares})))
     }
 
     /// Where ingresses are reached, as their status is to say; `None` where that is not to be told or not known yet.
@@ -355,17 +356,20 @@ impl Context<'_> {
         if self.options.report_node_internal_ips {
             return published::nodes(self.objects);
         }
-        let told = self.options.ingress_endpoint.as_ref()?;
-        if told.published_service.is_empty() {
-            if told.ip.is_empty() && told.hostname.is_empty() {
+        let configured = self.options.ingress_endpoint.as_ref()?;
+        if configured.published_service.is_empty() {
+            if configured.ip.is_empty() && configured.hostname.is_empty() {
                 draft
                     .problems
                     .push("ingressEndpoint: set `publishedService`, `ip` or `hostname`".to_owned());
                 return None;
             }
-            return Some(vec![Outside { ip: told.ip.clone(), hostname: told.hostname.clone() }]);
+            return Some(vec![Outside {
+                ip: configured.ip.clone(),
+                hostname: configured.hostname.clone(),
+            }]);
         }
-        published::outside(self.objects, &told.published_service)
+        published::outside(self.objects, &configured.published_service)
             .map_err(|problem| draft.problems.push(format!("publishedService: {problem}")))
             .ok()?
     }

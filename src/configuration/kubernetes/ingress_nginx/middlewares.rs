@@ -191,9 +191,9 @@ pub(super) fn certificate(place: &Place<'_>, authorities: &str) -> Vec<Named> {
     if annotations.text("auth-tls-secret").is_none() {
         return Vec::new();
     }
-    let is_told = annotations.is_true("auth-tls-pass-certificate-to-upstream")
+    let passes_certificate = annotations.is_true("auth-tls-pass-certificate-to-upstream")
         && annotations.text("auth-tls-verify-client") != Some("off");
-    let verify = if is_told {
+    let verify = if passes_certificate {
         // Another ingress of the same host may ask for more, or for less.
         let kinds = ["RequireAndVerifyClientCert", "VerifyClientCertIfGiven"];
         kinds.map(|kind| format!("{authorities}-{kind}@kubernetesingressnginx")).join(",")

@@ -8,7 +8,7 @@ use super::middlewares::Named;
 use super::place::Place;
 use super::translate::{Context, DEFAULT_BACKEND};
 use super::transports;
-use crate::backends::{Found, Wish};
+use crate::backends::{Found, Selection};
 use crate::core::PortRef;
 use crate::draft::{Draft, SERVICES, TCP_ROUTERS, TCP_SERVICES, TRANSPORTS, object};
 use crate::ingress::resources::Backend;
@@ -19,16 +19,16 @@ impl Context<'_> {
     pub(super) fn first_port(&self, namespace: &str, name: &str) -> Result<Found, String> {
         let service = self.backends.service(namespace, name)?;
         let port = service.spec.ports.first().map_or(0, |port| port.port);
-        self.backends.find(namespace, name, &PortRef::Number(port), Wish::default())
+        self.backends.find(namespace, name, &PortRef::Number(port), Selection::default())
     }
 
     pub(super) fn servers(&self, place: &Place<'_>, backend: &Backend) -> Result<Found, String> {
         let wanted = backend.service.as_ref();
         let wanted = wanted.ok_or("names no service; other resources cannot be backends")?;
         let native = place.annotations.is_true("service-upstream").then_some(true);
-        let wish = Wish { native, ..Wish::default() };
+        let selection = Selection { native, ..Selection::default() };
         let port = wanted.port.wanted();
-        let mut found = self.backends.find(place.namespace, &wanted.name, &port, wish)?;
+        let mut found = self.backends.find(place.namespace, &wanted.name, &port, selection)?;
         // Names outside of the cluster are asked at the target port, as in nginx.
         if let (true, PortRef::Number(port @ 1..)) = (found.external, &found.port.target_port) {
             for address in &mut found.addresses {

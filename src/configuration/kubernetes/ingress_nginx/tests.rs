@@ -58,8 +58,8 @@ fn each_path_has_a_router_with_and_one_without_tls() {
     let balancer = http.services["default-i-web-80"].load_balancer.as_ref().unwrap();
     assert_eq!(balancer.servers[0].url, "http://10.0.0.1:80");
     assert_eq!(balancer.servers_transport, "default-i");
-    let told = serde_json::to_value(&router.observability).unwrap();
-    assert_eq!(told["metadata"]["ingress"]["ingressName"], "i");
+    let reported = serde_json::to_value(&router.observability).unwrap();
+    assert_eq!(reported["metadata"]["ingress"]["ingressName"], "i");
 }
 
 #[test]
@@ -148,12 +148,12 @@ fn a_canary_takes_its_share_and_those_who_choose_it() {
 /// Such a canary once took the path down, answered its share with 503, or took what was another namespace's.
 #[test]
 fn a_canary_without_servers_or_of_elsewhere_takes_nothing() {
-    let says = [("canary", "true"), ("canary-weight", "50")];
-    let elsewhere = ingress("canary", "new", "/", &says)
+    let annotated = [("canary", "true"), ("canary-weight", "50")];
+    let elsewhere = ingress("canary", "new", "/", &annotated)
         .replace("{name: canary,", "{name: canary, namespace: other,");
     for (canary, problems) in [
-        (ingress("canary", "missing", "/", &says), 1),
-        (ingress("canary", "empty", "/", &says), 0),
+        (ingress("canary", "missing", "/", &annotated), 1),
+        (ingress("canary", "empty", "/", &annotated), 0),
         (elsewhere, 0),
     ] {
         let cluster = ingress("main", "web", "/", &[]) + STRANGE + &canary;
@@ -247,10 +247,16 @@ fn authenticators_get_addresses_of_the_request() {
         ("auth-signin", "https://$host/oauth2/start?rd=$escaped_request_uri"),
         ("auth-method", "POST"),
     ];
-    let ask = only("forward-auth", &proxy);
-    assert_eq!(ask["address"], "https://a.test/oauth2/auth");
-    assert_eq!(ask["authSigninURL"], "https://a.test/oauth2/start?rd=$escaped_request_uri");
-    assert_eq!((&ask["method"], &ask["variables"]), (&"POST".into(), &true.into()));
+    let forward_auth = only("forward-auth", &proxy);
+    assert_eq!(forward_auth["address"], "https://a.test/oauth2/auth");
+    assert_eq!(
+        forward_auth["authSigninURL"],
+        "https://a.test/oauth2/start?rd=$escaped_request_uri"
+    );
+    assert_eq!(
+        (&forward_auth["method"], &forward_auth["variables"]),
+        (&"POST".into(), &true.into())
+    );
     let plain = [("auth-url", "https://b.test/"), ("auth-signin", "https://b.test/start")];
     let back = "https://b.test/start?rd=$scheme://$best_http_host$escaped_request_uri";
     assert_eq!(only("forward-auth", &plain)["authSigninURL"], back);
@@ -315,9 +321,9 @@ fn a_name_outside_is_asked_at_the_target_port() {
 /// Paths of one host that named different options of TLS once let everybody in.
 #[test]
 fn all_paths_of_a_host_ask_for_the_same_certificates() {
-    let asks = [("auth-tls-secret", "default/ca")];
-    let cluster = ingress("a", "web", "/a", &asks)
-        + &ingress("b", "web", "/b", &asks)
+    let client_auth = [("auth-tls-secret", "default/ca")];
+    let cluster = ingress("a", "web", "/a", &client_auth)
+        + &ingress("b", "web", "/b", &client_auth)
         + "apiVersion: v1\nkind: Secret\nmetadata: {name: ca}\ndata: {ca.crt: eA==}\n";
     let made = translated(KubernetesIngressNginx::default(), &cluster);
     assert_eq!(made.configuration.tls.as_ref().unwrap().options.len(), 1);
@@ -438,8 +444,8 @@ fn ingresses_whose_names_read_the_same_stay_apart() {
     let rule = |name: &str| &*http.routers[name].rule;
     assert!(rule("a-b-c-rule-0-path-0").contains("/1"));
     assert!(rule("a_b-c-rule-0-path-0").contains("/2"));
-    let told = "Ingress `a/b-c`: its name `a-b-c` is already used by Ingress `a-b/c`";
-    assert!(made.problems.iter().any(|one| one.starts_with(told)), "{:?}", made.problems);
+    let reported = "Ingress `a/b-c`: its name `a-b-c` is already used by Ingress `a-b/c`";
+    assert!(made.problems.iter().any(|one| one.starts_with(reported)), "{:?}", made.problems);
 }
 
 /// Another router for the host once led to the servers past the password, for those whom the redirect missed.
@@ -563,8 +569,8 @@ status: {loadBalancer: {ingress: [{ip: 192.0.2.9}]}}
 
     let middleware =
         |json: &str, kind: &str| made(json).middlewares[&format!("{key}-{kind}")].clone();
-    let ask = middleware(r#"{"globalAuthURL": "https://auth.test"}"#, "forward-auth");
-    assert_eq!(ask.forward_auth.unwrap().address, "https://auth.test");
+    let forward_auth = middleware(r#"{"globalAuthURL": "https://auth.test"}"#, "forward-auth");
+    assert_eq!(forward_auth.forward_auth.unwrap().address, "https://auth.test");
     let retry = r#"{"proxyNextUpstream": "http_503", "proxyNextUpstreamTries": 4, "proxyNextUpstreamTimeout": 9}"#;
     let retry = middleware(retry, "retry").retry.unwrap();
     assert_eq!(
@@ -589,9 +595,9 @@ status: {loadBalancer: {ingress: [{ip: 192.0.2.9}]}}
     assert_eq!(errors.nginx_headers["X-Service-Name"], "web");
     assert_eq!(pages.routers["default-backend"].priority, -2_147_483_648);
 
-    let told = |json: &str| translated(options(json), &cluster).statuses[0].value.to_string();
-    assert!(told(r#"{"publishStatusAddress": ["192.0.2.1"]}"#).contains("192.0.2.1"));
-    assert!(told(r#"{"publishService": "default/edge"}"#).contains("192.0.2.9"));
+    let reported = |json: &str| translated(options(json), &cluster).statuses[0].value.to_string();
+    assert!(reported(r#"{"publishStatusAddress": ["192.0.2.1"]}"#).contains("192.0.2.1"));
+    assert!(reported(r#"{"publishService": "default/edge"}"#).contains("192.0.2.9"));
 }
 
 #[test]

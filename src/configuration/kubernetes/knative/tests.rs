@@ -93,8 +93,8 @@ fn knative_is_told_once_for_each_generation() {
         "inner.pontoon.svc.cluster.local"
     );
     assert_eq!(status["conditions"].as_array().unwrap().len(), 3);
-    let told = INGRESS.replace("spec:\n", "status: {observedGeneration: 3}\nspec:\n");
-    assert!(translated(&options, &told).statuses.is_empty());
+    let reported = INGRESS.replace("spec:\n", "status: {observedGeneration: 3}\nspec:\n");
+    assert!(translated(&options, &reported).statuses.is_empty());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Knative, KnativeService};
 use crate::NOT_OF_HELM;
-use crate::backends::{Backends, Rules, Wish};
+use crate::backends::{Backends, Rules, Selection};
 use crate::core::{PortRef, Secret, Service};
 use crate::draft::{Draft, MIDDLEWARES, ROUTERS, SERVICES, object};
 use crate::follow::{Source, Translate, Translation};
@@ -163,7 +163,7 @@ fn add_route(backends: &Backends<'_>, route: Route<'_>, draft: &mut Draft) -> Re
     for (number, split) in path.splits.iter().enumerate() {
         let name = format!("{key}-split-{number}");
         let (namespace, service) = (split.service_namespace.as_str(), split.service_name.as_str());
-        let found = backends.find(namespace, service, &split.service_port, Wish::default())?;
+        let found = backends.find(namespace, service, &split.service_port, Selection::default())?;
         let scheme = if found.port.app_protocol == "kubernetes.io/h2c" { "h2c" } else { "http" };
         let servers =
             found.addresses.iter().map(|place| json!({"url": format!("{scheme}://{place}")}));

@@ -19,19 +19,19 @@ impl List {
         entry["controllerName"] == self.controller
     }
 
-    /// The entries with what is `told` in the place of what we said before. Entries of ours about places that are `gone`
+    /// The entries with what is `desired` in the place of what we said before. Entries of ours about places that are `gone`
     /// go; all others stay where they are, so that two who write take turns in nothing.
-    pub(super) fn merged(&self, known: &[Value], told: &[Value], gone: &[Value]) -> Vec<Value> {
-        let mut rest: Vec<&Value> = told.iter().collect();
-        let mut merged = Vec::with_capacity(known.len() + told.len());
+    pub(super) fn merged(&self, known: &[Value], desired: &[Value], gone: &[Value]) -> Vec<Value> {
+        let mut rest: Vec<&Value> = desired.iter().collect();
+        let mut merged = Vec::with_capacity(known.len() + desired.len());
         for entry in known {
             let place = &entry[self.place];
-            let is_told = |told: &Value| told[self.place] == *place;
+            let has_same_subject = |desired: &Value| desired[self.place] == *place;
             if !self.has_our_name(entry) {
                 merged.push(entry.clone());
-            } else if let Some(at) = rest.iter().position(|told| is_told(told)) {
+            } else if let Some(at) = rest.iter().position(|desired| has_same_subject(desired)) {
                 merged.push(rest.remove(at).clone());
-            } else if !gone.contains(place) && !told.iter().any(is_told) {
+            } else if !gone.contains(place) && !desired.iter().any(has_same_subject) {
                 merged.push(entry.clone());
             }
         }
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn others_keep_their_entries_and_their_places() {
         let list = List { name: "l", place: "ref", controller: "we", most: 4 };
-        for (known, told, gone, merged) in [
+        for (known, desired, gone, merged) in [
             (&["we:a:1", "it:a:1"][..], &["we:a:2"][..], &[][..], &["we:a:2", "it:a:1"][..]),
             (&["it:a:1"], &["we:a:2"], &[], &["it:a:1", "we:a:2"]),
             // Another installation with our name.
@@ -74,8 +74,8 @@ mod tests {
             ),
         ] {
             let gone: Vec<Value> = gone.iter().map(|place| json!(place)).collect();
-            let found = list.merged(&entries(known), &entries(told), &gone);
-            assert_eq!(found, entries(merged), "{known:?} {told:?}");
+            let found = list.merged(&entries(known), &entries(desired), &gone);
+            assert_eq!(found, entries(merged), "{known:?} {desired:?}");
         }
     }
 }

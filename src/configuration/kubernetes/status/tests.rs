@@ -11,8 +11,8 @@ use crate::objects::Resource as _;
 
 const LIST: List = List { name: "parents", place: "parentRef", controller: "ours", most: 3 };
 
-fn entry(controller: &str, place: &str, says: &str) -> Value {
-    let conditions = json!([{"reason": says, "lastTransitionTime": NOW}]);
+fn entry(controller: &str, place: &str, reporting: &str) -> Value {
+    let conditions = json!([{"reason": reporting, "lastTransitionTime": NOW}]);
     json!({"controllerName": controller, "parentRef": {"name": place}, "conditions": conditions})
 }
 
@@ -24,29 +24,29 @@ fn object(status: &Value) -> DynamicObject {
 #[test]
 fn only_what_is_ours_changes_in_a_status() {
     let known = json!({"parents": [entry("ours", "a", "old"), entry("theirs", "a", "x")]});
-    let told = vec![entry("ours", "a", "new")];
+    let desired = vec![entry("ours", "a", "new")];
     let subject = Subject { kind: Service::KIND, meta: &Meta::default(), status: &known };
-    let status = Status::in_shared_list(subject, LIST, &told, |_| true).unwrap();
+    let status = Status::in_shared_list(subject, LIST, &desired, |_| true).unwrap();
     // Meanwhile somebody else has written.
     let mut newest = object(&json!({
         "parents": [entry("theirs", "a", "y"), entry("ours", "a", "old"), entry("ours", "b", "x")],
         "size": 1,
     }));
-    assert!(status.tell(&mut newest, "noon"));
+    assert!(status.apply_to(&mut newest, "noon"));
     let mut wanted = json!({
         "parents": [entry("theirs", "a", "y"), entry("ours", "a", "new"), entry("ours", "b", "x")],
         "size": 1,
     });
     stamp(&mut wanted, "noon");
     assert_eq!(newest.data, json!({"spec": {"size": 1}, "status": wanted}));
-    assert!(!status.tell(&mut newest, "later"), "it says so already");
+    assert!(!status.apply_to(&mut newest, "later"), "it says so already");
 }
 
 #[test]
 fn a_status_that_is_not_there_yet_is_made() {
     let status = Status::of(Service::KIND, &Meta::default(), json!({"a": [1]}));
     let mut bare = object(&Value::Null);
-    assert!(status.tell(&mut bare, "noon"));
+    assert!(status.apply_to(&mut bare, "noon"));
     assert_eq!(bare.data["status"], json!({"a": [1]}));
 }
 
@@ -57,7 +57,7 @@ fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
         let (parts, sent) = request.into_parts();
         let mut object = object.lock();
         let fails = |code: u16| (code, json!({"kind": "Status", "code": code, "message": "no"}));
-        let (code, answer) = if parts.method == Method::GET {
+        let (code, response) = if parts.method == Method::GET {
             (200, json!({"metadata": {}, "items": [object.clone()]}))
         } else if parts.method == refused {
             fails(403)
@@ -75,7 +75,7 @@ fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
                 fails(409)
             }
         };
-        (code, answer.to_string())
+        (code, response.to_string())
     })
 }
 
@@ -87,18 +87,18 @@ fn writer(refused: &'static Method) -> (Writer, Arc<Mutex<Value>>) {
     (Writer::new(api(&object, refused), Pace::default()), object)
 }
 
-fn says(text: &str, uid: &str) -> Status {
+fn reporting(text: &str, uid: &str) -> Status {
     let meta = Meta { name: "x".to_owned(), uid: uid.to_owned(), ..Meta::default() };
-    let told = vec![entry("ours", "a", text)];
+    let desired = vec![entry("ours", "a", text)];
     let subject = Subject { kind: Service::KIND, meta: &meta, status: &Value::Null };
-    Status::in_shared_list(subject, LIST, &told, |_| true).unwrap()
+    Status::in_shared_list(subject, LIST, &desired, |_| true).unwrap()
 }
 
 #[tokio::test]
 async fn what_others_write_meanwhile_stays() {
     for refused in [&Method::PATCH, &Method::PUT] {
         let (mut writer, object) = writer(refused);
-        assert!(matches!(writer.put(&says("new", "1")).await, Ok(true)), "{refused}");
+        assert!(matches!(writer.put(&reporting("new", "1")).await, Ok(true)), "{refused}");
         let status = object.lock()["status"].clone();
         assert_eq!(status["parents"][0]["controllerName"], "theirs");
         assert_eq!(status["parents"][1]["controllerName"], "ours");
@@ -110,22 +110,23 @@ async fn what_others_write_meanwhile_stays() {
 async fn what_is_new_is_told_at_once() {
     let (mut writer, object) = writer(&Method::PATCH);
     let (_sender, wanted) = watch::channel(Vec::new());
-    let said = || object.lock()["status"]["parents"][1]["conditions"][0]["reason"].clone();
-    writer.write(&[says("one", "1")], &wanted).await;
-    writer.write(&[says("two", "1")], &wanted).await;
-    assert_eq!(said(), "two");
+    let current_reason =
+        || object.lock()["status"]["parents"][1]["conditions"][0]["reason"].clone();
+    writer.write(&[reporting("one", "1")], &wanted).await;
+    writer.write(&[reporting("two", "1")], &wanted).await;
+    assert_eq!(current_reason(), "two");
     // It is deleted, and made again under its name.
     let bare = json!({"parents": [entry("theirs", "a", "x")]});
     object.lock()["metadata"]["uid"] = "2".into();
     object.lock()["status"] = bare.clone();
-    writer.write(&[says("two", "2")], &wanted).await;
-    assert_eq!(said(), "two");
+    writer.write(&[reporting("two", "2")], &wanted).await;
+    assert_eq!(current_reason(), "two");
     // Somebody else takes it away: those two take turns, but not at full speed.
     object.lock()["status"] = bare;
-    let again = writer.write(&[says("two", "2")], &wanted).await.unwrap();
-    assert_eq!(said(), Value::Null);
+    let again = writer.write(&[reporting("two", "2")], &wanted).await.unwrap();
+    assert_eq!(current_reason(), Value::Null);
     assert!(again > Instant::now());
-    writer.told.values_mut().for_each(|told| told.until = Instant::now());
-    writer.write(&[says("two", "2")], &wanted).await;
-    assert_eq!(said(), "two");
+    writer.last_writes.values_mut().for_each(|last| last.until = Instant::now());
+    writer.write(&[reporting("two", "2")], &wanted).await;
+    assert_eq!(current_reason(), "two");
 }

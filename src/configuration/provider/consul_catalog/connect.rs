@@ -53,7 +53,7 @@ struct Leaf {
 
 impl Identity {
     /// Asks for the certificate of `service`, which need not be registered.
-    pub(super) async fn ask(agent: &Agent, service: &str) -> Result<Self, Error> {
+    pub(super) async fn fetch(agent: &Agent, service: &str) -> Result<Self, Error> {
         let roots: Roots = agent.get(ROOTS).await?.found.unwrap_or_default();
         let leaf: Leaf = agent.get(&format!("{LEAF}{service}")).await?.found.unwrap_or_default();
         Ok(Self {

@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use pontoon_async_methods::async_methods;
 use serde::Deserialize;
 
-use super::agent::{Agent, Answer, Continuity, Error, Place};
+use super::agent::{Agent, Continuity, Error, Place, Reply};
 use super::catalog::{Listed, Rules, key, owner, service_name};
 use super::consul::Access;
 use super::labels::constraints::About;
@@ -34,7 +34,7 @@ use options::Endpoint;
 const SERVICES: &str = "/v1/catalog/services";
 const CHECKS: &str = "/v1/health/state/any";
 /// Services that are asked for at once.
-const AT_ONCE: usize = 8;
+const BATCH_SIZE: usize = 8;
 
 /// The provider of one namespace.
 pub struct ConsulCatalogProvider {
@@ -138,11 +138,11 @@ impl ConsulCatalogProvider {
     }
 
     fn is_in_connect(&self, labels: &BTreeMap<String, String>) -> Result<bool, String> {
-        let said = flag(labels, "traefik.consulcatalog.connect")?;
-        Ok(said.unwrap_or(self.options.connect_by_default))
+        let parsed = flag(labels, "traefik.consulcatalog.connect")?;
+        Ok(parsed.unwrap_or(self.options.connect_by_default))
     }
 
-    async fn instances(&self, name: &str, path: &str) -> Result<Answer<Vec<Entry>>, Error> {
+    async fn instances(&self, name: &str, path: &str) -> Result<Reply<Vec<Entry>>, Error> {
         self.agent.get(&format!("{path}{name}")).await
     }
 
@@ -155,12 +155,12 @@ impl ConsulCatalogProvider {
             let mut checks = self.options.strict_checks.iter();
             checks.any(|one| one.eq_ignore_ascii_case("any") || one.eq_ignore_ascii_case(status))
         };
-        let said = (|| {
+        let parsed = (|| {
             let canary = flag(&labels, "traefik.consulcatalog.canary")?.unwrap_or(false);
             Ok((self.wants(&tags, &labels)?, self.is_in_connect(&labels)?, canary))
         })();
-        let (wanted, in_connect, is_canary) = match said {
-            Ok(said) => said,
+        let (wanted, in_connect, is_canary) = match parsed {
+            Ok(parsed) => parsed,
             Err(problem) => {
                 return Some(Listed { name, labels, problem: Some(problem), ..Listed::default() });
             }
@@ -213,10 +213,13 @@ impl Listing for ConsulCatalogProvider {
         places
     }
 
-    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error> {
+    async fn fetch_instances(
+        &self,
+        continuity: &mut Continuity,
+    ) -> Result<BTreeMap<String, Listed>, Error> {
         let identity = if self.options.connect_aware {
             let service = &self.options.service_name;
-            let identity = Identity::ask(&self.agent, service).await?;
+            let identity = Identity::fetch(&self.agent, service).await?;
             self.missing_certificate.report(self.name, service, &identity);
             Some(identity)
         } else {
@@ -247,11 +250,11 @@ impl Listing for ConsulCatalogProvider {
         }
         // Whoever may read services and not the nodes that they are on sees no instance of any.
         let mut all_are_hidden = !wanted.is_empty();
-        for some in wanted.chunks(AT_ONCE) {
-            let asked = some.iter().map(|(name, path)| self.instances(name, path));
-            for ((name, _), answer) in some.iter().zip(try_join_all(asked).await?) {
-                let entries = answer.found.unwrap_or_default();
-                all_are_hidden &= entries.is_empty() && answer.is_filtered;
+        for some in wanted.chunks(BATCH_SIZE) {
+            let requests = some.iter().map(|(name, path)| self.instances(name, path));
+            for ((name, _), reply) in some.iter().zip(try_join_all(requests).await?) {
+                let entries = reply.found.unwrap_or_default();
+                all_are_hidden &= entries.is_empty() && reply.is_filtered;
                 for entry in entries {
                     let key = key(&[name, &entry.node.name, &entry.service.id]);
                     let listed = self.listed(name.clone(), entry, identity.as_ref());

@@ -28,7 +28,7 @@ use crate::heartbeat;
 /// Longest wait for an answer where `httpClientTimeout` is 0.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A list of some ten thousand containers.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const EVENT_BYTES_MAX: usize = 1 << 20;
 /// The newest version of the API whose responses are known here: 1.52, of Docker 29.
 const MINOR_VERSION_MAX: u16 = 52;
@@ -46,7 +46,7 @@ pub enum Error {
     #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
     #[error("{path}: invalid response: {source}")]
-    Answer { path: String, source: serde_json::Error },
+    Reply { path: String, source: serde_json::Error },
     #[error("the stream of events ended: {0}")]
     Events(String),
 }
@@ -175,14 +175,14 @@ impl Client {
         filters: &Filters<'_>,
     ) -> Result<T, Error> {
         let request = self.request(version, path, filters);
-        let answer = self.engine.fetch(request, self.timeout, ANSWER_BYTES_MAX).await;
-        let answer = answer.inspect_err(|_| self.engine.discard_connections())?;
-        if !answer.status().is_success() {
-            return Err(refused(path, answer.status(), answer.body()));
+        let response = self.engine.fetch(request, self.timeout, RESPONSE_BYTES_MAX).await;
+        let response = response.inspect_err(|_| self.engine.discard_connections())?;
+        if !response.status().is_success() {
+            return Err(refused(path, response.status(), response.body()));
         }
-        serde_json::from_slice(answer.body()).map_err(|source| {
+        serde_json::from_slice(response.body()).map_err(|source| {
             let path = path.to_owned();
-            Error::Answer { path, source }
+            Error::Reply { path, source }
         })
     }
 
@@ -210,11 +210,11 @@ impl Client {
 
     async fn open_events(&self, version: Version, filters: &Filters<'_>) -> Result<Events, Error> {
         let path = "/events";
-        let answer = self.engine.open(self.request(version, path, filters), self.timeout).await?;
-        if !answer.status().is_success() {
-            return Err(refused(path, answer.status(), b""));
+        let response = self.engine.open(self.request(version, path, filters), self.timeout).await?;
+        if !response.status().is_success() {
+            return Err(refused(path, response.status(), b""));
         }
-        Ok(Events { body: answer.into_body(), read: BytesMut::new() })
+        Ok(Events { body: response.into_body(), read: BytesMut::new() })
     }
 }
 
@@ -236,7 +236,7 @@ fn may_depend_on(version: Version, error: &Error) -> bool {
             version.is_some() && !path.ends_with("/json")
         }
         Error::Status { status, .. } => version.is_some() || status.is_client_error(),
-        Error::Answer { .. } | Error::Fetch { source: FetchError::Broken { .. } } => {
+        Error::Reply { .. } | Error::Fetch { source: FetchError::Broken { .. } } => {
             version.is_some()
         }
         Error::Fetch { .. } | Error::Events(_) => false,
@@ -256,8 +256,8 @@ fn completed(
         None => endpoint.to_owned(),
     };
     let of_environment = || {
-        let folder = environment.get("DOCKER_CERT_PATH")?;
-        let file = |name: &str| FileOrContent(format!("{folder}/{name}"));
+        let directory = environment.get("DOCKER_CERT_PATH")?;
+        let file = |name: &str| FileOrContent(format!("{directory}/{name}"));
         Some(ClientTls {
             ca: file("ca.pem"),
             cert: file("cert.pem"),

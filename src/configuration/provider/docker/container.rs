@@ -171,7 +171,7 @@ impl From<Listed> for Container {
         let name = names.clone().find(|name| !name.contains('/')).or(names.clone().next());
         let health = match listed.health.status.as_str() {
             "" => listed.status.as_str(),
-            said => said,
+            reported => reported,
         };
         Self {
             runs: listed.state == "running",

@@ -17,7 +17,7 @@ use crate::replicas::inventory::{self, Engine};
 use crate::replicas::{Replica, SingleHost};
 
 /// Containers that are read before other tasks of the runtime have their turn.
-const AT_ONCE: usize = 50;
+const BATCH_SIZE: usize = 50;
 
 /// Reads what labels say of the container itself.
 pub(crate) type ReadExtras = fn(&BTreeMap<String, String>) -> Result<Extras, String>;
@@ -28,7 +28,7 @@ pub(crate) struct Known<'a> {
     extras: ReadExtras,
     pub(super) containers: BTreeMap<String, Container>,
     networks: Vec<Network>,
-    said: BTreeMap<String, Said>,
+    parsed: BTreeMap<String, Parsed>,
     output: Output,
     entries: Entries,
     /// Who keeps a name that several services come to.
@@ -51,7 +51,7 @@ impl Output {
 }
 
 /// What came of reading a container.
-struct Said {
+struct Parsed {
     problems: Vec<String>,
     /// Its labels name files, whose contents may change.
     names_files: bool,
@@ -69,7 +69,7 @@ impl<'a> Known<'a> {
             rules,
             extras,
             containers: BTreeMap::new(),
-            said: BTreeMap::new(),
+            parsed: BTreeMap::new(),
             networks: Vec::new(),
             output,
             entries,
@@ -84,7 +84,7 @@ impl<'a> Known<'a> {
 
     /// What is wrong with a container.
     pub(crate) fn problems(&self, id: &str) -> &[String] {
-        self.said.get(id).map(|said| said.problems.as_slice()).unwrap_or_default()
+        self.parsed.get(id).map(|parsed| parsed.problems.as_slice()).unwrap_or_default()
     }
 
     /// `None` in a cluster.
@@ -112,7 +112,7 @@ impl<'a> Known<'a> {
         let gone = self.containers.keys().filter(|id| !all.contains_key(*id));
         let gone: Vec<_> = gone.map(|id| (id.clone(), None)).collect();
         let all = all.into_iter().map(|(id, container)| (id, Some(container)));
-        let files = self.said.iter().filter(|(_, said)| said.names_files);
+        let files = self.parsed.iter().filter(|(_, parsed)| parsed.names_files);
         let files: Vec<String> = files.map(|(id, _)| id.clone()).collect();
         self.update(gone.into_iter().chain(all), files).await;
     }
@@ -135,13 +135,13 @@ impl<'a> Known<'a> {
             changed.insert(id);
         }
         if !changed.is_empty() {
-            let followers = self.said.iter().filter(|(_, said)| said.follows_others);
+            let followers = self.parsed.iter().filter(|(_, parsed)| parsed.follows_others);
             changed.extend(followers.map(|(id, _)| id.clone()));
             changed.extend(self.settle_names());
         }
         for (number, id) in changed.iter().enumerate() {
             self.read(id);
-            if number % AT_ONCE == AT_ONCE - 1 {
+            if number % BATCH_SIZE == BATCH_SIZE - 1 {
                 tokio::task::yield_now().await;
             }
         }
@@ -182,7 +182,7 @@ impl<'a> Known<'a> {
 
     /// Reads a container again.
     fn read(&mut self, id: &str) {
-        let before = self.said.remove(id);
+        let before = self.parsed.remove(id);
         let Some(container) = self.containers.get(id) else {
             self.put(id, None);
             return;
@@ -209,8 +209,8 @@ impl<'a> Known<'a> {
         let inlined = inline::contents(&mut configuration);
         problems.extend(inlined.problems);
         problems.retain(|_| !is_dormant);
-        let told = before.as_ref().is_some_and(|before| before.problems == problems);
-        if !told {
+        let is_logged = before.as_ref().is_some_and(|before| before.problems == problems);
+        if !is_logged {
             tell("container", &container.name, &container.labels, &problems);
         }
         let mut replica = Replica {
@@ -234,8 +234,8 @@ impl<'a> Known<'a> {
             self.mark_local_servers(id, &mut replica);
         }
         self.put(id, Some(replica).filter(|it| !it.objects.is_empty()));
-        self.said
-            .insert(id.to_owned(), Said { problems, names_files: inlined.any, follows_others });
+        self.parsed
+            .insert(id.to_owned(), Parsed { problems, names_files: inlined.any, follows_others });
     }
 
     fn mark_local_servers(&self, id: &str, replica: &mut Replica) {

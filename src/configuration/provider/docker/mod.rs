@@ -40,16 +40,16 @@ pub use options::{Docker, ENDPOINT, RunsOn};
 use rules::Rules;
 
 /// A change that no event has told is seen after so long.
-const LOOK_AGAIN: Duration = Duration::from_mins(1);
+const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 /// What comes within this time is looked at together.
 const SETTLE: Duration = Duration::from_millis(5);
 const SETTLE_MAX: Duration = Duration::from_millis(50);
 /// With more changes at once, all containers are listed.
 const ONE_BY_ONE_MAX: usize = 20;
 /// Containers that an engine is asked for at once.
-const INSPECTED_AT_ONCE: usize = 8;
+const INSPECTIONS_MAX: usize = 8;
 /// Longest time that a list may be behind the events.
-const LOOK_SOON: Duration = Duration::from_secs(2);
+const RESYNC_DELAY: Duration = Duration::from_secs(2);
 /// Longest wait for the address of the engine's host, and for its networks.
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 
@@ -122,8 +122,8 @@ impl DockerProvider {
             let container = inspect(&self.client, &id).await;
             container.map(|container| (id, container))
         };
-        let asked = futures_util::stream::iter(ids).map(one).buffered(INSPECTED_AT_ONCE);
-        asked.try_collect().await
+        let inspections = futures_util::stream::iter(ids).map(one).buffered(INSPECTIONS_MAX);
+        inspections.try_collect().await
     }
 
     /// Looks for the address of the engine's host, if a container has its network.
@@ -222,7 +222,7 @@ impl Following<'_> {
     }
 
     /// Looks at some containers, one by one.
-    async fn look(&mut self, ids: BTreeSet<String>) -> Result<(), Error> {
+    async fn refresh(&mut self, ids: BTreeSet<String>) -> Result<(), Error> {
         let found = self.provider.inspect(ids).await?;
         self.provider
             .find_host(
@@ -267,14 +267,14 @@ impl Following<'_> {
 
     async fn watch(&mut self, mut events: Events, feed: &mut Feed) -> Result<(), Error> {
         // A list may be behind the events: after some, it is asked for again.
-        let mut due = Instant::now() + LOOK_SOON;
+        let mut due = Instant::now() + RESYNC_DELAY;
         let mut quiet_since = Instant::now();
         loop {
             match timeout_at(due, events.next()).await {
                 Err(_elapsed) => {
                     self.list().await?;
-                    let quiet = quiet_since.elapsed() >= LOOK_SOON;
-                    due = Instant::now() + if quiet { LOOK_AGAIN } else { LOOK_SOON };
+                    let quiet = quiet_since.elapsed() >= RESYNC_DELAY;
+                    due = Instant::now() + if quiet { RESYNC_INTERVAL } else { RESYNC_DELAY };
                 }
                 Ok(first) => {
                     quiet_since = Instant::now();
@@ -283,9 +283,9 @@ impl Following<'_> {
                     self.send(feed);
                     if changed.ids.len() > ONE_BY_ONE_MAX {
                         self.list().await?;
-                        due = due.min(Instant::now() + LOOK_SOON);
+                        due = due.min(Instant::now() + RESYNC_DELAY);
                     } else {
-                        self.look(changed.ids).await?;
+                        self.refresh(changed.ids).await?;
                     }
                 }
             }

@@ -235,7 +235,7 @@ mod tests {
     /// "Filtering order".
     #[test]
     fn what_is_used_follows_labels_options_state_and_health() {
-        let enabled = |said: &str| map(&[("traefik.enable", said)]);
+        let enabled = |label_value: &str| map(&[("traefik.enable", label_value)]);
         let hidden = Rules { exposed_by_default: false, ..rules() };
         assert_eq!(server(&hidden, &container()), None);
         assert!(server(&hidden, &Container { labels: enabled("true"), ..container() }).is_some());

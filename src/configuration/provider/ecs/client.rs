@@ -92,7 +92,7 @@ impl Client {
             let elements = page.get(field).and_then(Value::as_array).ok_or_else(missing)?.iter();
             all.extend(elements.filter_map(Value::as_str).map(str::to_owned));
             match page.get_mut("nextToken").map(Value::take) {
-                Some(Value::String(next)) => go_on(&mut input, "nextToken", next),
+                Some(Value::String(next)) => set_page_token(&mut input, "nextToken", next),
                 _ => break,
             }
         }
@@ -139,7 +139,7 @@ impl Client {
                 runs: true,
             }));
             match page.next_token.filter(|next| !next.is_empty()) {
-                Some(next) => go_on(&mut input, "NextToken", next),
+                Some(next) => set_page_token(&mut input, "NextToken", next),
                 None => break,
             }
         }
@@ -171,13 +171,13 @@ impl Client {
         let keys = self.credentials.keys(&self.region).await?;
         let target = target.map(|target| (HeaderName::from_static("x-amz-target"), target));
         let headers = HeaderMap::from_iter(target);
-        let answer =
+        let response =
             tokio::time::timeout(capped(TIMEOUT), service.call(&keys, content_type, headers, body))
                 .await;
-        let answer = answer.map_err(|_elapsed| Error::Timeout { call })?;
-        let answer = answer.map_err(|source| Error::Call { call, source })?;
-        let text = String::from_utf8_lossy(answer.body()).into_owned();
-        match answer.status() {
+        let response = response.map_err(|_elapsed| Error::Timeout { call })?;
+        let response = response.map_err(|source| Error::Call { call, source })?;
+        let text = String::from_utf8_lossy(response.body()).into_owned();
+        match response.status() {
             StatusCode::OK => Ok(text),
             status => {
                 self.credentials.forget().await;
@@ -190,7 +190,7 @@ impl Client {
 }
 
 /// Has the next page asked for.
-fn go_on(input: &mut Value, field: &str, next: String) {
+fn set_page_token(input: &mut Value, field: &str, next: String) {
     if let Some(fields) = input.as_object_mut() {
         fields.insert(field.to_owned(), next.into());
     }
@@ -228,8 +228,8 @@ fn read_instances(xml: &str) -> Result<Vec<Machine>, quick_xml::DeError> {
     struct State {
         name: String,
     }
-    let answer: Answer = quick_xml::de::from_str(xml)?;
-    let instances = answer.reservations.item.into_iter().flat_map(|one| one.instances.item);
+    let response: Answer = quick_xml::de::from_str(xml)?;
+    let instances = response.reservations.item.into_iter().flat_map(|one| one.instances.item);
     let machine = |one: Instance| Machine {
         id: one.id,
         address: Some(one.private_ip_address)

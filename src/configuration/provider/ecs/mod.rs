@@ -29,7 +29,7 @@ pub use options::Ecs;
 use tasks::{Definition, Running, Task};
 
 /// What AWS takes at once.
-const AT_ONCE: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 /// The provider of the clusters of one region.
 pub struct EcsProvider {
@@ -92,7 +92,10 @@ struct Following<'a> {
 }
 
 impl Following<'_> {
-    async fn look(&mut self, client: &Client) -> Result<BTreeMap<String, Listed>, Error> {
+    async fn fetch_instances(
+        &mut self,
+        client: &Client,
+    ) -> Result<BTreeMap<String, Listed>, Error> {
         let options = &self.provider.options;
         let clusters = if options.auto_discover_clusters {
             client.ecs_list("ListClusters", "clusterArns", json!({})).await?
@@ -132,10 +135,10 @@ async fn tasks(client: &Client, cluster: &str) -> Result<Vec<Task>, Error> {
     let input = json!({"cluster": cluster, "desiredStatus": "RUNNING"});
     let names = client.ecs_list("ListTasks", "taskArns", input).await?;
     let mut all = Vec::new();
-    for some in names.chunks(AT_ONCE) {
+    for some in names.chunks(BATCH_SIZE) {
         let input = json!({"cluster": cluster, "tasks": some});
-        let answer: Answer = client.ecs("DescribeTasks", &input).await?;
-        all.extend(answer.tasks);
+        let reply: Answer = client.ecs("DescribeTasks", &input).await?;
+        all.extend(reply.tasks);
     }
     Ok(all)
 }
@@ -147,8 +150,8 @@ async fn definition(client: &Client, name: &str) -> Result<Definition, Error> {
         task_definition: Definition,
     }
     let input = json!({"taskDefinition": name});
-    let answer: Answer = client.ecs("DescribeTaskDefinition", &input).await?;
-    Ok(answer.task_definition)
+    let reply: Answer = client.ecs("DescribeTaskDefinition", &input).await?;
+    Ok(reply.task_definition)
 }
 
 /// The machines that tasks are on, by the names that ECS has for them.
@@ -172,10 +175,10 @@ async fn machines(
     let names: BTreeSet<&str> = tasks.iter().map(|task| &*task.container_instance_arn).collect();
     let names: Vec<&str> = names.into_iter().filter(|name| !name.is_empty()).collect();
     let mut found = BTreeMap::new();
-    for some in names.chunks(AT_ONCE) {
+    for some in names.chunks(BATCH_SIZE) {
         let input = json!({"cluster": cluster, "containerInstances": some});
-        let answer: Answer = client.ecs("DescribeContainerInstances", &input).await?;
-        let ids = answer.container_instances.iter().map(|one| &*one.ec2_instance_id);
+        let reply: Answer = client.ecs("DescribeContainerInstances", &input).await?;
+        let ids = reply.container_instances.iter().map(|one| &*one.ec2_instance_id);
         // Machines outside of EC2 have names of their own kind.
         let (managed, ec2): (Vec<&str>, Vec<&str>) = ids.partition(|id| id.starts_with("mi-"));
         let mut machines = Vec::new();
@@ -185,7 +188,7 @@ async fn machines(
         if anywhere && !managed.is_empty() {
             machines.extend(client.managed(&managed).await?);
         }
-        for one in &answer.container_instances {
+        for one in &reply.container_instances {
             let machine = machines.iter().find(|machine| machine.id == one.ec2_instance_id);
             let name = &one.container_instance_arn;
             found.extend(machine.map(|machine| (name.clone(), machine.clone())));
@@ -205,7 +208,7 @@ impl Source for Following<'_> {
             None => self.client.insert(Client::new(&self.provider.options).await?.into()).clone(),
         };
         loop {
-            let found = self.look(&client).await?;
+            let found = self.fetch_instances(&client).await?;
             self.catalog.replace(found).await;
             feed.send(self.catalog.entries());
             feed.works();

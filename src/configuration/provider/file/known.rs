@@ -39,7 +39,7 @@ pub(super) struct Known {
     repeated: BTreeSet<Arc<str>>,
     digest: Option<(Entries, String)>,
     /// What was active when what is known shared it last.
-    in_force: Map<Arc<str>, Entry>,
+    active: Map<Arc<str>, Entry>,
     /// While this peer's files have not said everything since it started.
     stand_in: Option<StandIn>,
     /// `debugLogGeneratedTemplate`
@@ -182,13 +182,13 @@ impl Known {
     }
 
     /// This peer starts: what it cannot read stays as it is active.
-    pub(super) fn resume(&mut self, in_force: &Document) {
+    pub(super) fn resume(&mut self, active: &Document) {
         // What such a file said before is older than what is active.
         let unclear = self.files.iter().filter(|(_, file)| !file.problems.is_empty());
         for path in unclear.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
             self.replace(&path, None);
         }
-        self.stand_in = (!in_force.entries.is_empty()).then(|| StandIn::new(in_force));
+        self.stand_in = (!active.entries.is_empty()).then(|| StandIn::new(active));
     }
 
     /// All objects; what is active stands in for what could not be read since this peer started.
@@ -220,7 +220,7 @@ impl Known {
     pub(super) fn look(&mut self, source: &Source) -> Result<Found, String> {
         let read::Files { paths, unread } = read::files(source)?;
         let wanted: BTreeSet<&PathBuf> = paths.iter().collect();
-        let hidden = |path: &Path| unread.iter().any(|(folder, _)| path.starts_with(folder));
+        let hidden = |path: &Path| unread.iter().any(|(directory, _)| path.starts_with(directory));
         let gone = self.files.keys().filter(|path| !wanted.contains(path) && !hidden(path));
         for path in gone.cloned().collect::<Vec<_>>() {
             self.replace(&path, None);
@@ -238,7 +238,7 @@ impl Known {
         let mut problems: Vec<String> =
             self.files.values().flat_map(|file| file.problems.iter().cloned()).collect();
         // Nobody keeps files in `lost+found`.
-        let partly = unread.iter().any(|(folder, _)| !folder.ends_with("lost+found"))
+        let partly = unread.iter().any(|(directory, _)| !directory.ends_with("lost+found"))
             || self.files.values().any(|file| !file.good);
         problems.extend(unread.into_iter().map(|(_, problem)| problem));
         for key in &self.repeated {
@@ -266,8 +266,8 @@ impl Known {
             let file = self.files.entry(path.to_owned()).or_default();
             (file.mark, file.named, file.empty) = (None, None, None);
             let kept = if file.good { "; its last valid content is kept" } else { "" };
-            let told = found.iter().map(|problem| format!("{}{kept}", problem.line()));
-            file.problems = told.collect();
+            let messages = found.iter().map(|problem| format!("{}{kept}", problem.line()));
+            file.problems = messages.collect();
         }
     }
 
@@ -304,8 +304,8 @@ impl Known {
         let known = self.files.get(path);
         let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
         let settled = invalid_objects::settle(&read.configuration, "file", before);
-        let told = settled.told.iter().map(|what| format!("{}: {what}", path.display()));
-        file.problems.extend(told);
+        let messages = settled.messages.iter().map(|what| format!("{}: {what}", path.display()));
+        file.problems.extend(messages);
         let known = known.filter(|known| known.text == text);
         for (key, bytes) in settled.entries {
             let mut bytes: Value = bytes.into();
@@ -431,14 +431,14 @@ impl Known {
 
     /// Puts what is active in the place of what is equal; true if that was done. It takes a while, so some changes
     /// are waited for.
-    pub(super) fn share(&mut self, in_force: &Map<Arc<str>, Entry>) -> bool {
+    pub(super) fn share(&mut self, active: &Map<Arc<str>, Entry>) -> bool {
         let known = |old: &Entry, new: &Entry| old.bytes.is_copy_of(&new.bytes);
-        if self.in_force.differences(in_force, known).len() < SHARE_FROM {
+        if self.active.differences(active, known).len() < SHARE_FROM {
             return false;
         }
-        self.in_force = in_force.clone();
+        self.active = active.clone();
         let share = |key: &mut Arc<str>, bytes: &mut Value| {
-            if let Some((known, same)) = in_force.get_key_value(&**key)
+            if let Some((known, same)) = active.get_key_value(&**key)
                 && same.bytes == *bytes
             {
                 (*key, *bytes) = (known.clone(), same.bytes.clone());
@@ -514,10 +514,10 @@ mod tests {
     /// A named pipe in the folder was waited for, and no file was read any more.
     #[test]
     fn a_pipe_is_not_waited_for() {
-        let folder = tempfile::tempdir().unwrap();
-        let pipe = folder.path().join("pipe.yml");
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe.yml");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let found = Known::default().look(&Source::Folder(folder.path().to_owned())).unwrap();
+        let found = Known::default().look(&Source::Folder(directory.path().to_owned())).unwrap();
         assert!(found.unknown && found.problems.len() == 2, "{:?}", found.problems);
     }
 
@@ -544,9 +544,9 @@ mod tests {
     /// Between the two steps of a renewal, and while its file was missing, a certificate was not served.
     #[test]
     fn an_object_stays_as_it_was_while_its_files_cannot_be_used() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             fs::write(&path, text).unwrap();
             path.display().to_string()
         };
@@ -577,26 +577,26 @@ mod tests {
         let (second, problems) = look();
         assert!(second != first && problems == 0);
         for name in ["a.crt", "users"] {
-            fs::remove_file(folder.path().join(name)).unwrap();
+            fs::remove_file(directory.path().join(name)).unwrap();
         }
         assert_eq!(look(), (second, 4), "each file and each object is told");
     }
 
     #[test]
     fn a_file_is_parsed_again_only_if_it_or_a_file_that_it_names_has_changed() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         let text = r#"
             http:
               middlewares:
                 staff: {basicAuth: {usersFile: HERE/users, realm: {{ "one" }} } }
                 waf: {plugin: {coraza: {directives: ["Include HERE/*.conf", "IncludeOptional HERE/more"] } } }
         "#;
-        let text = text.replace("HERE", folder.path().to_str().unwrap());
+        let text = text.replace("HERE", directory.path().to_str().unwrap());
         write("app.yml", &text);
         write("users", "ann:{SHA}x\n");
         write("a.conf", "# a\n");
-        let (path, mut known) = (folder.path().join("app.yml"), Known::default());
+        let (path, mut known) = (directory.path().join("app.yml"), Known::default());
         // Only parsing sets the lines again.
         let mut is_parsed = || {
             let found = known.look(&Source::File(path.clone())).unwrap();
@@ -620,13 +620,13 @@ mod tests {
     /// A peer whose file had a mistake took the routes of all peers away once it led.
     #[test]
     fn what_a_new_leader_cannot_read_stays_as_it_is_in_force() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str| directory.path().join(name);
         let router =
             |rule: &str| format!("http: {{routers: {{{rule}: {{rule: {rule}, service: app}}}}}}");
         fs::write(file("one.yml"), router("one")).unwrap();
         fs::write(file("two.yml"), router("two")).unwrap();
-        let source = Source::Folder(folder.path().to_owned());
+        let source = Source::Folder(directory.path().to_owned());
         let mut known = Known::default();
         assert_eq!(known.look(&source).unwrap().entries.len(), 2);
         fs::write(file("two.yml"), "http: [").unwrap();
@@ -684,8 +684,8 @@ mod tests {
     /// A folder below that could not be read (`lost+found`) kept all files from being read.
     #[test]
     fn a_folder_that_cannot_be_read_leaves_the_others_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let below = folder.path().join("below");
+        let directory = tempfile::tempdir().unwrap();
+        let below = directory.path().join("below");
         fs::create_dir(&below).unwrap();
         let write = |path: &Path, name: &str| {
             let text =
@@ -693,12 +693,12 @@ mod tests {
             fs::write(path.join(format!("{name}.yml")), text).unwrap();
         };
         write(&below, "one");
-        let source = Source::Folder(folder.path().to_owned());
+        let source = Source::Folder(directory.path().to_owned());
         let mut known = Known::default();
         assert_eq!(known.look(&source).unwrap().entries.len(), 1);
         let lock = |mode| fs::set_permissions(&below, fs::Permissions::from_mode(mode)).unwrap();
         lock(0);
-        write(folder.path(), "two");
+        write(directory.path(), "two");
         let may_all = fs::read_dir(&below).is_ok();
         let found = known.look(&source).unwrap();
         lock(0o700);

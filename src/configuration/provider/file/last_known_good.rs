@@ -11,38 +11,38 @@ use crate::Entries;
 /// Objects of the document that was active then.
 pub(super) struct StandIn {
     /// Without those that this peer's files have held and hold no more.
-    in_force: Map<Arc<str>, Entry>,
+    active: Map<Arc<str>, Entry>,
     /// What the files said when they were last looked at.
-    said: Entries,
+    parsed: Entries,
     /// What came of both.
     all: Entries,
 }
 
 impl StandIn {
     pub(super) fn new(document: &Document) -> Self {
-        let in_force = document.entries.clone();
-        Self { in_force, said: Entries::new(), all: Entries::new() }
+        let active = document.entries.clone();
+        Self { active, parsed: Entries::new(), all: Entries::new() }
     }
 
     /// What the files say, with what is active in the place of what they cannot say; and how many objects that is.
     /// `partly`: there are files that cannot be used at all. `unread`: those that objects name and that cannot be read.
     pub(super) fn complete(
         &mut self,
-        said: &Entries,
+        parsed: &Entries,
         partly: bool,
         unread: &[String],
     ) -> (Entries, usize) {
-        self.forget_deleted(said);
-        let named = self.in_force.iter().filter(|(key, _)| !key.starts_with(CERTIFICATES));
-        let named = named.filter(|(key, entry)| match said.get(&***key) {
+        self.forget_deleted(parsed);
+        let named = self.active.iter().filter(|(key, _)| !key.starts_with(CERTIFICATES));
+        let named = named.filter(|(key, entry)| match parsed.get(&***key) {
             None => partly,
             Some(bytes) => *bytes != entry.bytes && !is_usable(bytes, unread),
         });
         let mut kept: Vec<(Arc<str>, Value)> =
             named.map(|(key, entry)| (key.clone(), entry.bytes.clone())).collect();
-        kept.extend(self.certificates(said, partly, unread));
+        kept.extend(self.certificates(parsed, partly, unread));
         let count = kept.len();
-        let mut all = said.clone();
+        let mut all = parsed.clone();
         for (key, bytes) in kept {
             all.insert(key, bytes);
         }
@@ -53,51 +53,51 @@ impl StandIn {
     }
 
     /// An object that a file has held and holds no more was deleted.
-    fn forget_deleted(&mut self, said: &Entries) {
-        let still: BTreeSet<&[u8]> = certificates(said).map(|(_, bytes)| &**bytes).collect();
+    fn forget_deleted(&mut self, parsed: &Entries) {
+        let still: BTreeSet<&[u8]> = certificates(parsed).map(|(_, bytes)| &**bytes).collect();
         let mut deleted: BTreeSet<&[u8]> = BTreeSet::new();
-        for one in self.said.differences(said, PartialEq::eq) {
+        for one in self.parsed.differences(parsed, PartialEq::eq) {
             match one.old {
                 Some(bytes) if one.key.starts_with(CERTIFICATES) => {
                     if !still.contains(&**bytes) {
                         deleted.insert(bytes);
                     }
                 }
-                Some(_) if one.new.is_none() => drop(self.in_force.remove(&**one.key)),
+                Some(_) if one.new.is_none() => drop(self.active.remove(&**one.key)),
                 Some(_) | None => {}
             }
         }
         if !deleted.is_empty() {
-            let kept = self.in_force.iter().filter(|(key, entry)| {
+            let kept = self.active.iter().filter(|(key, entry)| {
                 !key.starts_with(CERTIFICATES) || !deleted.contains(&*entry.bytes)
             });
-            self.in_force = kept.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+            self.active = kept.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         }
-        self.said = said.clone();
+        self.parsed = parsed.clone();
     }
 
     /// Certificates have no names, so what no file says stands in for those that cannot be used, whichever they are.
     fn certificates(
         &self,
-        said: &Entries,
+        parsed: &Entries,
         partly: bool,
         unread: &[String],
     ) -> Vec<(Arc<str>, Value)> {
-        let in_force = || {
-            let all = self.in_force.iter().filter(|(key, _)| key.starts_with(CERTIFICATES));
+        let active = || {
+            let all = self.active.iter().filter(|(key, _)| key.starts_with(CERTIFICATES));
             all.map(|(_, entry)| &entry.bytes)
         };
-        let known: BTreeSet<&[u8]> = in_force().map(|bytes| &**bytes).collect();
-        let ours: BTreeSet<&[u8]> = certificates(said).map(|(_, bytes)| &**bytes).collect();
-        let unusable = certificates(said)
+        let known: BTreeSet<&[u8]> = active().map(|bytes| &**bytes).collect();
+        let ours: BTreeSet<&[u8]> = certificates(parsed).map(|(_, bytes)| &**bytes).collect();
+        let unusable = certificates(parsed)
             .filter(|(_, bytes)| !known.contains(&***bytes) && !is_usable(bytes, unread));
         let unusable: Vec<Arc<str>> = unusable.map(|(key, _)| key.clone()).collect();
         if !partly && unusable.is_empty() {
             return Vec::new();
         }
-        let behind = (certificates(said).count()..).map(|number| certificate_key(number).into());
+        let behind = (certificates(parsed).count()..).map(|number| certificate_key(number).into());
         let places = unusable.into_iter().chain(behind);
-        let left = in_force().filter(|bytes| !ours.contains(&***bytes));
+        let left = active().filter(|bytes| !ours.contains(&***bytes));
         left.zip(places).map(|(bytes, key)| (key, bytes.clone())).collect()
     }
 }
@@ -125,23 +125,24 @@ mod tests {
     #[test]
     fn what_a_file_has_held_is_deleted_with_it_and_the_rest_once_all_files_are_read() {
         let mut stand_in = stand_in(&[("a", "1"), ("b", "1"), ("c", "1")]);
-        let said = entries(&[("a", "2"), ("b", "1")]);
-        let (all, kept) = stand_in.complete(&said, true, &[]);
+        let parsed = entries(&[("a", "2"), ("b", "1")]);
+        let (all, kept) = stand_in.complete(&parsed, true, &[]);
         assert_eq!((all, kept), (entries(&[("a", "2"), ("b", "1"), ("c", "1")]), 1));
-        let said = entries(&[("a", "2")]);
-        let (all, kept) = stand_in.complete(&said, true, &[]);
+        let parsed = entries(&[("a", "2")]);
+        let (all, kept) = stand_in.complete(&parsed, true, &[]);
         assert_eq!((&all, kept), (&entries(&[("a", "2"), ("c", "1")]), 1));
-        let (again, _) = stand_in.complete(&said, true, &[]);
+        let (again, _) = stand_in.complete(&parsed, true, &[]);
         assert!(again.is_copy_of(&all), "nothing new is to be published");
-        assert_eq!(stand_in.complete(&said, false, &[]), (said, 0));
+        assert_eq!(stand_in.complete(&parsed, false, &[]), (parsed, 0));
     }
 
     #[test]
     fn an_object_whose_files_cannot_be_read_stays_as_it_is_in_force() {
         let mut stand_in = stand_in(&[("a", r#"{"usersFile":"ann:x\n"}"#), ("b", "1")]);
         let unread = ["users".to_owned()];
-        let said = entries(&[("a", r#"{"usersFile":"users"}"#), ("c", r#"{"usersFile":"users"}"#)]);
-        let (all, kept) = stand_in.complete(&said, false, &unread);
+        let parsed =
+            entries(&[("a", r#"{"usersFile":"users"}"#), ("c", r#"{"usersFile":"users"}"#)]);
+        let (all, kept) = stand_in.complete(&parsed, false, &unread);
         assert_eq!((all.len(), kept), (2, 1), "the file was read, so that `b` was deleted");
         assert_eq!(&*all["a"], br#"{"usersFile":"ann:x\n"}"#);
         assert_eq!(&*all["c"], br#"{"usersFile":"users"}"#, "it is new, and has a mistake");
@@ -151,13 +152,13 @@ mod tests {
     fn certificates_in_force_take_the_place_of_those_that_cannot_be_used() {
         let key = |number: usize| certificate_key(number);
         let (zero, one, two) = (key(0), key(1), key(2));
-        let in_force = [(zero.as_str(), r#""first""#), (&one, r#""second""#), (&two, r#""third""#)];
+        let active = [(zero.as_str(), r#""first""#), (&one, r#""second""#), (&two, r#""third""#)];
         let unread = ["k.pem".to_owned()];
-        let said = entries(&[(&zero, r#""third""#), (&one, r#""k.pem""#)]);
-        let (all, kept) = stand_in(&in_force).complete(&said, false, &unread);
+        let parsed = entries(&[(&zero, r#""third""#), (&one, r#""k.pem""#)]);
+        let (all, kept) = stand_in(&active).complete(&parsed, false, &unread);
         let expected = [(zero.as_str(), r#""third""#), (&one, r#""first""#), (&two, r#""second""#)];
         assert_eq!((all, kept), (entries(&expected), 2));
-        let said = entries(&[(&zero, r#""third""#)]);
-        assert_eq!(stand_in(&in_force).complete(&said, false, &[]), (said, 0));
+        let parsed = entries(&[(&zero, r#""third""#)]);
+        assert_eq!(stand_in(&active).complete(&parsed, false, &[]), (parsed, 0));
     }
 }

@@ -58,11 +58,12 @@ mod tests {
 
     #[test]
     fn a_missing_file_that_becomes_inaccessible_has_changed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (pattern, mut named) = (folder.path().join("rules/more.conf"), NamedFiles::default());
+        let directory = tempfile::tempdir().unwrap();
+        let (pattern, mut named) =
+            (directory.path().join("rules/more.conf"), NamedFiles::default());
         named.note_pattern(&pattern, &rule_files::expand(&pattern));
         assert!(named.are_unchanged());
-        std::fs::write(folder.path().join("rules"), "not a directory").unwrap();
+        std::fs::write(directory.path().join("rules"), "not a directory").unwrap();
         assert!(!named.are_unchanged());
     }
 }

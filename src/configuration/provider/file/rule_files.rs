@@ -135,8 +135,8 @@ pub(super) fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let wanted = Regex::new(&format!("^{}$", regex::escape(name).replace(r"\*", ".*")))
         .map_err(io::Error::other)?;
-    let folder = super::watch::folder_of(&pattern);
-    let mut paths = machine::list(&folder)?;
+    let directory = super::watch::folder_of(&pattern);
+    let mut paths = machine::list(&directory)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         !name.starts_with('.') && wanted.is_match(&name) && !machine::is_directory(path)

@@ -13,7 +13,7 @@ const SETTLE: Duration = Duration::from_millis(50);
 /// It is read at the latest this long after the first event.
 const SETTLE_MAX: Duration = Duration::from_millis(500);
 /// Without an event the source is looked at all the same: files behind symlinks and network file systems send none.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Watches the folder of a file (so that a rename in its place is seen), or a folder and all below it.
 pub(super) struct Watch {
@@ -50,7 +50,7 @@ impl Watch {
 
     /// Returns when a look is due.
     pub(super) async fn due(&mut self) {
-        match tokio::time::timeout(LOOK_AGAIN, self.events.recv()).await {
+        match tokio::time::timeout(POLL_INTERVAL, self.events.recv()).await {
             Ok(Some(())) => {
                 // A log that is written into the same folder sends thousands of events a second: each is not worth a
                 // look of its own.
@@ -62,7 +62,7 @@ impl Watch {
                     }
                 }
             }
-            Ok(None) => tokio::time::sleep(LOOK_AGAIN).await,
+            Ok(None) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(_elapsed) => {}
         }
     }

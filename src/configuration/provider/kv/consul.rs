@@ -78,16 +78,16 @@ impl Watch for Watched {
         // Without a slash at its end: whoever deletes the root with all below it changes what stands at that name, and a
         // query for what is below is not woken. Neighbours whose names begin alike are left out.
         let path = format!("/v1/kv/{}?recurse", self.root);
-        let answer = match self.index {
+        let reply = match self.index {
             0 => self.agent.get::<Vec<Listed>>(&path).await?,
             index => self.agent.newer(&path, index).await?,
         };
-        self.continuity.observe(&answer);
-        let listed = answer.found.unwrap_or_default();
-        if listed.is_empty() && answer.is_filtered {
+        self.continuity.observe(&reply);
+        let listed = reply.found.unwrap_or_default();
+        if listed.is_empty() && reply.is_filtered {
             return Err(AgentError::Hidden { path }.into());
         }
-        self.index = answer.index;
+        self.index = reply.index;
         self.pairs = listed.into_iter().filter_map(|one| pair(&self.root, one)).collect();
         Ok(&self.pairs)
     }

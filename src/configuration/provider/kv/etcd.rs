@@ -175,8 +175,8 @@ async fn token(
     let request =
         AuthenticateRequest { name: name.clone(), password: password.expose().to_owned() };
     let caller = Caller { server, token: None };
-    let answer: AuthenticateResponse = caller.call(AUTHENTICATE, &request).await?;
-    let mut token = HeaderValue::try_from(answer.token).map_err(|_error| GrpcError::Answer {
+    let response: AuthenticateResponse = caller.call(AUTHENTICATE, &request).await?;
+    let mut token = HeaderValue::try_from(response.token).map_err(|_error| GrpcError::Reply {
         call: AUTHENTICATE,
         problem: "its token cannot be sent".to_owned(),
     })?;
@@ -243,16 +243,16 @@ impl Known {
         Some(String::from_utf8_lossy(key).strip_prefix(&self.root)?.to_owned())
     }
 
-    fn apply(&mut self, answer: WatchResponse) -> Result<usize, GrpcError> {
-        if answer.canceled || answer.compact_revision > 0 {
-            let message = match answer.cancel_reason.as_str() {
+    fn apply(&mut self, response: WatchResponse) -> Result<usize, GrpcError> {
+        if response.canceled || response.compact_revision > 0 {
+            let message = match response.cancel_reason.as_str() {
                 "" => "the changes since the last read have been compacted".to_owned(),
                 reason => reason.to_owned(),
             };
             return Err(GrpcError::Refused { call: WATCH, code: "cancelled".to_owned(), message });
         }
-        let count = answer.events.len();
-        for event in answer.events {
+        let count = response.events.len();
+        for event in response.events {
             let Some(one) = event.kv else { continue };
             if event.kind == DELETED {
                 if let Some(key) = self.key(&one.key) {
@@ -279,18 +279,18 @@ impl Watched {
             keys_only: true,
         };
         let caller = Caller { server: &self.server, token: self.token.clone() };
-        let answer: RangeResponse = match caller.call(RANGE, &newest).await {
+        let response: RangeResponse = match caller.call(RANGE, &newest).await {
             // The watch goes on: only who asks for something new shows a token.
             Err(error) if self.credentials.is_some() && wants_new_token(&error) => {
                 self.token = token(&self.server, self.credentials.as_ref()).await?;
                 let caller = Caller { server: &self.server, token: self.token.clone() };
                 caller.call(RANGE, &newest).await?
             }
-            answer => answer?,
+            response => response?,
         };
-        let newest = answer.kvs.first().map_or(0, |one| one.mod_revision);
+        let newest = response.kvs.first().map_or(0, |one| one.mod_revision);
         let count = i64::try_from(self.known.pairs.len()).unwrap_or(i64::MAX);
-        if answer.count != count || newest > self.known.newest {
+        if response.count != count || newest > self.known.newest {
             return Err(GrpcError::Ended { call: WATCH });
         }
         Ok(())
@@ -303,9 +303,9 @@ impl Watch for Watched {
         let mut changed = usize::from(std::mem::take(&mut self.is_first));
         let mut compared = Instant::now();
         while changed < TOGETHER_MAX {
-            let patience = if changed == 0 { capped(heartbeat::INTERVAL) } else { SETTLE };
-            match timeout(patience, self.changes.next()).await {
-                Ok(answer) => changed += self.known.apply(answer?)?,
+            let wait_max = if changed == 0 { capped(heartbeat::INTERVAL) } else { SETTLE };
+            match timeout(wait_max, self.changes.next()).await {
+                Ok(response) => changed += self.known.apply(response?)?,
                 Err(_elapsed) if changed > 0 => break,
                 Err(_elapsed) if compared.elapsed() < QUIET_MAX => {
                     Caller { server: &self.server, token: None }.ping(HEALTH).await?;
@@ -349,8 +349,8 @@ mod tests {
         let pairs = [("http/a".to_owned(), "1".to_owned())].into();
         let mut known = Known { root: "root/".to_owned(), pairs, newest: 1 };
         let events = vec![event(0, "root/http/b", "2"), event(DELETED, "root/http/a", "")];
-        let answer = WatchResponse { events, ..WatchResponse::default() };
-        assert_eq!(known.apply(answer).unwrap(), 2);
+        let response = WatchResponse { events, ..WatchResponse::default() };
+        assert_eq!(known.apply(response).unwrap(), 2);
         assert_eq!(known.pairs, [("http/b".to_owned(), "2".to_owned())].into());
         assert_eq!(known.newest, 9);
         let compacted = WatchResponse { compact_revision: 5, ..WatchResponse::default() };

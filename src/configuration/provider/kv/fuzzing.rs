@@ -20,7 +20,7 @@ pub fn zookeeper(bytes: &[u8]) {
     assert_eq!(messages(3), whole);
     for message in whole {
         assert_eq!(jute::agreed_timeout(message.clone()).is_some(), message.len() >= 8);
-        let Some(response) = jute::Answer::read(message) else { continue };
+        let Some(response) = jute::Reply::read(message) else { continue };
         let children = response.children().unwrap_or_default();
         assert!(children.len() * 4 <= response.body.len());
         for text in children.into_iter().chain(response.data()).chain(response.changed()) {

@@ -28,7 +28,7 @@ pub(crate) enum Error {
     #[error("{call}: rejected with gRPC status {code}: {message}")]
     Refused { call: &'static str, code: String, message: String },
     #[error("{call}: invalid response: {problem}")]
-    Answer { call: &'static str, problem: String },
+    Reply { call: &'static str, problem: String },
     #[error("{call}: the stream has ended")]
     Ended { call: &'static str },
 }
@@ -48,13 +48,13 @@ impl Caller<'_> {
         message: &impl Message,
     ) -> Result<A, Error> {
         let request = self.request(call, message);
-        let answer = self.server.fetch(request, capped(TIMEOUT), BYTES_MAX).await;
-        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
-        check(call, answer.status(), answer.headers())?;
-        if let Some(Trailers(trailers)) = answer.extensions().get() {
-            check(call, answer.status(), trailers)?;
+        let response = self.server.fetch(request, capped(TIMEOUT), BYTES_MAX).await;
+        let response = response.inspect_err(|_| self.server.discard_connections())?;
+        check(call, response.status(), response.headers())?;
+        if let Some(Trailers(trailers)) = response.extensions().get() {
+            check(call, response.status(), trailers)?;
         }
-        let mut body = BytesMut::from(answer.into_body());
+        let mut body = BytesMut::from(response.into_body());
         take(call, &mut body)?.ok_or(Error::Ended { call })
     }
 
@@ -67,9 +67,9 @@ impl Caller<'_> {
         let mut request = self.request(call, message);
         // Otherwise an etcd member that is cut off from its cluster keeps the stream open, and never sends anything.
         request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
-        let answer = self.server.open(request, capped(TIMEOUT)).await?;
-        check(call, answer.status(), answer.headers())?;
-        Ok(Stream { call, body: answer.into_body(), received: BytesMut::new() })
+        let response = self.server.open(request, capped(TIMEOUT)).await?;
+        check(call, response.status(), response.headers())?;
+        Ok(Stream { call, body: response.into_body(), received: BytesMut::new() })
     }
 
     /// Fails unless the server responds promptly, if only with an error.
@@ -107,7 +107,7 @@ impl Stream {
                 return Ok(message);
             }
             let Some(frame) = self.body.frame().await else { return Err(Error::Ended { call }) };
-            let frame = frame.map_err(|error| Error::Answer {
+            let frame = frame.map_err(|error| Error::Reply {
                 call,
                 problem: format!("it was interrupted: {error}"),
             })?;
@@ -143,7 +143,7 @@ fn take<A: Message + Default>(
     call: &'static str,
     received: &mut BytesMut,
 ) -> Result<Option<A>, Error> {
-    let wrong = |problem: String| Error::Answer { call, problem };
+    let wrong = |problem: String| Error::Reply { call, problem };
     let message =
         grpc::take_message(received, BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
     message.map(A::decode).transpose().map_err(|error| wrong(error.to_string()))

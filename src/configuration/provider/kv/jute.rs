@@ -85,7 +85,7 @@ pub(super) fn watch(number: i32, kind: Kind, path: &str) -> Bytes {
 
 /// An answer, or what came unasked.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct Reply {
     pub(super) number: i32,
     /// The newest that the server knows; below 0: it does not say.
     pub(super) change: i64,
@@ -108,7 +108,7 @@ pub(super) fn take(received: &mut BytesMut, bytes_max: usize) -> Result<Option<B
     Ok(Some(received.split_to(length).freeze()))
 }
 
-impl Answer {
+impl Reply {
     pub(super) fn read(mut message: Bytes) -> Option<Self> {
         let number = message.try_get_i32().ok()?;
         let change = message.try_get_i64().ok()?;
@@ -155,8 +155,8 @@ fn text(from: &mut Bytes) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn answer(body: &[u8]) -> Answer {
-        Answer { number: 1, change: 0, error: 0, body: Bytes::copy_from_slice(body) }
+    fn reply(body: &[u8]) -> Reply {
+        Reply { number: 1, change: 0, error: 0, body: Bytes::copy_from_slice(body) }
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
             assert_eq!(take(&mut BytesMut::from(&whole[..end]), 100), Ok(None));
         }
         let message = take(&mut BytesMut::from(&whole[..]), 100).unwrap().unwrap();
-        let read = Answer::read(message).unwrap();
+        let read = Reply::read(message).unwrap();
         assert_eq!((read.number, read.change, read.error), (7, 9, NO_NODE));
         assert_eq!(&read.body[..], b"x");
         assert_eq!(take(&mut BytesMut::from(&whole[..]), 10), Err(17));
@@ -184,12 +184,12 @@ mod tests {
 
     #[test]
     fn bodies_are_read_and_broken_ones_refused() {
-        assert_eq!(answer(b"\0\0\0\x02hi and more").data().unwrap(), "hi");
-        assert_eq!(answer(b"\xff\xff\xff\xff").data().unwrap(), "");
-        assert_eq!(answer(b"\0\0\0\x02\0\0\0\x01a\0\0\0\x01b").children().unwrap(), ["a", "b"]);
-        assert_eq!(answer(b"\0\0\0\x03\0\0\0\x03\0\0\0\x02/a").changed().unwrap(), "/a");
-        assert!(answer(b"\0\0\0\x09hi").data().is_none());
-        assert!(answer(b"\x7f\0\0\0").children().is_none());
-        assert!(Answer::read(Bytes::from_static(b"short")).is_none());
+        assert_eq!(reply(b"\0\0\0\x02hi and more").data().unwrap(), "hi");
+        assert_eq!(reply(b"\xff\xff\xff\xff").data().unwrap(), "");
+        assert_eq!(reply(b"\0\0\0\x02\0\0\0\x01a\0\0\0\x01b").children().unwrap(), ["a", "b"]);
+        assert_eq!(reply(b"\0\0\0\x03\0\0\0\x03\0\0\0\x02/a").changed().unwrap(), "/a");
+        assert!(reply(b"\0\0\0\x09hi").data().is_none());
+        assert!(reply(b"\x7f\0\0\0").children().is_none());
+        assert!(Reply::read(Bytes::from_static(b"short")).is_none());
     }
 }

@@ -25,18 +25,18 @@ use crate::heartbeat;
 /// Longest wait for a connection, and for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks at all keys, with notifications and without.
-const LOOK_AGAIN: Duration = Duration::from_mins(1);
-const LOOK_OFTEN: Duration = Duration::from_secs(3);
+const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// From a change to the next look at all keys.
-const LOOK_AFTER: Duration = Duration::from_millis(500);
+const RESYNC_DELAY: Duration = Duration::from_millis(500);
 /// Pause between two looks, in times of what the last one took: a large store is not read all the time.
-const LOOK_AFTER_TIMES: u32 = 10;
+const RESYNC_PAUSE_FACTOR: u32 = 10;
 /// What comes within this time is taken together.
 const SETTLE: Duration = Duration::from_millis(2);
 /// With more changes at once, all keys are read.
 const ONE_BY_ONE_MAX: usize = 1000;
 /// Keys that are asked for at once.
-const AT_ONCE: usize = 200;
+const BATCH_SIZE: usize = 200;
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The store.
@@ -100,7 +100,7 @@ impl RedisStore {
         };
         let mut last = None;
         for endpoint in &self.options.endpoints {
-            match self.ask_sentinel(endpoint, sentinel).await {
+            match self.query_sentinel(endpoint, sentinel).await {
                 Ok(server) => return Ok(server),
                 Err(error) => last = Some(error),
             }
@@ -110,7 +110,7 @@ impl RedisStore {
 
     /// The server that a sentinel names. A sentinel that was cut off may still name the master before a failover, which is
     /// none any more, or will not be for long.
-    async fn ask_sentinel(&self, endpoint: &str, sentinel: &Sentinel) -> Result<String, Error> {
+    async fn query_sentinel(&self, endpoint: &str, sentinel: &Sentinel) -> Result<String, Error> {
         let (server, is_master) = self.named_by(endpoint, sentinel).await?;
         if is_master {
             let connection = connector(&self.server_options())?.connect(&server).await?;
@@ -225,7 +225,7 @@ impl Store for RedisStore {
             Ok(notices) => Some(notices),
             // Since Redis 7, users may use no channel unless an ACL names it.
             Err(error) if error.code().is_some() => {
-                info!(%error, every = ?LOOK_OFTEN, "no change notifications: polling all keys");
+                info!(%error, every = ?POLL_INTERVAL, "no change notifications: polling all keys");
                 None
             }
             Err(error) => return Err(error.into()),
@@ -236,12 +236,12 @@ impl Store for RedisStore {
             root: self.root.clone(),
             channel,
             pairs: Pairs::new(),
-            interval: LOOK_OFTEN,
+            interval: POLL_INTERVAL,
             due: Instant::now(),
-            look_after: LOOK_AFTER,
+            resync_delay: RESYNC_DELAY,
         };
         if watched.notices.is_some() && watched.notifies().await {
-            watched.interval = LOOK_AGAIN;
+            watched.interval = RESYNC_INTERVAL;
         }
         Ok(Box::new(watched))
     }
@@ -260,14 +260,14 @@ struct Watched {
     /// When all keys are read again.
     due: Instant,
     /// From a change to the next look at all keys.
-    look_after: Duration,
+    resync_delay: Duration,
 }
 
 impl Watched {
     /// Whether the server tells of changes, as far as it says.
     async fn notifies(&mut self) -> bool {
-        let asked = self.reader.query(&[b"CONFIG", b"GET", b"notify-keyspace-events"]).await;
-        let flags = asked.map(texts).unwrap_or_default().pop().unwrap_or_default();
+        let response = self.reader.query(&[b"CONFIG", b"GET", b"notify-keyspace-events"]).await;
+        let flags = response.map(texts).unwrap_or_default().pop().unwrap_or_default();
         // `K`: by key; `A`, or `$` and `g`: what puts and deletes texts.
         flags.contains('K') && (flags.contains('A') || flags.contains('$') && flags.contains('g'))
     }
@@ -279,12 +279,12 @@ impl Watched {
         loop {
             let scan: [&[u8]; 6] =
                 [b"SCAN", cursor.as_bytes(), b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"];
-            let Value::Array(answer) = self.reader.query(&scan).await? else {
+            let Value::Array(reply) = self.reader.query(&scan).await? else {
                 return Err(Error::RedisReply("SCAN"));
             };
-            let mut answer = answer.into_iter();
-            let next = answer.next().and_then(text).unwrap_or_default();
-            keys.extend(answer.next().map(texts).unwrap_or_default());
+            let mut reply = reply.into_iter();
+            let next = reply.next().and_then(text).unwrap_or_default();
+            keys.extend(reply.next().map(texts).unwrap_or_default());
             if next == "0" || next.is_empty() {
                 break;
             }
@@ -297,7 +297,7 @@ impl Watched {
     /// Reads these keys again.
     async fn read(&mut self, keys: BTreeSet<String>) -> Result<(), Error> {
         let keys: Vec<String> = keys.into_iter().collect();
-        for some in keys.chunks(AT_ONCE) {
+        for some in keys.chunks(BATCH_SIZE) {
             let all = std::iter::once(&b"MGET"[..]).chain(some.iter().map(String::as_bytes));
             let all: Vec<&[u8]> = all.collect();
             let Value::Array(values) = self.reader.query(&all).await? else {
@@ -353,9 +353,9 @@ impl Watch for Watched {
             }
             self.read_all().await?;
             self.due = begin + self.interval;
-            self.look_after = LOOK_AFTER.max(begin.elapsed() * LOOK_AFTER_TIMES);
+            self.resync_delay = RESYNC_DELAY.max(begin.elapsed() * RESYNC_PAUSE_FACTOR);
         } else {
-            self.due = self.due.min(begin + self.look_after);
+            self.due = self.due.min(begin + self.resync_delay);
             self.read(changed).await?;
         }
         Ok(&self.pairs)

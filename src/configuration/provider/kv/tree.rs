@@ -16,7 +16,7 @@ use crate::file::inline;
 use crate::labels::described;
 
 /// Objects that are read before other tasks of the runtime have their turn.
-const AT_ONCE: usize = 50;
+const BATCH_SIZE: usize = 50;
 
 /// The objects that keys make, each as it was last understood.
 pub(super) struct Tree {
@@ -77,7 +77,7 @@ impl Tree {
             }
             self.read(name, pairs);
             read += 1;
-            if read % AT_ONCE == 0 {
+            if read % BATCH_SIZE == 0 {
                 tokio::task::yield_now().await;
             }
         }

@@ -16,7 +16,7 @@ use pontoon_upstream::{Options, ServerStream, StreamServer, StreamTransport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::jute::{self, Answer, Kind};
+use super::jute::{self, Kind, Reply};
 use super::{BYTES_MAX, Error, Pairs, Store, Turns, Watch, ZooKeeper, bytes, root};
 
 /// Longest wait for a connection, and for an answer.
@@ -31,7 +31,7 @@ const REFUSALS_MAX: usize = 3;
 /// What comes within this time is taken together.
 const SETTLE: Duration = Duration::from_millis(2);
 /// Nodes that are asked for at once.
-const AT_ONCE: usize = 200;
+const BATCH_SIZE: usize = 200;
 
 /// The store.
 pub(super) struct ZooKeeperStore {
@@ -86,7 +86,7 @@ impl Store for ZooKeeperStore {
         if let Some((username, password)) = &self.credentials {
             let message = jute::authenticate(username, password.expose());
             session.send(message).await?;
-            session.answer_to(jute::AUTHENTICATION).await?;
+            session.reply_to(jute::AUTHENTICATION).await?;
         }
         let changed = BTreeSet::from([self.root.clone()]);
         let nodes = Nodes { root: self.root.clone(), values: BTreeMap::new() };
@@ -107,7 +107,7 @@ struct Session {
     /// Nodes that are other than they were.
     changed: BTreeSet<String>,
     /// When the server has said something last.
-    heard: Instant,
+    last_received: Instant,
     /// Silence after which the session has ended.
     limit: Duration,
     seen: Arc<AtomicI64>,
@@ -129,7 +129,7 @@ impl Session {
             received: BytesMut::new(),
             number: 1,
             changed: BTreeSet::new(),
-            heard: Instant::now(),
+            last_received: Instant::now(),
             limit: TIMEOUT,
             seen: seen.clone(),
         })
@@ -148,10 +148,10 @@ impl Session {
     }
 
     /// What a message says.
-    fn read(&self, message: Bytes) -> Result<Answer, Error> {
-        let answer = Answer::read(message).ok_or_else(|| self.misunderstood())?;
-        self.seen.fetch_max(answer.change, Ordering::Relaxed);
-        Ok(answer)
+    fn read(&self, message: Bytes) -> Result<Reply, Error> {
+        let reply = Reply::read(message).ok_or_else(|| self.misunderstood())?;
+        self.seen.fetch_max(reply.change, Ordering::Relaxed);
+        Ok(reply)
     }
 
     async fn send(&mut self, bytes: Bytes) -> Result<(), Error> {
@@ -171,7 +171,7 @@ impl Session {
         loop {
             match jute::take(&mut self.received, BYTES_MAX) {
                 Ok(Some(message)) => {
-                    self.heard = Instant::now();
+                    self.last_received = Instant::now();
                     return Ok(message);
                 }
                 Ok(None) => {}
@@ -186,17 +186,17 @@ impl Session {
     }
 
     /// The next answer; notices are kept for later.
-    async fn answer(&mut self) -> Result<Answer, Error> {
+    async fn reply(&mut self) -> Result<Reply, Error> {
         loop {
             let message = self.message().await?;
-            let answer = self.read(message)?;
-            match answer.number {
+            let reply = self.read(message)?;
+            match reply.number {
                 jute::PING => {}
                 jute::NOTICE => {
-                    let path = answer.changed().ok_or_else(|| self.misunderstood())?;
+                    let path = reply.changed().ok_or_else(|| self.misunderstood())?;
                     self.changed.extend(Some(path).filter(|path| !path.is_empty()));
                 }
-                _ => return Ok(answer),
+                _ => return Ok(reply),
             }
         }
     }
@@ -206,46 +206,46 @@ impl Session {
         let before = self.changed.len();
         while self.changed.len() == before {
             let Ok(message) = timeout_at(until, self.message()).await else { break };
-            let answer = self.read(message?)?;
-            if answer.number == jute::NOTICE {
-                let path = answer.changed().ok_or_else(|| self.misunderstood())?;
+            let reply = self.read(message?)?;
+            if reply.number == jute::NOTICE {
+                let path = reply.changed().ok_or_else(|| self.misunderstood())?;
                 self.changed.extend(Some(path).filter(|path| !path.is_empty()));
             }
         }
         Ok(())
     }
 
-    async fn answer_to(&mut self, number: i32) -> Result<Answer, Error> {
-        let answer = timeout(capped(TIMEOUT), self.answer()).await;
-        let answer = answer.map_err(|_elapsed| self.error("it does not respond"))??;
-        match answer.error {
+    async fn reply_to(&mut self, number: i32) -> Result<Reply, Error> {
+        let reply = timeout(capped(TIMEOUT), self.reply()).await;
+        let reply = reply.map_err(|_elapsed| self.error("it does not respond"))??;
+        match reply.error {
             jute::AUTHENTICATION_FAILED => {
                 Err(self.error("it rejected the user name and password"))
             }
             jute::NO_AUTHENTICATION => Err(self.error("it denies read access to the keys")),
-            0 | jute::NO_NODE if answer.number == number => Ok(answer),
+            0 | jute::NO_NODE if reply.number == number => Ok(reply),
             0 | jute::NO_NODE => Err(self.misunderstood()),
             code => Err(self.error(format!("it returned error {code}"))),
         }
     }
 
     /// Asks for something of several nodes. `None`: there is no such node.
-    async fn ask(&mut self, asked: &[(Kind, &str)]) -> Result<Vec<Option<Answer>>, Error> {
+    async fn read_batch(&mut self, reads: &[(Kind, &str)]) -> Result<Vec<Option<Reply>>, Error> {
         let first = self.number;
         let mut bytes = BytesMut::new();
-        for (kind, path) in asked {
+        for (kind, path) in reads {
             bytes.extend_from_slice(&jute::watch(self.number, *kind, path));
             self.number = self.number.checked_add(1).unwrap_or(1);
         }
         self.send(bytes.freeze()).await?;
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         let mut number = first;
-        for _ in asked {
-            let answer = self.answer_to(number).await?;
+        for _ in reads {
+            let reply = self.reply_to(number).await?;
             number = number.checked_add(1).unwrap_or(1);
-            answers.push(Some(answer).filter(|answer| answer.error == 0));
+            replies.push(Some(reply).filter(|reply| reply.error == 0));
         }
-        Ok(answers)
+        Ok(replies)
     }
 
     fn misunderstood(&self) -> Error {
@@ -271,11 +271,11 @@ struct Nodes {
 
 impl Nodes {
     /// Takes what was said of a node; gives those below it that are not known yet.
-    fn take(&mut self, path: &str, said: Option<(String, Vec<String>)>) -> Vec<String> {
+    fn take(&mut self, path: &str, contents: Option<(String, Vec<String>)>) -> Vec<String> {
         let below = format!("{path}/");
         let known = self.values.range(below.clone()..).map(|(known, _)| known);
         let known = known.take_while(|known| known.starts_with(&below));
-        let Some((data, children)) = said else {
+        let Some((data, children)) = contents else {
             let gone: Vec<String> = known.cloned().collect();
             for path in gone.iter().map(String::as_str).chain([path]) {
                 self.values.remove(path);
@@ -312,15 +312,15 @@ impl Watched {
         let mut waiting: VecDeque<String> =
             std::mem::take(&mut self.session.changed).into_iter().collect();
         while !waiting.is_empty() {
-            let some: Vec<String> = waiting.drain(..waiting.len().min(AT_ONCE)).collect();
-            let asked: Vec<(Kind, &str)> = some
+            let some: Vec<String> = waiting.drain(..waiting.len().min(BATCH_SIZE)).collect();
+            let reads: Vec<(Kind, &str)> = some
                 .iter()
                 .flat_map(|path| [(Kind::Data, path.as_str()), (Kind::Children, path.as_str())])
                 .collect();
-            let mut answers = self.session.ask(&asked).await?.into_iter();
+            let mut replies = self.session.read_batch(&reads).await?.into_iter();
             for path in &some {
-                let (data, children) = (answers.next().flatten(), answers.next().flatten());
-                let said = data
+                let (data, children) = (replies.next().flatten(), replies.next().flatten());
+                let contents = data
                     .zip(children)
                     .map(|(data, children)| {
                         data.data()
@@ -328,11 +328,11 @@ impl Watched {
                             .ok_or_else(|| self.session.misunderstood())
                     })
                     .transpose()?;
-                let is_there = said.is_some();
-                waiting.extend(self.nodes.take(path, said));
+                let is_there = contents.is_some();
+                waiting.extend(self.nodes.take(path, contents));
                 // Whoever makes the root again is to be noticed, though nobody watches what is above it.
                 if !is_there && *path == self.nodes.root {
-                    let found = self.session.ask(&[(Kind::Exists, path.as_str())]).await?;
+                    let found = self.session.read_batch(&[(Kind::Exists, path.as_str())]).await?;
                     waiting.extend(found.into_iter().flatten().map(|_| path.clone()));
                 }
             }
@@ -347,7 +347,7 @@ impl Watch for Watched {
         while self.session.changed.is_empty() {
             let limit = self.session.limit;
             self.session.listen(Instant::now() + (limit / PINGS).min(PING_EVERY_MAX)).await?;
-            if self.session.heard.elapsed() > limit.min(TIMEOUT) {
+            if self.session.last_received.elapsed() > limit.min(TIMEOUT) {
                 return Err(self.session.error("it stopped responding"));
             }
             self.session.send(jute::ping()).await?;
@@ -367,23 +367,23 @@ mod tests {
     use super::*;
 
     #[expect(clippy::unnecessary_wraps, reason = "as the store says it")]
-    fn said(data: &str, children: &[&str]) -> Option<(String, Vec<String>)> {
+    fn contents(data: &str, children: &[&str]) -> Option<(String, Vec<String>)> {
         Some((data.to_owned(), children.iter().map(ToString::to_string).collect()))
     }
 
     #[test]
     fn nodes_are_read_once_and_go_with_those_above_them() {
         let mut nodes = Nodes { root: "/t".to_owned(), values: BTreeMap::new() };
-        assert_eq!(nodes.take("/t", said("", &["a", "a-b"])), ["/t/a", "/t/a-b"]);
-        assert_eq!(nodes.take("/t/a", said("1", &["x"])), ["/t/a/x"]);
-        assert!(nodes.take("/t/a/x", said("2", &[])).is_empty());
-        assert!(nodes.take("/t/a-b", said("3", &[])).is_empty());
+        assert_eq!(nodes.take("/t", contents("", &["a", "a-b"])), ["/t/a", "/t/a-b"]);
+        assert_eq!(nodes.take("/t/a", contents("1", &["x"])), ["/t/a/x"]);
+        assert!(nodes.take("/t/a/x", contents("2", &[])).is_empty());
+        assert!(nodes.take("/t/a-b", contents("3", &[])).is_empty());
         let pairs = |nodes: &Nodes| {
             let pairs = nodes.pairs().into_iter();
             pairs.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(pairs(&nodes), "a=1 a-b=3 a/x=2");
-        assert_eq!(nodes.take("/t", said("", &["a-b", "c"])), ["/t/c"], "the others are known");
+        assert_eq!(nodes.take("/t", contents("", &["a-b", "c"])), ["/t/c"], "the others are known");
         assert_eq!(pairs(&nodes), "a-b=3");
         nodes.take("/t", None);
         assert!(nodes.values.is_empty());

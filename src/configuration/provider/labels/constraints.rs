@@ -67,10 +67,10 @@ impl Constraint {
 impl Expression {
     fn holds(&self, labels: &BTreeMap<String, String>, tags: &[String]) -> bool {
         // As in Traefik, a label that is not there is an empty one.
-        let said = |key: &String| labels.get(key).map_or("", String::as_str);
+        let label_value = |key: &String| labels.get(key).map_or("", String::as_str);
         match self {
-            Self::Label(key, wanted) => said(key) == wanted,
-            Self::LabelRegex(key, wanted) => wanted.is_match(said(key)),
+            Self::Label(key, wanted) => label_value(key) == wanted,
+            Self::LabelRegex(key, wanted) => wanted.is_match(label_value(key)),
             Self::Tag(wanted) => tags.contains(wanted),
             Self::TagRegex(wanted) => tags.iter().any(|tag| wanted.is_match(tag)),
             Self::Not(inner) => !inner.holds(labels, tags),

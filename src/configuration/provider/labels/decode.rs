@@ -102,10 +102,12 @@ fn add(
             "server",
             rest @ ..,
         ] => {
-            let said = servers.entry(format!("{section}.{name}")).or_default();
+            let server_labels = servers.entry(format!("{section}.{name}")).or_default();
             match rest {
-                ["port"] => said.port = Some(value.trim().to_owned()),
-                ["scheme"] if *section == "http" => said.scheme = Some(value.trim().to_owned()),
+                ["port"] => server_labels.port = Some(value.trim().to_owned()),
+                ["scheme"] if *section == "http" => {
+                    server_labels.scheme = Some(value.trim().to_owned());
+                }
                 ["address"] => return Err("cannot be set by labels: set `port`".to_owned()),
                 [] => {}
                 _ => {

@@ -15,30 +15,30 @@ pub(super) fn complete(
     rule: &DefaultRule,
 ) -> Result<(Configuration, Vec<String>), String> {
     let Decoded { mut configuration, servers, mut problems, is_contained: _ } = decoded;
-    let said = |section: &str, name: &str| {
+    let server_labels = |section: &str, name: &str| {
         servers.get(&format!("{section}.{}", name.to_lowercase())).cloned().unwrap_or_default()
     };
     if let Some(tcp) = &mut configuration.tcp {
-        complete_tcp(tcp, &|name| said("tcp", name), instance, &mut problems)?;
+        complete_tcp(tcp, &|name| server_labels("tcp", name), instance, &mut problems)?;
     }
     if let Some(udp) = &mut configuration.udp {
-        complete_udp(udp, &|name| said("udp", name), instance, &mut problems)?;
+        complete_udp(udp, &|name| server_labels("udp", name), instance, &mut problems)?;
     }
     // Middlewares of TCP alone do not make a container one of TCP.
     let has_tcp = |tcp: &Tcp| !tcp.routers.is_empty() || !tcp.services.is_empty();
     let speaks_tcp = configuration.tcp.as_ref().is_some_and(has_tcp);
     if configuration.http.is_some() || !(speaks_tcp || configuration.udp.is_some()) {
         let http = configuration.http.get_or_insert_default();
-        complete_http(http, &|name| said("http", name), instance, rule, &mut problems)?;
+        complete_http(http, &|name| server_labels("http", name), instance, rule, &mut problems)?;
     }
     Ok((configuration, problems))
 }
 
-type Said<'a> = dyn Fn(&str) -> ServerLabels + 'a;
+type LabelsOf<'a> = dyn Fn(&str) -> ServerLabels + 'a;
 
 fn complete_http(
     http: &mut Http,
-    said: &Said<'_>,
+    server_labels: &LabelsOf<'_>,
     instance: &Instance<'_>,
     rule: &DefaultRule,
     problems: &mut Vec<String>,
@@ -58,7 +58,7 @@ fn complete_http(
             servers.push(Default::default());
         }
         for server in servers {
-            let url = url(&server.url, &said(name), place);
+            let url = url(&server.url, &server_labels(name), place);
             server.url = url.map_err(|problem| format!("http service `{name}`: {problem}"))?;
         }
     }
@@ -91,7 +91,7 @@ fn complete_http(
 
 fn complete_tcp(
     tcp: &mut Tcp,
-    said: &Said<'_>,
+    server_labels: &LabelsOf<'_>,
     instance: &Instance<'_>,
     problems: &mut Vec<String>,
 ) -> Result<(), String> {
@@ -105,7 +105,7 @@ fn complete_tcp(
             servers: |service| &mut service.load_balancer.get_or_insert_default().servers,
             address: |server| &mut server.address,
         },
-        said,
+        server_labels,
         instance,
     )?;
     let services: Vec<&String> = tcp.services.keys().collect();
@@ -129,7 +129,7 @@ fn complete_tcp(
 
 fn complete_udp(
     udp: &mut Udp,
-    said: &Said<'_>,
+    server_labels: &LabelsOf<'_>,
     instance: &Instance<'_>,
     problems: &mut Vec<String>,
 ) -> Result<(), String> {
@@ -143,7 +143,7 @@ fn complete_udp(
             servers: |service| &mut service.load_balancer.get_or_insert_default().servers,
             address: |server| &mut server.address,
         },
-        said,
+        server_labels,
         instance,
     )?;
     let services: Vec<&String> = udp.services.keys().collect();
@@ -169,7 +169,7 @@ struct Parts<S, T> {
 fn complete_servers<S: Default, T: Default>(
     services: &mut BTreeMap<String, S>,
     parts: &Parts<S, T>,
-    said: &Said<'_>,
+    server_labels: &LabelsOf<'_>,
     instance: &Instance<'_>,
 ) -> Result<(), String> {
     if services.is_empty() {
@@ -185,7 +185,7 @@ fn complete_servers<S: Default, T: Default>(
             servers.push(T::default());
         }
         for server in servers {
-            let address = place(said(name).port.as_deref());
+            let address = place(server_labels(name).port.as_deref());
             let section = parts.section;
             *(parts.address)(server) =
                 address.map_err(|problem| format!("{section} service `{name}`: {problem}"))?;
@@ -195,12 +195,12 @@ fn complete_servers<S: Default, T: Default>(
 }
 
 /// The URL of a server: as a label says, or where the instance is.
-fn url(given: &str, said: &ServerLabels, place: &Place<'_>) -> Result<String, String> {
+fn url(given: &str, server_labels: &ServerLabels, place: &Place<'_>) -> Result<String, String> {
     if given.is_empty() {
-        let scheme = said.scheme.as_deref().unwrap_or("http");
-        return Ok(format!("{scheme}://{}", place(said.port.as_deref())?));
+        let scheme = server_labels.scheme.as_deref().unwrap_or("http");
+        return Ok(format!("{scheme}://{}", place(server_labels.port.as_deref())?));
     }
-    if said.port.is_some() || said.scheme.is_some() {
+    if server_labels.port.is_some() || server_labels.scheme.is_some() {
         return Err("`server.url` has a scheme and a port: remove `port` and `scheme`".into());
     }
     Ok(given.to_owned())

@@ -40,7 +40,7 @@ impl Extras {
             }
         }
         let lb_swarm = match flag(labels, "traefik.swarm.lbswarm")? {
-            Some(said) => said,
+            Some(parsed) => parsed,
             None => flag(labels, "traefik.docker.lbswarm")?.unwrap_or(false),
         };
         Ok(Self {
@@ -63,8 +63,8 @@ fn text(labels: &BTreeMap<String, String>, name: &str) -> Option<String> {
 /// The value of a label that says yes or no.
 pub fn flag(labels: &BTreeMap<String, String>, name: &str) -> Result<Option<bool>, String> {
     let Some(value) = text(labels, name) else { return Ok(None) };
-    let said = boolean(&value).map(Some);
-    said.ok_or_else(|| {
+    let parsed = boolean(&value).map(Some);
+    parsed.ok_or_else(|| {
         format!("label `{name}`: `{value}` is not a boolean: write `true` or `false`")
     })
 }

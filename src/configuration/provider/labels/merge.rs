@@ -23,7 +23,7 @@ pub(crate) struct Merged {
     entries: Entries,
     conflicts: BTreeSet<Arc<str>>,
     /// Conflicts that have been logged.
-    told: BTreeSet<String>,
+    reported: BTreeSet<String>,
 }
 
 /// An object as one instance has it.
@@ -78,12 +78,12 @@ impl Merged {
     }
 
     /// Logs conflicts that are new.
-    pub(crate) fn tell_conflicts(&mut self) {
+    pub(crate) fn log_conflicts(&mut self) {
         let now: BTreeSet<String> = self.conflicts().collect();
-        for problem in now.difference(&self.told) {
+        for problem in now.difference(&self.reported) {
             error!("{problem}");
         }
-        self.told = now;
+        self.reported = now;
     }
 
     /// A text for each object that is left out since instances contradict each other.
@@ -207,7 +207,7 @@ fn parts(mut configuration: Configuration) -> BTreeMap<String, Part> {
 mod tests {
     use super::*;
 
-    fn said(server: &str, sticky: bool) -> Configuration {
+    fn configured(server: &str, sticky: bool) -> Configuration {
         let mut configuration = Configuration::default();
         let http = configuration.http.get_or_insert_default();
         let balancer = http
@@ -236,9 +236,9 @@ mod tests {
     #[test]
     fn a_mistake_of_one_instance_takes_nothing_from_the_others() {
         let mut merged = Merged::default();
-        merged.put("b", said("http://2", false));
+        merged.put("b", configured("http://2", false));
         let good = merged.entries()["http/routers/web"].clone();
-        let mut bad = said("http://1", false);
+        let mut bad = configured("http://1", false);
         let router = bad.http.as_mut().unwrap().routers.get_mut("web").unwrap();
         router.mistake = Some("misspelt".into());
         merged.put("a", bad);
@@ -251,9 +251,9 @@ mod tests {
     #[test]
     fn equal_services_share_their_servers_each_once() {
         let mut merged = Merged::default();
-        merged.put("b", said("http://2", false));
-        merged.put("a", said("http://1", false));
-        merged.put("c", said("http://1", false));
+        merged.put("b", configured("http://2", false));
+        merged.put("a", configured("http://1", false));
+        merged.put("c", configured("http://1", false));
         assert_eq!(urls(&merged), ["http://1", "http://2"]);
         assert_eq!(merged.entries().len(), 2);
         merged.remove("a");
@@ -266,17 +266,17 @@ mod tests {
     #[test]
     fn services_that_contradict_each_other_are_left_out_until_they_agree() {
         let mut merged = Merged::default();
-        merged.put("a", said("http://1", false));
-        merged.put("b", said("http://2", true));
+        merged.put("a", configured("http://1", false));
+        merged.put("b", configured("http://2", true));
         assert!(urls(&merged).is_empty());
         assert!(merged.entries().contains_key("http/routers/web"));
-        let told: Vec<String> = merged.conflicts().collect();
+        let reported: Vec<String> = merged.conflicts().collect();
         assert!(
-            told[0].starts_with("http service `web` is defined multiple times")
-                && told[0].ends_with(": a, b"),
-            "{told:?}"
+            reported[0].starts_with("http service `web` is defined multiple times")
+                && reported[0].ends_with(": a, b"),
+            "{reported:?}"
         );
-        merged.put("b", said("http://2", false));
+        merged.put("b", configured("http://2", false));
         assert_eq!(urls(&merged), ["http://1", "http://2"]);
         assert_eq!(merged.conflicts().count(), 0);
     }
@@ -284,16 +284,16 @@ mod tests {
     #[test]
     fn what_has_not_changed_stays_the_same_memory() {
         let mut merged = Merged::default();
-        merged.put("a", said("http://1", false));
+        merged.put("a", configured("http://1", false));
         let before = merged.entries().clone();
-        merged.put("a", said("http://1", false));
+        merged.put("a", configured("http://1", false));
         assert!(merged.entries().is_copy_of(&before));
     }
 
     #[test]
     fn a_guarded_router_in_conflict_keeps_the_requests_of_its_guarded_versions() {
         let guarded = |rule: &str| {
-            let mut configuration = said("http://1", false);
+            let mut configuration = configured("http://1", false);
             let router = configuration.http.as_mut().unwrap().routers.get_mut("web").unwrap();
             (router.rule, router.middlewares) = (rule.into(), vec!["auth"].into());
             configuration
@@ -302,7 +302,7 @@ mod tests {
             serde_json::from_slice(&merged.entries()["http/routers/web"]).unwrap()
         };
         let mut merged = Merged::default();
-        merged.put("a", said("http://1", false));
+        merged.put("a", configured("http://1", false));
         merged.put("b", guarded("Path(`/b`)"));
         assert!(router(&merged)["mistake"].is_string());
         assert_eq!(router(&merged)["rule"], "Path(`/b`)");

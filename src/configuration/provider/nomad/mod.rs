@@ -32,7 +32,7 @@ const TLS: TlsNames = TlsNames {
 const SERVICES: &str = "/v1/services";
 const JOBS: &str = "/v1/jobs";
 /// Services or jobs that are asked for at once.
-const AT_ONCE: usize = 8;
+const BATCH_SIZE: usize = 8;
 
 /// The provider of one namespace.
 pub struct NomadProvider {
@@ -154,18 +154,18 @@ impl NomadProvider {
     }
 
     async fn instances(&self, name: &str) -> Result<Vec<Registration>, Error> {
-        let answer = self.agent.get(&format!("/v1/service/{name}")).await?;
-        Ok(answer.found.unwrap_or_default())
+        let reply = self.agent.get(&format!("/v1/service/{name}")).await?;
+        Ok(reply.found.unwrap_or_default())
     }
 
     /// Adds the services of groups that are scaled down to nothing: Nomad does not list them.
     async fn add_empty(&self, found: &mut BTreeMap<String, Listed>) -> Result<(), Error> {
         let stubs = self.agent.get::<Vec<JobStub>>(JOBS).await?.found.unwrap_or_default();
-        for some in stubs.chunks(AT_ONCE) {
+        for some in stubs.chunks(BATCH_SIZE) {
             let jobs = some.iter().map(|stub| async move {
                 self.agent.get::<Job>(&format!("/v1/job/{}", stub.id)).await
             });
-            for job in try_join_all(jobs).await?.into_iter().filter_map(|answer| answer.found) {
+            for job in try_join_all(jobs).await?.into_iter().filter_map(|reply| reply.found) {
                 found.extend(self.empty(job));
             }
         }
@@ -194,11 +194,11 @@ impl NomadProvider {
     fn listed(&self, name: String, tags: Option<Vec<String>>) -> Option<Listed> {
         let tags = tags.unwrap_or_default();
         let labels = self.rules.labels(&tags);
-        let said = (|| {
+        let parsed = (|| {
             let canary = flag(&labels, "traefik.nomad.canary")?.unwrap_or(false);
             Ok::<_, String>((self.rules.enables(&labels)?, canary))
         })();
-        let (enabled, is_canary, problem) = match said {
+        let (enabled, is_canary, problem) = match parsed {
             Ok((enabled, is_canary)) => (enabled, is_canary, None),
             Err(problem) => (true, false, Some(problem)),
         };
@@ -244,7 +244,10 @@ impl Listing for NomadProvider {
         places
     }
 
-    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error> {
+    async fn fetch_instances(
+        &self,
+        continuity: &mut Continuity,
+    ) -> Result<BTreeMap<String, Listed>, Error> {
         let namespaces = self.agent.get::<Vec<Namespace>>(SERVICES).await?;
         continuity.observe(&namespaces);
         let stubs = namespaces.found.into_iter().flatten().flat_map(|one| one.services);
@@ -257,7 +260,7 @@ impl Listing for NomadProvider {
                 wrong => found.extend(wrong.map(|wrong| (service_name, wrong))),
             }
         }
-        for some in wanted.chunks(AT_ONCE) {
+        for some in wanted.chunks(BATCH_SIZE) {
             for instances in try_join_all(some.iter().map(|name| self.instances(name))).await? {
                 for one in instances {
                     let key = key(&[&one.service_name, &one.node_id, &one.id]);

@@ -28,7 +28,7 @@ use tasks::{Network, Node, Service, Task, View};
 /// Exponential backoff while tasks start or end: the first wait, up to `refreshSeconds`.
 const SOON: Duration = Duration::from_millis(200);
 /// Shortest time between two looks, however many events come.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// `refreshSeconds` where it is 0 or less.
 const REFRESH: Duration = Duration::from_secs(15);
 
@@ -74,7 +74,7 @@ impl SwarmProvider {
     }
 
     /// Looks at all services and tasks; true if no task is on its way.
-    async fn look(&self, known: &mut Known<'_>, feed: &mut Feed) -> Result<bool, Error> {
+    async fn resync(&self, known: &mut Known<'_>, feed: &mut Feed) -> Result<bool, Error> {
         let running = [("desired-state", vec!["running"])].into();
         let services: Vec<Service> = self.client.get("/services", &Filters::new()).await?;
         let tasks: Vec<Task> = self.client.get("/tasks", &running).await?;
@@ -113,7 +113,7 @@ impl Source for Following<'_> {
         let Self { provider, known } = self;
         let events =
             if provider.watch { Some(provider.client.events(&filters()).await) } else { None };
-        let settled = provider.look(known, feed).await?;
+        let settled = provider.resync(known, feed).await?;
         let Some(events) = events else { return Ok(()) };
         let events = events?;
         feed.works();
@@ -131,11 +131,12 @@ impl Following<'_> {
         let Self { provider, known } = self;
         let mut pause = SOON;
         loop {
-            let looked = Instant::now();
+            let refreshed_at = Instant::now();
             let wait = if settled { provider.refresh } else { pause.min(provider.refresh) };
-            pause = if happened(&mut events, looked + wait).await? { SOON } else { pause * 2 };
-            tokio::time::sleep_until(looked + LOOK_EVERY).await;
-            settled = provider.look(known, feed).await?;
+            pause =
+                if happened(&mut events, refreshed_at + wait).await? { SOON } else { pause * 2 };
+            tokio::time::sleep_until(refreshed_at + REFRESH_INTERVAL_MIN).await;
+            settled = provider.resync(known, feed).await?;
             if settled {
                 pause = SOON;
             }

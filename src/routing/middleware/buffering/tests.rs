@@ -7,7 +7,7 @@ use http_body_util::StreamBody;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::testing::{answered, built, fine, passed, refused, request, service, text};
+use crate::testing::{built, fine, passed, refused, request, run_with, service, text};
 
 fn options(json: &str) -> Buffering {
     serde_json::from_str(json).unwrap()
@@ -38,11 +38,11 @@ async fn a_larger_request_is_413_and_nobody_is_asked() {
     let limited = options(r#"{"maxRequestBodyBytes": 5}"#);
     for body in [streamed(&["abc", "def"]), Body::from("abcdef")] {
         let response =
-            answered(&limited, post(body), |_| panic!("the service is asked")).await.unwrap();
+            run_with(&limited, post(body), |_| panic!("the service is asked")).await.unwrap();
         assert_eq!(response.status(), 413);
         assert_eq!(text(response.into_body()).await, "Request Entity Too Large");
     }
-    let response = answered(&limited, post(Body::from("abcde")), fine).await.unwrap();
+    let response = run_with(&limited, post(Body::from("abcde")), fine).await.unwrap();
     assert_eq!(response.status(), 200);
 }
 
@@ -57,10 +57,10 @@ async fn a_side_whose_buffer_is_off_streams_whatever_its_limit() {
     );
     let response_only = options(r#"{"disableResponseBuffer": true, "maxResponseBodyBytes": 5}"#);
     for streaming in [both, response_only] {
-        let answer = answered(&streaming, post(Body::Empty), |_| {
+        let reply = run_with(&streaming, post(Body::Empty), |_| {
             Ok(Response::new(streamed(&["abc", "def"])))
         });
-        let body = answer.await.unwrap().into_body();
+        let body = reply.await.unwrap().into_body();
         assert_eq!((body.size_hint().exact(), text(body).await.as_str()), (None, "abcdef"));
     }
     for option in ["disableRequestBuffer", "disableResponseBuffer"] {
@@ -74,12 +74,12 @@ async fn a_side_whose_buffer_is_off_streams_whatever_its_limit() {
 async fn what_the_server_has_sent_is_told_where_the_client_does_not_get_it() {
     for (body, bytes) in [(Body::from("0123456789"), 10), (streamed(&["abc", "def", "g"]), 6)] {
         let limited = options(r#"{"maxResponseBodyBytes": 5}"#);
-        let asked = post(Body::Empty);
-        let exchange = asked.exchange().clone();
+        let incoming = post(Body::Empty);
+        let exchange = incoming.exchange().clone();
         let body = Mutex::new(Some(body));
-        let answer =
-            answered(&limited, asked, move |_| Ok(Response::new(body.lock().take().unwrap())));
-        assert_eq!(answer.await.unwrap().status(), 500);
+        let reply =
+            run_with(&limited, incoming, move |_| Ok(Response::new(body.lock().take().unwrap())));
+        assert_eq!(reply.await.unwrap().status(), 500);
         assert_eq!(exchange.record().origin_bytes, Some(bytes));
     }
 }
@@ -87,23 +87,23 @@ async fn what_the_server_has_sent_is_told_where_the_client_does_not_get_it() {
 #[tokio::test]
 async fn a_larger_response_is_500_and_is_not_tried_again() {
     let limited = options(r#"{"maxResponseBodyBytes": 5, "retryExpression": "Attempts() < 9"}"#);
-    let asked = Arc::new(Mutex::new(0));
-    let count = asked.clone();
-    let response = answered(&limited, post(Body::Empty), move |_| {
+    let calls = Arc::new(Mutex::new(0));
+    let count = calls.clone();
+    let response = run_with(&limited, post(Body::Empty), move |_| {
         *count.lock() += 1;
         Ok(Response::new(streamed(&["abc", "def"])))
     });
     let response = response.await.unwrap();
     assert_eq!(response.status(), 500);
     assert_eq!(text(response.into_body()).await, "Internal Server Error");
-    assert_eq!(*asked.lock(), 1);
+    assert_eq!(*calls.lock(), 1);
 }
 
 #[tokio::test]
 async fn the_client_gets_the_response_once_it_is_whole() {
     let spilled = options(r#"{"memResponseBodyBytes": 2}"#);
     let response =
-        answered(&spilled, post(Body::Empty), |_| Ok(Response::new(streamed(&["abc", "def"]))));
+        run_with(&spilled, post(Body::Empty), |_| Ok(Response::new(streamed(&["abc", "def"]))));
     let body = response.await.unwrap().into_body();
     assert_eq!(body.size_hint().exact(), Some(6));
     assert_eq!(text(body).await, "abcdef");
@@ -112,15 +112,15 @@ async fn the_client_gets_the_response_once_it_is_whole() {
 #[tokio::test]
 async fn a_response_that_breaks_is_502_and_counts_as_a_network_error() {
     let options = options(r#"{"retryExpression": "IsNetworkError() && Attempts() < 2"}"#);
-    let asked = Arc::new(Mutex::new(0));
-    let count = asked.clone();
-    let outcome = answered(&options, post(Body::Empty), move |_| {
+    let calls = Arc::new(Mutex::new(0));
+    let count = calls.clone();
+    let outcome = run_with(&options, post(Body::Empty), move |_| {
         *count.lock() += 1;
         let frames = [Ok(Frame::data(Bytes::from_static(b"abc"))), Err("gone".into())];
         Ok(Response::new(Body::stream(StreamBody::new(stream::iter(frames)))))
     });
     assert_eq!(outcome.await.unwrap_err().status(), 502);
-    assert_eq!(*asked.lock(), 2);
+    assert_eq!(*calls.lock(), 2);
 }
 
 #[tokio::test]
@@ -128,7 +128,7 @@ async fn a_client_that_breaks_off_is_not_asked_for_again() {
     let options = options(r#"{"retryExpression": "Attempts() < 9"}"#);
     let frames = [Ok(Frame::data(Bytes::from_static(b"abc"))), Err("gone".into())];
     let body = Body::stream(StreamBody::new(stream::iter(frames)));
-    let outcome = answered(&options, post(body), fine).await;
+    let outcome = run_with(&options, post(body), fine).await;
     assert_eq!(outcome.unwrap_err().side(), Side::Client);
 }
 
@@ -171,7 +171,7 @@ async fn there_are_at_most_ten_more_tries() {
 #[tokio::test]
 async fn a_switch_of_protocols_passes() {
     let options = options(r#"{"retryExpression": "Attempts() < 9"}"#);
-    let response = answered(&options, request("GET", "/", &[]), |_| {
+    let response = run_with(&options, request("GET", "/", &[]), |_| {
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         Ok(response)

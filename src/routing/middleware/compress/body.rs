@@ -140,7 +140,7 @@ pub(super) struct Compressed {
 /// How far a body has come.
 enum State {
     /// Nobody has asked for anything: an encoder takes memory, and whoever waits for its client needs none.
-    Unasked(Encoding),
+    Unpolled(Encoding),
     Encoding(Encoder, Counted),
     /// The last of the data has been taken.
     Ended,
@@ -151,7 +151,7 @@ impl Compressed {
         Self {
             source,
             input: Bytes::new(),
-            state: State::Unasked(encoding),
+            state: State::Unpolled(encoding),
             unflushed: false,
             trailers: None,
             worked: 0,
@@ -161,7 +161,7 @@ impl Compressed {
     /// The encoder, made where there is none yet; `None` at the end.
     fn encoder(&mut self) -> io::Result<Option<(Encoder, Counted)>> {
         match std::mem::replace(&mut self.state, State::Ended) {
-            State::Unasked(encoding) => {
+            State::Unpolled(encoding) => {
                 let (counted, others) = Counted::new();
                 let length = self.source.size_hint().exact();
                 Ok(Some((Encoder::new(encoding, length, others >= PLENTY)?, counted)))
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn an_encoder_is_made_when_the_body_is_asked_for_and_is_small_among_many() {
         let waiting = Compressed::new(Body::from("abc"), Encoding::Brotli);
-        assert!(matches!(waiting.state, State::Unasked(Encoding::Brotli)));
+        assert!(matches!(waiting.state, State::Unpolled(Encoding::Brotli)));
         for encoding in ALL {
             let mut many = Vec::new();
             for _ in 0..=PLENTY {

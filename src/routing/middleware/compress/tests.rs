@@ -5,38 +5,38 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
 use super::*;
-use crate::testing::{answered, header, refused, request};
+use crate::testing::{header, refused, request, run_with};
 
 /// Headers of a response and what became of it: the encoding, or nothing.
-async fn encoding(options: &str, asked: &[(&str, &str)], answer: Answer) -> String {
-    let response = through(options, request("GET", "/", asked), answer).await;
+async fn encoding(options: &str, incoming: &[(&str, &str)], reply: Reply) -> String {
+    let response = through(options, request("GET", "/", incoming), reply).await;
     header(response.headers(), "content-encoding").to_owned()
 }
 
 #[derive(Clone, Copy)]
-struct Answer {
+struct Reply {
     status: u16,
     headers: &'static [(&'static str, &'static str)],
     size: usize,
     streams: bool,
 }
 
-const CSS: Answer =
-    Answer { status: 200, headers: &[("content-type", "text/css")], size: 5000, streams: false };
+const CSS: Reply =
+    Reply { status: 200, headers: &[("content-type", "text/css")], size: 5000, streams: false };
 
-async fn through(options: &str, request: Request, answer: Answer) -> Response {
+async fn through(options: &str, request: Request, reply: Reply) -> Response {
     let options: Compress = serde_json::from_str(options).unwrap();
-    let response = answered(&options, request, move |_| {
-        let data = Bytes::from(vec![b'a'; answer.size]);
-        let body = if answer.streams {
+    let response = run_with(&options, request, move |_| {
+        let data = Bytes::from(vec![b'a'; reply.size]);
+        let body = if reply.streams {
             let frames = futures_util::stream::iter([Ok(Frame::data(data))]);
             Body::stream(StreamBody::new(frames))
         } else {
             Body::from(data)
         };
         let mut response = Response::new(body);
-        *response.status_mut() = answer.status.try_into().unwrap();
-        for (name, value) in answer.headers {
+        *response.status_mut() = reply.status.try_into().unwrap();
+        for (name, value) in reply.headers {
             response.headers_mut().append(*name, value.parse().unwrap());
         }
         Ok(response)
@@ -55,8 +55,8 @@ async fn a_compressed_response_says_so() {
         ("etag", "\"1\""),
         ("vary", "Origin"),
     ];
-    let answer = Answer { headers: HEADERS, ..CSS };
-    let response = through("{}", request("GET", "/", GZIP), answer).await;
+    let reply = Reply { headers: HEADERS, ..CSS };
+    let response = through("{}", request("GET", "/", GZIP), reply).await;
     let headers = response.headers();
     assert_eq!(header(headers, "content-encoding"), "gzip");
     assert_eq!(header(headers, "etag"), "\"1\"");
@@ -77,7 +77,7 @@ async fn what_may_not_be_changed_is_left_alone() {
         &[("content-type", "application/grpc+proto")],
         &[("content-type", "a b")],
     ] {
-        let response = through("{}", request("GET", "/", GZIP), Answer { headers, ..CSS }).await;
+        let response = through("{}", request("GET", "/", GZIP), Reply { headers, ..CSS }).await;
         let before = headers.iter().find(|(name, _)| *name == "content-encoding");
         let after = header(response.headers(), "content-encoding");
         assert_eq!(after, before.map_or("", |(_, value)| value), "{headers:?}");
@@ -85,9 +85,9 @@ async fn what_may_not_be_changed_is_left_alone() {
         assert!(matches!(response.body(), Body::Full(_)));
     }
     for status in [204, 206, 304] {
-        assert_eq!(encoding("{}", GZIP, Answer { status, ..CSS }).await, "", "{status}");
+        assert_eq!(encoding("{}", GZIP, Reply { status, ..CSS }).await, "", "{status}");
     }
-    let switched = through("{}", request("GET", "/", GZIP), Answer { status: 101, ..CSS }).await;
+    let switched = through("{}", request("GET", "/", GZIP), Reply { status: 101, ..CSS }).await;
     assert!(!switched.headers().contains_key("vary"));
 }
 
@@ -115,8 +115,8 @@ async fn small_bodies_are_left_alone_unless_their_length_is_unknown() {
         (0, false, r#"{"minResponseBodyBytes": 1}"#, ""),
         (10, true, "{}", "gzip"),
     ] {
-        let answer = Answer { size, streams, ..CSS };
-        assert_eq!(encoding(options, GZIP, answer).await, wanted, "{size} {options}");
+        let reply = Reply { size, streams, ..CSS };
+        assert_eq!(encoding(options, GZIP, reply).await, wanted, "{size} {options}");
     }
 }
 
@@ -125,7 +125,7 @@ async fn small_bodies_are_left_alone_unless_their_length_is_unknown() {
 async fn what_a_server_has_not_measured_is_compressed_however_short() {
     let options = Compress::default();
     for (length, size, wanted) in [(None, 5, "gzip"), (Some(5), 5, ""), (None, 0, "")] {
-        let response = answered(&options, request("GET", "/", GZIP), move |request| {
+        let response = run_with(&options, request("GET", "/", GZIP), move |request| {
             request.exchange().record().origin_status = 200;
             let mut response = Response::new(Body::from(Bytes::from(vec![b'a'; size])));
             if let Some(length) = length {
@@ -140,11 +140,11 @@ async fn what_a_server_has_not_measured_is_compressed_however_short() {
 
 #[tokio::test]
 async fn media_types_can_be_included_or_excluded() {
-    const NONE: Answer = Answer { headers: &[], ..CSS };
+    const NONE: Reply = Reply { headers: &[], ..CSS };
     let only = r#"{"includedContentTypes": ["Text/CSS"]}"#;
     let but = r#"{"excludedContentTypes": ["text/css"]}"#;
-    const HTML: Answer = Answer { headers: &[("content-type", "text/HTML; a=b")], ..CSS };
-    for (options, answer, wanted) in [
+    const HTML: Reply = Reply { headers: &[("content-type", "text/HTML; a=b")], ..CSS };
+    for (options, reply, wanted) in [
         (only, CSS, "gzip"),
         (only, HTML, ""),
         (only, NONE, ""),
@@ -152,10 +152,10 @@ async fn media_types_can_be_included_or_excluded() {
         (but, HTML, "gzip"),
         (but, NONE, "gzip"),
     ] {
-        assert_eq!(encoding(options, GZIP, answer).await, wanted, "{options} {:?}", answer.headers);
+        assert_eq!(encoding(options, GZIP, reply).await, wanted, "{options} {:?}", reply.headers);
     }
-    let asked = [("accept-encoding", "gzip"), ("content-type", "text/css")];
-    assert_eq!(encoding(but, &asked, HTML).await, "", "the request's type counts too");
+    let incoming = [("accept-encoding", "gzip"), ("content-type", "text/css")];
+    assert_eq!(encoding(but, &incoming, HTML).await, "", "the request's type counts too");
 }
 
 #[tokio::test]

@@ -20,10 +20,10 @@ fn part(challenge: &str, name: &str) -> String {
 /// The challenge of a guard.
 async fn challenge(guard: &Shared) -> String {
     let last = service(|_| Err(ProxyError::NoServer));
-    let answer = guard.handle(request("GET", "/", &[]), Next::directly(&last)).await.unwrap();
-    assert_eq!(answer.status(), 401);
-    let challenge = header(answer.headers(), "www-authenticate").to_owned();
-    assert_eq!(text(answer.into_body()).await, "401 Unauthorized\n");
+    let reply = guard.handle(request("GET", "/", &[]), Next::directly(&last)).await.unwrap();
+    assert_eq!(reply.status(), 401);
+    let challenge = header(reply.headers(), "www-authenticate").to_owned();
+    assert_eq!(text(reply.into_body()).await, "401 Unauthorized\n");
     challenge
 }
 
@@ -58,8 +58,8 @@ impl Login<'_> {
 }
 
 /// Status and challenge of a request for `/secret?x=1` with an `Authorization`.
-async fn asked(guard: &Shared, line: &str) -> (u16, String) {
-    let asked =
+async fn send(guard: &Shared, line: &str) -> (u16, String) {
+    let incoming =
         request("GET", "/secret?x=1", &[("authorization", line), ("x-remote-user", "root")]);
     let last = service(|request| {
         assert_eq!(header(request.headers(), "x-remote-user"), "vic");
@@ -67,8 +67,8 @@ async fn asked(guard: &Shared, line: &str) -> (u16, String) {
         assert_eq!(request.exchange().record().username(), Some("vic"));
         Ok(Response::new(Body::Empty))
     });
-    let answer = guard.handle(asked, Next::directly(&last)).await.unwrap();
-    (answer.status().as_u16(), header(answer.headers(), "www-authenticate").to_owned())
+    let reply = guard.handle(incoming, Next::directly(&last)).await.unwrap();
+    (reply.status().as_u16(), header(reply.headers(), "www-authenticate").to_owned())
 }
 
 #[tokio::test]
@@ -78,11 +78,11 @@ async fn a_login_passes_once_and_its_repetition_is_stale() {
     assert!(challenge.starts_with("Digest realm=\"vault\", nonce=\""), "{challenge}");
     assert!(challenge.ends_with(", algorithm=\"MD5\", qop=\"auth\""), "{challenge}");
     let line = GOOD.line(&challenge);
-    assert_eq!(asked(&guard, &line).await.0, 200);
-    let (status, again) = asked(&guard, &line).await;
+    assert_eq!(send(&guard, &line).await.0, 200);
+    let (status, again) = send(&guard, &line).await;
     assert_eq!(status, 401);
     assert!(again.ends_with(", stale=\"true\""), "{again}");
-    assert_eq!(asked(&guard, &Login { count: "00000002", ..GOOD }.line(&challenge)).await.0, 200);
+    assert_eq!(send(&guard, &Login { count: "00000002", ..GOOD }.line(&challenge)).await.0, 200);
 }
 
 /// `digestAuth.usersFile`: those who stand there alone may log in, and others' entries inline win.
@@ -99,7 +99,7 @@ async fn users_of_the_file_may_log_in() {
     ] {
         let guard = built(&serde_json::from_str::<DigestAuth>(&options).unwrap()).unwrap();
         let challenge = challenge(&guard).await;
-        assert_eq!(asked(&guard, &GOOD.line(&challenge)).await.0, status, "{options}");
+        assert_eq!(send(&guard, &GOOD.line(&challenge)).await.0, status, "{options}");
     }
 }
 
@@ -123,11 +123,11 @@ async fn nothing_else_passes_for_a_login() {
         good.replace("response=\"", "response=\"0"),
         "Basic dmljOmxldG1laW4=".to_owned(),
     ] {
-        let (status, challenge) = asked(&guard, &line).await;
+        let (status, challenge) = send(&guard, &line).await;
         assert_eq!(status, 401, "{line}");
         assert!(!challenge.contains("stale"), "{line}");
     }
-    assert_eq!(asked(&guard, &format!("{good}, algorithm=md5")).await.0, 200);
+    assert_eq!(send(&guard, &format!("{good}, algorithm=md5")).await.0, 200);
 }
 
 /// Anybody can compute the answer for a user whose secret is taken to be empty.
@@ -141,7 +141,7 @@ async fn an_unknown_user_has_no_secret_that_could_be_known() {
         let known = part(&line, "response");
         let ha2 = md5(&[login.method, login.uri]);
         let empty = md5(&["", &part(&challenge, "nonce"), login.count, "abc", "auth", &ha2]);
-        assert_eq!(asked(&guard, &line.replace(&known, &empty)).await.0, 401);
+        assert_eq!(send(&guard, &line.replace(&known, &empty)).await.0, 401);
     }
 }
 
@@ -190,7 +190,7 @@ async fn who_can_let_nobody_in_refuses_everybody() {
     ] {
         let guard = built(&options).unwrap();
         let line = GOOD.line(&challenge(&guard).await);
-        assert_eq!(asked(&guard, &line).await.0, 401, "{why}");
+        assert_eq!(send(&guard, &line).await.0, 401, "{why}");
         let warnings = warnings(&options);
         assert!(warnings[0].starts_with(&format!("no user can log in: {why}")), "{warnings:?}");
     }

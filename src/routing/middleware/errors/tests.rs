@@ -9,24 +9,24 @@ use crate::headers::Headers;
 use crate::testing::{built, built_with, header, refused, request, secure, service, text};
 
 /// What the service of the pages got.
-type Asked = Arc<Mutex<Vec<Request>>>;
+type Received = Arc<Mutex<Vec<Request>>>;
 
 /// A service that has a page for everything, and notes what it is asked.
-fn pages() -> (SharedHandler, Asked) {
-    let asked = Asked::default();
-    let notes = asked.clone();
+fn pages() -> (SharedHandler, Received) {
+    let received = Received::default();
+    let notes = received.clone();
     let pages = service(move |request| {
         notes.lock().push(request);
         let mut response = Response::new(Body::from("page"));
         response.headers_mut().insert("x-page", "1".parse().unwrap());
         Ok(response)
     });
-    (pages, asked)
+    (pages, received)
 }
 
 /// What `options` make of `request` where the service in front answers `status`.
-async fn answered(options: &str, request: Request, status: u16) -> (Response, Vec<Request>) {
-    let (pages, asked) = pages();
+async fn run_with(options: &str, request: Request, status: u16) -> (Response, Vec<Request>) {
+    let (pages, received) = pages();
     let options: Errors = serde_json::from_str(options).unwrap();
     let middleware = built_with(&options, pages).unwrap();
     let last = service(move |_| {
@@ -36,8 +36,8 @@ async fn answered(options: &str, request: Request, status: u16) -> (Response, Ve
         Ok(response)
     });
     let response = middleware.handle(request, Next::directly(&last)).await.unwrap();
-    let asked = std::mem::take(&mut *asked.lock());
-    (response, asked)
+    let received = std::mem::take(&mut *received.lock());
+    (response, received)
 }
 
 fn post() -> Request {
@@ -60,20 +60,20 @@ const ALL: &str = r#"{"status": ["500-504", "404"], "service": "pages",
 
 #[tokio::test]
 async fn what_is_not_listed_passes() {
-    let (response, asked) = answered(ALL, post(), 505).await;
-    assert_eq!((response.status().as_u16(), asked.len()), (505, 0));
+    let (response, received) = run_with(ALL, post(), 505).await;
+    assert_eq!((response.status().as_u16(), received.len()), (505, 0));
     assert_eq!(header(response.headers(), "x-caught"), "1");
     assert_eq!(text(response.into_body()).await, "caught");
 }
 
 #[tokio::test]
 async fn the_page_has_the_status_of_the_error_and_nothing_else_of_it() {
-    let (response, asked) = answered(ALL, post(), 500).await;
+    let (response, received) = run_with(ALL, post(), 500).await;
     assert_eq!(response.status(), 500);
     assert!(!response.headers().contains_key("x-caught"));
     assert_eq!(header(response.headers(), "x-page"), "1");
     assert_eq!(text(response.into_body()).await, "page");
-    let [page] = &asked[..] else { panic!("one page is asked for") };
+    let [page] = &received[..] else { panic!("one page is asked for") };
     assert_eq!(page.method(), Method::GET);
     assert_eq!(page.uri(), "/500/500.html?from=http%3A%2F%2Fsite.test%2Fa%2520b%3Fc%3Dd%26e");
 }
@@ -83,18 +83,18 @@ async fn pages_for_ingress_nginx_are_told_what_went_wrong_and_say_the_status() {
     let options =
         r#"{"status": ["404"], "service": "pages", "nginxHeaders": {"X-Namespaces": "a"}}"#;
     let sent = [("accept", "text/html"), ("x-code", "1"), ("x-namespaces", "b"), ("x_code", "2")];
-    let (response, asked) = answered(options, request("GET", "/x?y", &sent), 404).await;
+    let (response, received) = run_with(options, request("GET", "/x?y", &sent), 404).await;
     assert_eq!(response.status(), 200, "as `error_page 404 = …` does it");
-    let told = ["x-code", "x-format", "x-original-uri", "x-namespaces"];
-    let told = told.map(|name| header(asked[0].headers(), name));
-    assert_eq!(told, ["404", "text/html", "/x?y", "a"]);
-    assert!(!asked[0].headers().contains_key("x_code"));
+    let described = ["x-code", "x-format", "x-original-uri", "x-namespaces"];
+    let described = described.map(|name| header(received[0].headers(), name));
+    assert_eq!(described, ["404", "text/html", "/x?y", "a"]);
+    assert!(!received[0].headers().contains_key("x_code"));
 }
 
 #[tokio::test]
 async fn the_page_request_has_the_headers_but_no_body_and_no_client() {
-    let (_, mut asked) = answered(ALL, post(), 500).await;
-    let mut page = asked.pop().unwrap();
+    let (_, mut received) = run_with(ALL, post(), 500).await;
+    let mut page = received.pop().unwrap();
     assert_eq!(page.host(), Some("site.test"));
     assert_eq!(page.headers().get_all("x-trace").iter().count(), 2);
     assert_eq!(header(page.headers(), "x-forwarded-for"), "203.0.113.9");
@@ -110,8 +110,8 @@ async fn only_listed_headers_are_passed_on() {
         let options = format!(
             r#"{{"status": ["500"], "service": "pages", "errorRequestHeaders": {listed}}}"#
         );
-        let (_, mut asked) = answered(&options, post(), 500).await;
-        let page = asked.pop().unwrap();
+        let (_, mut received) = run_with(&options, post(), 500).await;
+        let page = received.pop().unwrap();
         assert_eq!(page.host(), Some("site.test"));
         assert_eq!(page.headers().get_all("x-trace").iter().count(), trace);
         assert!(!page.headers().contains_key("x-forwarded-for"));
@@ -122,16 +122,16 @@ async fn only_listed_headers_are_passed_on() {
 #[tokio::test]
 async fn statuses_are_rewritten_by_status_and_by_range() {
     for (from, to) in [(404, 200), (502, 418), (503, 418), (504, 504)] {
-        let (response, asked) = answered(ALL, post(), from).await;
+        let (response, received) = run_with(ALL, post(), from).await;
         assert_eq!(response.status(), to);
-        assert_eq!(asked[0].uri().path(), format!("/{to}/{from}.html"));
+        assert_eq!(received[0].uri().path(), format!("/{to}/{from}.html"));
     }
 }
 
 #[tokio::test]
 async fn a_status_without_a_body_gets_none() {
     let options = r#"{"status": ["500"], "statusRewrites": {"500": 204}, "service": "pages"}"#;
-    let (response, _) = answered(options, post(), 500).await;
+    let (response, _) = run_with(options, post(), 500).await;
     assert_eq!(response.status(), 204);
     assert!(matches!(response.body(), Body::Empty));
 }
@@ -139,12 +139,12 @@ async fn a_status_without_a_body_gets_none() {
 #[tokio::test]
 async fn the_url_tells_of_tls() {
     let options = r#"{"status": ["500"], "service": "pages", "query": "p q?u={url}"}"#;
-    let (_, asked) = answered(options, secure("GET", "/", &[("host", "a.test")]), 500).await;
-    assert_eq!(asked[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
+    let (_, received) = run_with(options, secure("GET", "/", &[("host", "a.test")]), 500).await;
+    assert_eq!(received[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
     // Behind a load balancer that takes TLS off it said `http`.
     let headers = [("host", "a.test"), ("x-forwarded-proto", "https")];
-    let (_, asked) = answered(options, request("GET", "/", &headers), 500).await;
-    assert_eq!(asked[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
+    let (_, received) = run_with(options, request("GET", "/", &headers), 500).await;
+    assert_eq!(received[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
 }
 
 /// The server of the pages got the password that `removeHeader` keeps from the service.
@@ -162,7 +162,7 @@ async fn the_page_gets_no_credentials_that_a_middleware_behind_has_taken_off() {
         )),
     ];
     for end in ends {
-        let (pages, asked) = pages();
+        let (pages, received) = pages();
         let options = r#"{"status": ["500-599"], "service": "pages", "query": "{url}"}"#;
         let errors = built_with(&serde_json::from_str::<Errors>(options).unwrap(), pages).unwrap();
         // One between them that does not catch it must not keep it from the outer one either.
@@ -172,7 +172,7 @@ async fn the_page_gets_no_credentials_that_a_middleware_behind_has_taken_off() {
         let chain = Chain::new(vec![errors, other, inner(remover)], end);
         let sent = [("host", "a"), ("authorization", "Basic x"), ("x.user", "root"), ("x-b", "1")];
         chain.handle(request("GET", "/", &sent)).await.unwrap();
-        let page = asked.lock().pop().unwrap();
+        let page = received.lock().pop().unwrap();
         let names = ["host", "authorization", "x-user", "x.user", "x-b"];
         assert_eq!(names.map(|name| header(page.headers(), name)), ["a", "", "ann", "", "1"]);
         assert_eq!(page.uri(), "/http%3A%2F%2Fa%2F");

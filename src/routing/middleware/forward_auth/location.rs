@@ -49,8 +49,8 @@ impl Base {
             "" => self.path.clone(),
             rooted if rooted.starts_with('/') => path::without_dots(rooted),
             relative => {
-                let folder = self.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-                path::without_dots(&format!("{folder}/{relative}"))
+                let directory = self.path.rsplit_once('/').map_or("", |(directory, _)| directory);
+                path::without_dots(&format!("{directory}/{relative}"))
             }
         };
         let mut url = format!("{}://{}{path}", self.scheme, self.authority);

@@ -159,14 +159,14 @@ fn remove_listed(headers: &mut HeaderMap, sent: &HeaderMap) {
 /// Takes off all that speaks of the way here, in each spelling; the address is that of the connection.
 fn forget_forwarded(headers: &mut HeaderMap, request: &Request) {
     let real_ip = headers.contains_key(&REAL_IP);
-    fields::remove(headers, tells_the_way);
+    fields::remove(headers, is_forwarding_header);
     if real_ip {
         headers.insert(&REAL_IP, request.exchange().connection.remote_ip.clone());
     }
 }
 
 /// `X-Forwarded-*`, `X-Real-Ip` and their aliases, which CGI-like servers take for the same.
-fn tells_the_way(name: &HeaderName) -> bool {
+fn is_forwarding_header(name: &HeaderName) -> bool {
     let name = alias::normalize(name.as_str());
     name.starts_with("x-forwarded-") || name == "x-real-ip"
 }

@@ -34,15 +34,16 @@ impl Copied {
     pub(super) fn apply(
         &self,
         request: &mut Request,
-        answer: &HeaderMap,
+        auth_response: &HeaderMap,
     ) -> Result<(), ProxyError> {
         if self.names.is_empty() && self.pattern.is_none() {
             return Ok(());
         }
-        let given: Names = answer.keys().filter(|name| self.contains(name)).cloned().collect();
+        let given: Names =
+            auth_response.keys().filter(|name| self.contains(name)).cloned().collect();
         claim(request, &Ours { copied: self.clone(), given: given.clone() }, |headers| {
             for name in given.iter() {
-                for value in answer.get_all(name) {
+                for value in auth_response.get_all(name) {
                     headers.try_append(name.clone(), value.clone()).map_err(|_error| {
                         ProxyError::Internal(
                             "the authentication response has too many headers".to_owned(),
@@ -88,13 +89,15 @@ pub(super) struct Cookies {
 }
 
 impl Cookies {
-    /// The cookies of `answer` that the client gets. `None` where the response stays as it is: the answer sets none at
+    /// The cookies of `auth_response` that the client gets. `None` where the response stays as it is: the answer sets none at
     /// all.
-    pub(super) fn of(&self, answer: &HeaderMap) -> Option<Vec<HeaderValue>> {
-        if (self.names.is_empty() && !self.passes_all) || !answer.contains_key(header::SET_COOKIE) {
+    pub(super) fn of(&self, auth_response: &HeaderMap) -> Option<Vec<HeaderValue>> {
+        if (self.names.is_empty() && !self.passes_all)
+            || !auth_response.contains_key(header::SET_COOKIE)
+        {
             return None;
         }
-        let set = answer.get_all(header::SET_COOKIE).iter();
+        let set = auth_response.get_all(header::SET_COOKIE).iter();
         Some(set.filter(|line| self.passes_all || self.contains(line)).cloned().collect())
     }
 
@@ -132,22 +135,22 @@ impl Refusal {
     /// The authenticator's own answer, or a redirect to where one can sign in.
     pub(super) fn response(
         &self,
-        answer: ::http::Response<Bytes>,
+        auth_response: ::http::Response<Bytes>,
         request: &Request,
         base: &Base,
     ) -> Result<Response, ProxyError> {
         if let Some(url) = &self.sign_in
-            && answer.status() == StatusCode::UNAUTHORIZED
+            && auth_response.status() == StatusCode::UNAUTHORIZED
         {
             let mut response = redirect(&url.expand(request))?;
             if self.passes_cookies {
-                for cookie in answer.headers().get_all(header::SET_COOKIE) {
+                for cookie in auth_response.headers().get_all(header::SET_COOKIE) {
                     response.headers_mut().append(header::SET_COOKIE, cookie.clone());
                 }
             }
             return Ok(response);
         }
-        let (head, body) = answer.into_parts();
+        let (head, body) = auth_response.into_parts();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = head.status;
         *response.headers_mut() = head.headers;

@@ -31,15 +31,15 @@ fn question(json: &str, request: &Request) -> ::http::Request<Bytes> {
 /// What the client gets of a refusal.
 fn refusal(
     json: &str,
-    answer: ::http::Response<Bytes>,
+    auth_response: ::http::Response<Bytes>,
     request: &Request,
 ) -> Result<Response, ProxyError> {
     let Here { gate, authenticator } = here(json);
-    gate.refusal.response(answer, request, &authenticator.base)
+    gate.refusal.response(auth_response, request, &authenticator.base)
 }
 
 /// What the authenticator is told of a request from 192.0.2.1.
-fn told(json: &str, request: &Request) -> HeaderMap {
+fn auth_headers(json: &str, request: &Request) -> HeaderMap {
     question(json, request).headers().clone()
 }
 
@@ -71,27 +71,27 @@ fn trust_forward_header_has_three_states() {
         "x_forwarded_port",
         "x-real-ip",
     ];
-    let asked = request("POST", "/cart?id=7", &FORGED);
+    let incoming = request("POST", "/cart?id=7", &FORGED);
     let own = ["192.0.2.1", "http", "POST", "shop.test", "/cart?id=7"];
     let with = |first: [&'static str; 5], rest: [&'static str; 3]| {
         let mut both = first.to_vec();
         both.extend(rest);
         both
     };
-    let trusting = told(r#"{"trustForwardHeader": true}"#, &asked);
+    let trusting = auth_headers(r#"{"trustForwardHeader": true}"#, &incoming);
     let believed = ["10.0.0.1, 192.0.2.1", "https", "PUT", "forged.test", "/forged"];
     assert_eq!(all(&trusting, names).to_vec(), with(believed, ["/p", "", "10.0.0.1"]));
-    let strict = told(r#"{"trustForwardHeader": false}"#, &asked);
+    let strict = auth_headers(r#"{"trustForwardHeader": false}"#, &incoming);
     assert_eq!(all(&strict, names).to_vec(), with(own, ["", "", "192.0.2.1"]));
-    let unsaid = told("{}", &asked);
+    let unsaid = auth_headers("{}", &incoming);
     assert_eq!(all(&unsaid, names).to_vec(), with(own, ["/p", "", "10.0.0.1"]));
-    assert_eq!(header(&told("{}", &secure("GET", "/", &[])), "x-forwarded-proto"), "https");
+    assert_eq!(header(&auth_headers("{}", &secure("GET", "/", &[])), "x-forwarded-proto"), "https");
 }
 
 #[test]
 fn the_port_is_told_where_it_is_said_whom_to_trust() {
     let strict = |request: &Request| {
-        let headers = told(r#"{"trustForwardHeader": false}"#, request);
+        let headers = auth_headers(r#"{"trustForwardHeader": false}"#, request);
         header(&headers, "x-forwarded-port").to_owned()
     };
     let forged = ("x-forwarded-proto", "https");
@@ -109,15 +109,17 @@ fn auth_request_headers_choose_what_is_sent_along() {
         ("x-forwarded-port", "8443"),
         ("x-forwarded-prefix", "/p"),
     ];
-    let asked = request("GET", "/", &sent);
-    let some = told(r#"{"authRequestHeaders": ["Authorization", "Host"]}"#, &asked);
+    let incoming = request("GET", "/", &sent);
+    let some = auth_headers(r#"{"authRequestHeaders": ["Authorization", "Host"]}"#, &incoming);
     assert_eq!(header(&some, "authorization"), "Bearer x");
     assert_eq!(header(&some, "x-forwarded-host"), "shop.test");
     for name in ["cookie", "host", "x-forwarded-port"] {
         assert!(!some.contains_key(name), "{name}");
     }
-    let trusting =
-        told(r#"{"authRequestHeaders": ["Authorization"], "trustForwardHeader": true}"#, &asked);
+    let trusting = auth_headers(
+        r#"{"authRequestHeaders": ["Authorization"], "trustForwardHeader": true}"#,
+        &incoming,
+    );
     assert_eq!(header(&trusting, "x-forwarded-port"), "8443");
     assert_eq!(header(&trusting, "x-forwarded-prefix"), "/p");
 }
@@ -135,7 +137,7 @@ fn hop_by_hop_headers_stay_here() {
         ("proxy-authorization", "Basic x"),
         ("accept", "*/*"),
     ];
-    let headers = told("{}", &request("POST", "/", &sent));
+    let headers = auth_headers("{}", &request("POST", "/", &sent));
     let mut names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
     names.retain(|name| !name.starts_with("x-forwarded-"));
     names.sort_unstable();
@@ -146,7 +148,7 @@ fn hop_by_hop_headers_stay_here() {
 #[test]
 fn a_client_without_a_name_is_given_one_where_nothing_is_said_of_trust() {
     let name = |json: &str, sent: &[(&str, &str)]| {
-        header(&told(json, &request("GET", "/", sent)), "user-agent").to_owned()
+        header(&auth_headers(json, &request("GET", "/", sent)), "user-agent").to_owned()
     };
     let trusting = r#"{"trustForwardHeader": true}"#;
     let strict = r#"{"trustForwardHeader": false}"#;
@@ -157,7 +159,8 @@ fn a_client_without_a_name_is_given_one_where_nothing_is_said_of_trust() {
         assert_eq!(name(json, &[]), without, "{json}");
         assert_eq!(name(json, &[("user-agent", "x")]), with, "{json}");
         assert!(
-            !told(json, &request("GET", "/", &[("user-agent", "")])).contains_key("user-agent")
+            !auth_headers(json, &request("GET", "/", &[("user-agent", "")]))
+                .contains_key("user-agent")
         );
     }
     assert_eq!(name(listed, &[("user-agent", "x")]), "Go-http-client/1.1");
@@ -175,9 +178,9 @@ fn preserve_request_method_asks_with_the_clients_method() {
 fn a_name_and_a_password_of_the_address_are_sent_where_the_client_sends_none() {
     let json = r#"{"address": "http://ann:se%20cret@auth.test/"}"#;
     let value = format!("Basic {}", STANDARD.encode("ann:se cret"));
-    assert_eq!(header(&told(json, &request("GET", "/", &[])), "authorization"), value);
+    assert_eq!(header(&auth_headers(json, &request("GET", "/", &[])), "authorization"), value);
     let own = request("GET", "/", &[("authorization", "Bearer x")]);
-    assert_eq!(header(&told(json, &own), "authorization"), "Bearer x");
+    assert_eq!(header(&auth_headers(json, &own), "authorization"), "Bearer x");
     assert_eq!(question(json, &own).uri(), "/");
 }
 
@@ -190,10 +193,10 @@ fn map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
 }
 
 /// The request's headers after a good answer.
-fn copied(json: &str, sent: HeaderMap, answer: &HeaderMap) -> HeaderMap {
+fn copied(json: &str, sent: HeaderMap, auth_response: &HeaderMap) -> HeaderMap {
     let mut request = request("GET", "/", &[]);
     *request.headers_mut() = sent;
-    gate(json).copied.apply(&mut request, answer).unwrap();
+    gate(json).copied.apply(&mut request, auth_response).unwrap();
     std::mem::take(request.headers_mut())
 }
 
@@ -210,7 +213,7 @@ fn auth_response_headers_are_copied_and_never_the_clients() {
         ("x~group", "wheel"),
         ("x-other", "1"),
     ]);
-    let answer = map(&[
+    let auth_response = map(&[
         ("x-user", "ann"),
         ("x-user", "bob"),
         ("x-more", "1"),
@@ -224,7 +227,7 @@ fn auth_response_headers_are_copied_and_never_the_clients() {
         ("x-user", "ann"),
         ("x-user", "bob"),
     ]);
-    assert_eq!(copied(json, sent, &answer), wanted);
+    assert_eq!(copied(json, sent, &auth_response), wanted);
 }
 
 #[test]
@@ -237,59 +240,61 @@ fn auth_response_headers_regex_looks_at_names_as_go_writes_them() {
         ("x.auth!role", "admin"),
         ("x-au", "stays"),
     ]);
-    let answer = map(&[("x-auth-user", "ann"), ("server", "x")]);
+    let auth_response = map(&[("x-auth-user", "ann"), ("server", "x")]);
     let wanted = map(&[("host", "shop.test"), ("x-au", "stays"), ("x-auth-user", "ann")]);
-    assert_eq!(copied(json, sent, &answer), wanted);
-    let everything = copied(r#"{"authResponseHeadersRegex": "."}"#, map(&FORGED[..1]), &answer);
+    assert_eq!(copied(json, sent, &auth_response), wanted);
+    let everything =
+        copied(r#"{"authResponseHeadersRegex": "."}"#, map(&FORGED[..1]), &auth_response);
     assert_eq!(header(&everything, "host"), "shop.test");
 }
 
 #[test]
 fn add_auth_cookies_to_response_replaces_the_servers() {
     let gate = gate(r#"{"addAuthCookiesToResponse": ["session", "gone"]}"#);
-    let answer = map(&[("set-cookie", "session=new; Path=/"), ("set-cookie", "other=1")]);
+    let auth_response = map(&[("set-cookie", "session=new; Path=/"), ("set-cookie", "other=1")]);
     let mut response = map(&[
         ("set-cookie", "cart=7"),
         ("set-cookie", "session=old"),
         ("set-cookie", "gone=1; Secure"),
     ]);
-    let cookies = gate.cookies.of(&answer).unwrap();
+    let cookies = gate.cookies.of(&auth_response).unwrap();
     gate.cookies.put(&mut response, cookies);
     assert_eq!(response, map(&[("set-cookie", "cart=7"), ("set-cookie", "session=new; Path=/")]));
     assert_eq!(gate.cookies.of(&map(&[])), None);
 }
 
-fn answer(status: u16, lines: &[(&'static str, &'static str)]) -> ::http::Response<Bytes> {
-    let mut answer = ::http::Response::new(Bytes::from_static(b"denied"));
-    *answer.status_mut() = StatusCode::from_u16(status).unwrap();
-    *answer.headers_mut() = map(lines);
-    answer
+fn auth_response(status: u16, lines: &[(&'static str, &'static str)]) -> ::http::Response<Bytes> {
+    let mut auth_response = ::http::Response::new(Bytes::from_static(b"denied"));
+    *auth_response.status_mut() = StatusCode::from_u16(status).unwrap();
+    *auth_response.headers_mut() = map(lines);
+    auth_response
 }
 
 #[tokio::test]
 async fn a_refusal_is_the_authenticators_answer() {
     let lines = [("location", "/login?a=b"), ("x-why", "no"), ("content-length", "6")];
-    let response = refusal("{}", answer(303, &lines), &request("POST", "/", &[])).unwrap();
+    let response = refusal("{}", auth_response(303, &lines), &request("POST", "/", &[])).unwrap();
     assert_eq!(response.status(), 303);
     assert_eq!(header(response.headers(), "location"), "http://auth.test:8000/login?a=b");
     assert_eq!(header(response.headers(), "x-why"), "no");
     assert_eq!(text(response.into_body()).await, "denied");
     let kept = r#"{"preserveLocationHeader": true}"#;
-    let response = refusal(kept, answer(303, &lines), &request("GET", "/", &[])).unwrap();
+    let response = refusal(kept, auth_response(303, &lines), &request("GET", "/", &[])).unwrap();
     assert_eq!(header(response.headers(), "location"), "/login?a=b");
-    let broken = refusal("{}", answer(303, &[("location", "1:")]), &request("GET", "/", &[]));
+    let broken =
+        refusal("{}", auth_response(303, &[("location", "1:")]), &request("GET", "/", &[]));
     assert_eq!(broken.unwrap_err().status(), 500);
 }
 
 #[tokio::test]
 async fn auth_signin_url_takes_the_place_of_a_401_alone() {
     let sign_in = r#"{"authSigninURL": "https://login.test/?a&b"}"#;
-    let response = refusal(sign_in, answer(401, &[]), &request("GET", "/", &[])).unwrap();
+    let response = refusal(sign_in, auth_response(401, &[]), &request("GET", "/", &[])).unwrap();
     assert_eq!(response.status(), 302);
     assert_eq!(header(response.headers(), "location"), "https://login.test/?a&b");
     assert_eq!(text(response.into_body()).await, "");
     assert_eq!(
-        refusal(sign_in, answer(403, &[]), &request("GET", "/", &[])).unwrap().status(),
+        refusal(sign_in, auth_response(403, &[]), &request("GET", "/", &[])).unwrap().status(),
         403
     );
 }
@@ -310,33 +315,35 @@ async fn variables_say_whom_to_ask_and_where_to_sign_in() {
         let mut read = vec![0; 4096];
         let length = stream.read(&mut read).await.unwrap();
         read.truncate(length);
-        let answer = b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n";
-        stream.write_all(answer).await.unwrap();
+        let auth_response = b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(auth_response).await.unwrap();
         String::from_utf8(read).unwrap()
     };
-    let asked = request("GET", "/a?b", &[("host", "127.0.0.1")]);
-    let (question, answer) = tokio::join!(serve, response(&options, asked));
+    let incoming = request("GET", "/a?b", &[("host", "127.0.0.1")]);
+    let (question, auth_response) = tokio::join!(serve, response(&options, incoming));
     assert!(question.starts_with("POST /check?to=%2Fa%3Fb HTTP/1.1"), "{question}");
-    assert_eq!(answer.status(), 302);
-    assert_eq!(header(answer.headers(), "location"), "https://127.0.0.1/start?rd=/a?b");
+    assert_eq!(auth_response.status(), 302);
+    assert_eq!(header(auth_response.headers(), "location"), "https://127.0.0.1/start?rd=/a?b");
     // Without them, a dollar sign is one.
     let sign_in = r#"{"authSigninURL": "https://$host/"}"#;
-    let response = refusal(sign_in, self::answer(401, &[]), &request("GET", "/", &[])).unwrap();
+    let response =
+        refusal(sign_in, self::auth_response(401, &[]), &request("GET", "/", &[])).unwrap();
     assert_eq!(header(response.headers(), "location"), "https://$host/");
 }
 
 #[tokio::test]
 async fn a_body_that_is_sent_along_reaches_the_server_too() {
-    let mut asked = request("POST", "/", &[]);
-    asked.replace_body(Body::from("12345"));
-    assert_eq!(keep_body(&mut asked, 5).await.unwrap().unwrap(), "12345");
-    assert_eq!(text(asked.take_body()).await, "12345");
-    asked.replace_body(Body::Empty.behind(Bytes::from_static(b"12"), Some(map(&[("x-sum", "3")]))));
-    assert_eq!(keep_body(&mut asked, 5).await.unwrap().unwrap(), "12");
-    let whole = asked.take_body().collect().await.unwrap();
+    let mut incoming = request("POST", "/", &[]);
+    incoming.replace_body(Body::from("12345"));
+    assert_eq!(keep_body(&mut incoming, 5).await.unwrap().unwrap(), "12345");
+    assert_eq!(text(incoming.take_body()).await, "12345");
+    incoming
+        .replace_body(Body::Empty.behind(Bytes::from_static(b"12"), Some(map(&[("x-sum", "3")]))));
+    assert_eq!(keep_body(&mut incoming, 5).await.unwrap().unwrap(), "12");
+    let whole = incoming.take_body().collect().await.unwrap();
     assert_eq!(whole.trailers(), Some(&map(&[("x-sum", "3")])));
-    asked.replace_body(Body::from("123456"));
-    assert_eq!(keep_body(&mut asked, 5).await.unwrap(), None);
+    incoming.replace_body(Body::from("123456"));
+    assert_eq!(keep_body(&mut incoming, 5).await.unwrap(), None);
 }
 
 #[test]
@@ -383,7 +390,7 @@ async fn without_a_usable_address_nobody_may_pass() {
 #[test]
 fn what_is_no_name_of_a_header_is_not_looked_for() {
     let sent = request("GET", "/", &[("cookie", "a=b")]);
-    assert!(!told(r#"{"authRequestHeaders": ["a b"]}"#, &sent).contains_key("cookie"));
+    assert!(!auth_headers(r#"{"authRequestHeaders": ["a b"]}"#, &sent).contains_key("cookie"));
     assert_eq!(
         gate(r#"{"authResponseHeaders": ["a b", "X"]}"#).copied.names.iter().collect::<Vec<_>>(),
         ["x"]
@@ -393,7 +400,7 @@ fn what_is_no_name_of_a_header_is_not_looked_for() {
 /// An authenticator with NTLM knows users by their connections: the next client was let in as whoever had signed in.
 #[tokio::test]
 async fn a_sign_in_by_connection_lets_nobody_else_in() {
-    async fn answer(stream: &mut TcpStream) {
+    async fn auth_response(stream: &mut TcpStream) {
         assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
     }
@@ -403,11 +410,11 @@ async fn a_sign_in_by_connection_lets_nobody_else_in() {
             here(&format!(r#"{{"address": "http://{}"}}"#, listener.local_addr().unwrap()));
         let serve = async {
             let (mut first, _) = listener.accept().await.unwrap();
-            answer(&mut first).await;
+            auth_response(&mut first).await;
             tokio::select! {
-                () = answer(&mut first) => false,
+                () = auth_response(&mut first) => false,
                 second = listener.accept() => {
-                    answer(&mut second.unwrap().0).await;
+                    auth_response(&mut second.unwrap().0).await;
                     true
                 }
             }

@@ -68,10 +68,10 @@ impl Cors {
 
     /// The answer to a preflight; `None` for other requests.
     pub(super) fn preflight(&self, request: &Request) -> Option<Response> {
-        let asked = request.headers();
-        let method = asked.get(header::ACCESS_CONTROL_REQUEST_METHOD);
+        let incoming = request.headers();
+        let method = incoming.get(header::ACCESS_CONTROL_REQUEST_METHOD);
         let method = method.filter(|value| !value.is_empty())?;
-        asked.get(header::ORIGIN).filter(|value| !value.is_empty())?;
+        incoming.get(header::ORIGIN).filter(|value| !value.is_empty())?;
         if request.method() != Method::OPTIONS {
             return None;
         }
@@ -82,14 +82,14 @@ impl Cors {
             headers
                 .insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
-        let wanted = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
+        let wanted = incoming.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
         if let Some(value) = self.or_echo(self.allow_headers.as_ref(), wanted) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, value);
         }
         if let Some(value) = self.or_echo(self.allow_methods.as_ref(), Some(method)) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, value);
         }
-        if let Some(value) = self.allowed_origin(asked) {
+        if let Some(value) = self.allowed_origin(incoming) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, value);
         }
         if let Some(age) = self.max_age {
@@ -109,17 +109,17 @@ impl Cors {
     fn or_echo(
         &self,
         configured: Option<&HeaderValue>,
-        asked: Option<&HeaderValue>,
+        incoming: Option<&HeaderValue>,
     ) -> Option<HeaderValue> {
         match configured {
-            Some(value) if value == "*" && self.credentials => asked.cloned(),
+            Some(value) if value == "*" && self.credentials => incoming.cloned(),
             other => other.cloned(),
         }
     }
 
     /// What `Access-Control-Allow-Origin` says to a request; `None` where its origin is not allowed.
-    pub(super) fn allowed_origin(&self, asked: &HeaderMap) -> Option<HeaderValue> {
-        let origin = asked.get(header::ORIGIN).filter(|value| !value.is_empty());
+    pub(super) fn allowed_origin(&self, incoming: &HeaderMap) -> Option<HeaderValue> {
+        let origin = incoming.get(header::ORIGIN).filter(|value| !value.is_empty());
         for allowed in &self.origins {
             if allowed == "*" {
                 return self.or_echo(Some(allowed), origin);

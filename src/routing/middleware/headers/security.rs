@@ -64,10 +64,10 @@ impl Security {
         if self.allowed_hosts.is_empty() {
             return true;
         }
-        let told = self.hosts_proxy_headers.iter().find_map(|name| {
+        let forwarded = self.hosts_proxy_headers.iter().find_map(|name| {
             request.headers().get(name)?.to_str().ok().filter(|host| !host.is_empty())
         });
-        let host = told.or_else(|| request.host()).unwrap_or_default();
+        let host = forwarded.or_else(|| request.host()).unwrap_or_default();
         self.allowed_hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
     }
 

@@ -7,7 +7,7 @@ use pontoon_http::{Body, Handler as _, KeepForwardedFor};
 use super::*;
 use crate::Chain;
 use crate::testing::{
-    answered, built, ending_in, header, passed, refused, request, response, secure, service, text,
+    built, ending_in, header, passed, refused, request, response, run_with, secure, service, text,
     warnings,
 };
 
@@ -19,8 +19,8 @@ fn headers(json: &str) -> Headers {
 async fn custom_request_headers_are_set_and_deleted() {
     let options =
         headers(r#"{"customRequestHeaders": {"X-A": "new", "X-B": "", "Host": "inner.test"}}"#);
-    let asked = request("GET", "/", &[("x-a", "old"), ("x-b", "b"), ("host", "outer.test")]);
-    let seen = passed(&options, asked).await;
+    let incoming = request("GET", "/", &[("x-a", "old"), ("x-b", "b"), ("host", "outer.test")]);
+    let seen = passed(&options, incoming).await;
     assert_eq!(header(seen.headers(), "x-a"), "new");
     assert_eq!(header(seen.headers(), "x-b"), "");
     assert_eq!(seen.host(), Some("inner.test"));
@@ -39,12 +39,12 @@ async fn custom_response_headers_win_over_the_server_and_security() {
     let options = headers(
         r#"{"frameDeny": true, "customResponseHeaders": {"X-Frame-Options": "SAMEORIGIN", "X-Powered-By": ""}}"#,
     );
-    let answer = answered(&options, request("GET", "/", &[]), |_| {
+    let reply = run_with(&options, request("GET", "/", &[]), |_| {
         Ok(::http::Response::builder().header("x-powered-by", "php").body(Body::Empty).unwrap())
     });
-    let answer = answer.await.unwrap();
-    assert_eq!(header(answer.headers(), "x-frame-options"), "SAMEORIGIN");
-    assert_eq!(header(answer.headers(), "x-powered-by"), "");
+    let reply = reply.await.unwrap();
+    assert_eq!(header(reply.headers(), "x-frame-options"), "SAMEORIGIN");
+    assert_eq!(header(reply.headers(), "x-powered-by"), "");
 }
 
 /// YAML's `|` and `>` end a text with a line end, which once disabled all routers of the middleware.
@@ -53,24 +53,24 @@ async fn values_of_several_lines_become_one_line() {
     let options = headers(
         r#"{"contentSecurityPolicy": "default-src 'self';\nscript-src 'self'\n", "customResponseHeaders": {"X-A": "a\r\n"}}"#,
     );
-    let answer = response(&options, request("GET", "/", &[])).await;
+    let reply = response(&options, request("GET", "/", &[])).await;
     assert_eq!(
-        header(answer.headers(), "content-security-policy"),
+        header(reply.headers(), "content-security-policy"),
         "default-src 'self'; script-src 'self'"
     );
-    assert_eq!(header(answer.headers(), "x-a"), "a");
+    assert_eq!(header(reply.headers(), "x-a"), "a");
 }
 
 #[tokio::test]
 async fn errors_get_the_headers_and_stay_safe_to_retry() {
     let options = headers(r#"{"frameDeny": true}"#);
-    let answer = answered(&options, request("GET", "/", &[]), |_| {
+    let reply = run_with(&options, request("GET", "/", &[]), |_| {
         Err(ProxyError::ConnectTimeout { server: "a".to_owned() })
     });
-    let answer = answer.await.unwrap();
-    assert_eq!(answer.status(), 504);
-    assert_eq!(header(answer.headers(), "x-frame-options"), "DENY");
-    assert!(answer.extensions().get::<pontoon_http::NothingSent>().is_some());
+    let reply = reply.await.unwrap();
+    assert_eq!(reply.status(), 504);
+    assert_eq!(header(reply.headers(), "x-frame-options"), "DENY");
+    assert!(reply.extensions().get::<pontoon_http::NothingSent>().is_some());
 }
 
 /// A chain runs them without a future of their own, and nothing may show it.
@@ -90,8 +90,8 @@ async fn in_a_chain_the_first_one_sees_the_request_first_and_the_response_last()
     });
     let host = built(&headers(r#"{"customRequestHeaders": {"Host": "inner.test"}}"#)).unwrap();
     let chain = Chain::new(vec![edits("first"), host, guard, edits("second")], last);
-    let answer = chain.handle(request("GET", "/", &[])).await.unwrap();
-    assert_eq!((answer.status().as_u16(), header(answer.headers(), "x-way")), (503, "first"));
+    let reply = chain.handle(request("GET", "/", &[])).await.unwrap();
+    assert_eq!((reply.status().as_u16(), header(reply.headers(), "x-way")), (503, "first"));
 }
 
 fn preflight(origin: &str) -> Request {
@@ -109,13 +109,13 @@ async fn preflights_are_answered_here() {
         r#"{"accessControlAllowOriginList": ["https://a.test"], "accessControlAllowMethods": ["GET", "PUT"],
             "accessControlAllowHeaders": ["X-One", "X-Two"], "accessControlMaxAge": 100}"#,
     );
-    let answer = response(&options, preflight("https://a.test")).await;
-    assert_eq!(answer.status(), 200);
-    assert_eq!(header(answer.headers(), "content-length"), "0");
-    assert_eq!(header(answer.headers(), "access-control-allow-origin"), "https://a.test");
-    assert_eq!(header(answer.headers(), "access-control-allow-methods"), "GET,PUT");
-    assert_eq!(header(answer.headers(), "access-control-allow-headers"), "X-One,X-Two");
-    assert_eq!(header(answer.headers(), "access-control-max-age"), "100");
+    let reply = response(&options, preflight("https://a.test")).await;
+    assert_eq!(reply.status(), 200);
+    assert_eq!(header(reply.headers(), "content-length"), "0");
+    assert_eq!(header(reply.headers(), "access-control-allow-origin"), "https://a.test");
+    assert_eq!(header(reply.headers(), "access-control-allow-methods"), "GET,PUT");
+    assert_eq!(header(reply.headers(), "access-control-allow-headers"), "X-One,X-Two");
+    assert_eq!(header(reply.headers(), "access-control-max-age"), "100");
     let other = response(&options, preflight("https://b.test")).await;
     assert_eq!(header(other.headers(), "access-control-allow-origin"), "");
 }
@@ -125,8 +125,8 @@ async fn preflights_tell_the_headers_that_browsers_may_show() {
     let plain = r#"{"accessControlExposeHeaders": ["X-A", "X-B"]}"#;
     let any = r#"{"accessControlExposeHeaders": ["*"], "accessControlAllowCredentials": true}"#;
     for (options, wanted) in [(plain, "X-A,X-B"), (any, "")] {
-        let answer = response(&headers(options), preflight("https://a.test")).await;
-        assert_eq!(header(answer.headers(), "access-control-expose-headers"), wanted);
+        let reply = response(&headers(options), preflight("https://a.test")).await;
+        assert_eq!(header(reply.headers(), "access-control-expose-headers"), wanted);
     }
 }
 
@@ -136,17 +136,17 @@ async fn what_is_set_or_deleted_is_so_under_its_aliases_and_in_trailers() {
     let options = headers(
         r#"{"customRequestHeaders": {"X-A": "new", "X-B": ""}, "customResponseHeaders": {"X-C": "", "X-D": "d"}}"#,
     );
-    let mut asked = request("POST", "/", &[("x_a", "old"), ("x.b", "old"), ("x-ab", "stays")]);
-    asked.replace_body(ending_in(&["x-a", "x_b", "x-sum"]));
-    let mut seen = passed(&options, asked).await;
+    let mut incoming = request("POST", "/", &[("x_a", "old"), ("x.b", "old"), ("x-ab", "stays")]);
+    incoming.replace_body(ending_in(&["x-a", "x_b", "x-sum"]));
+    let mut seen = passed(&options, incoming).await;
     let names: Vec<_> = seen.headers().keys().map(ToString::to_string).collect();
     assert_eq!((names.len(), header(seen.headers(), "x-a")), (2, "new"), "{names:?}");
     let body = seen.take_body().collect().await.unwrap();
     assert_eq!(body.trailers().unwrap().keys().collect::<Vec<_>>(), ["x-sum"]);
-    let answer = answered(&options, request("GET", "/", &[]), |_| {
+    let reply = run_with(&options, request("GET", "/", &[]), |_| {
         Ok(Response::new(ending_in(&["x-c", "x-sum"])))
     });
-    let body = answer.await.unwrap().into_body().collect().await.unwrap();
+    let body = reply.await.unwrap().into_body().collect().await.unwrap();
     assert_eq!(body.trailers().unwrap().keys().collect::<Vec<_>>(), ["x-sum"]);
 }
 
@@ -162,14 +162,14 @@ async fn wildcards_with_credentials_echo_what_was_asked() {
         r#"{"accessControlAllowOriginList": ["*"], "accessControlAllowMethods": ["*"],
             "accessControlAllowHeaders": ["*"], "accessControlAllowCredentials": true}"#,
     );
-    let answer = response(&options, preflight("https://a.test")).await;
-    assert_eq!(header(answer.headers(), "access-control-allow-origin"), "https://a.test");
-    assert_eq!(header(answer.headers(), "access-control-allow-methods"), "PUT");
-    assert_eq!(header(answer.headers(), "access-control-allow-headers"), "X-One");
-    assert_eq!(header(answer.headers(), "access-control-allow-credentials"), "true");
+    let reply = response(&options, preflight("https://a.test")).await;
+    assert_eq!(header(reply.headers(), "access-control-allow-origin"), "https://a.test");
+    assert_eq!(header(reply.headers(), "access-control-allow-methods"), "PUT");
+    assert_eq!(header(reply.headers(), "access-control-allow-headers"), "X-One");
+    assert_eq!(header(reply.headers(), "access-control-allow-credentials"), "true");
     let plain = headers(r#"{"accessControlAllowOriginList": ["*"]}"#);
-    let answer = response(&plain, preflight("https://a.test")).await;
-    assert_eq!(header(answer.headers(), "access-control-allow-origin"), "*");
+    let reply = response(&plain, preflight("https://a.test")).await;
+    assert_eq!(header(reply.headers(), "access-control-allow-origin"), "*");
 }
 
 #[tokio::test]
@@ -178,18 +178,18 @@ async fn responses_tell_origin_exposed_headers_and_vary() {
         r#"{"accessControlAllowOriginListRegex": ["^https://[a-z]+\\.test$"], "addVaryHeader": true,
             "accessControlExposeHeaders": ["X-A", "X-B"]}"#,
     );
-    let asked = request("GET", "/", &[("origin", "https://abc.test")]);
-    let answer = answered(&options, asked, |_| {
+    let incoming = request("GET", "/", &[("origin", "https://abc.test")]);
+    let reply = run_with(&options, incoming, |_| {
         Ok(::http::Response::builder().header("vary", "Accept").body(Body::Empty).unwrap())
     });
-    let answer = answer.await.unwrap();
-    assert_eq!(header(answer.headers(), "access-control-allow-origin"), "https://abc.test");
-    assert_eq!(header(answer.headers(), "access-control-expose-headers"), "X-A,X-B");
-    assert_eq!(header(answer.headers(), "vary"), "Accept,Origin");
-    let asked = request("GET", "/", &[("origin", "https://1.test")]);
-    let answer = response(&options, asked).await;
-    assert_eq!(header(answer.headers(), "access-control-allow-origin"), "");
-    assert_eq!(header(answer.headers(), "vary"), "Origin");
+    let reply = reply.await.unwrap();
+    assert_eq!(header(reply.headers(), "access-control-allow-origin"), "https://abc.test");
+    assert_eq!(header(reply.headers(), "access-control-expose-headers"), "X-A,X-B");
+    assert_eq!(header(reply.headers(), "vary"), "Accept,Origin");
+    let incoming = request("GET", "/", &[("origin", "https://1.test")]);
+    let reply = response(&options, incoming).await;
+    assert_eq!(header(reply.headers(), "access-control-allow-origin"), "");
+    assert_eq!(header(reply.headers(), "vary"), "Origin");
 }
 
 #[tokio::test]
@@ -200,7 +200,7 @@ async fn security_headers_are_traefik_s() {
             "contentSecurityPolicy": "default-src 'self'", "contentSecurityPolicyReportOnly": "x",
             "permissionsPolicy": "camera=()", "publicKey": "pin"}"#,
     );
-    let answer = response(&options, secure("GET", "/", &[])).await;
+    let reply = response(&options, secure("GET", "/", &[])).await;
     for (name, value) in [
         ("strict-transport-security", "max-age=31536000; includeSubDomains; preload"),
         ("x-frame-options", "DENY"),
@@ -212,7 +212,7 @@ async fn security_headers_are_traefik_s() {
         ("permissions-policy", "camera=()"),
         ("public-key-pins", "pin"),
     ] {
-        assert_eq!(header(answer.headers(), name), value, "{name}");
+        assert_eq!(header(reply.headers(), name), value, "{name}");
     }
 }
 
@@ -235,11 +235,11 @@ async fn deprecated_options_change_nothing() {
 
 #[tokio::test]
 async fn strict_transport_needs_tls_or_force() {
-    let sts = |options: &str, asked| {
+    let sts = |options: &str, incoming| {
         let options = headers(options);
         async move {
-            let answer = response(&options, asked).await;
-            header(answer.headers(), "strict-transport-security").to_owned()
+            let reply = response(&options, incoming).await;
+            header(reply.headers(), "strict-transport-security").to_owned()
         }
     };
     let proxied = || request("GET", "/", &[("x-forwarded-proto", "https")]);
@@ -257,9 +257,9 @@ async fn custom_values_win_over_switches() {
         r#"{"frameDeny": true, "customFrameOptionsValue": "SAMEORIGIN", "browserXssFilter": true,
             "customBrowserXSSValue": "0"}"#,
     );
-    let answer = response(&options, request("GET", "/", &[])).await;
-    assert_eq!(header(answer.headers(), "x-frame-options"), "SAMEORIGIN");
-    assert_eq!(header(answer.headers(), "x-xss-protection"), "0");
+    let reply = response(&options, request("GET", "/", &[])).await;
+    assert_eq!(header(reply.headers(), "x-frame-options"), "SAMEORIGIN");
+    assert_eq!(header(reply.headers(), "x-xss-protection"), "0");
 }
 
 #[tokio::test]
@@ -267,11 +267,11 @@ async fn hosts_that_are_not_listed_are_refused() {
     let options =
         headers(r#"{"allowedHosts": ["a.test"], "hostsProxyHeaders": ["X-Forwarded-Host"]}"#);
     assert_eq!(response(&options, request("GET", "/", &[("host", "A.test")])).await.status(), 200);
-    let answer = response(&options, request("GET", "/", &[("host", "b.test")])).await;
-    assert_eq!(answer.status(), 500);
-    assert_eq!(text(answer.into_body()).await, "Bad Host\n");
-    let told = request("GET", "/", &[("host", "b.test"), ("x-forwarded-host", "a.test")]);
-    assert_eq!(response(&options, told).await.status(), 200);
+    let reply = response(&options, request("GET", "/", &[("host", "b.test")])).await;
+    assert_eq!(reply.status(), 500);
+    assert_eq!(text(reply.into_body()).await, "Bad Host\n");
+    let reported = request("GET", "/", &[("host", "b.test"), ("x-forwarded-host", "a.test")]);
+    assert_eq!(response(&options, reported).await.status(), 200);
 }
 
 #[test]
@@ -286,21 +286,21 @@ fn refuses_empty_and_broken_options() {
 #[test]
 fn headers_with_impossible_names_are_left_out_with_a_warning() {
     let options = headers(r#"{"customRequestHeaders": {"not a name": "x", "X-A": "1"}}"#);
-    let told = warnings(&options);
-    assert!(told.len() == 1 && told[0].contains("`not a name`"), "{told:?}");
+    let reported = warnings(&options);
+    assert!(reported.len() == 1 && reported[0].contains("`not a name`"), "{reported:?}");
 }
 
 #[tokio::test]
 async fn preflights_say_for_how_long_they_hold() {
-    let asked = [("origin", "https://a.test"), ("access-control-request-method", "GET")];
+    let incoming = [("origin", "https://a.test"), ("access-control-request-method", "GET")];
     for (options, wanted) in [
         (r#"{"addVaryHeader": true}"#, "none"),
         (r#"{"addVaryHeader": true, "accessControlMaxAge": 0}"#, "0"),
         (r#"{"addVaryHeader": true, "accessControlMaxAge": 5}"#, "5"),
         (r#"{"frameDeny": true, "accessControlMaxAge": 0}"#, "none"),
     ] {
-        let answer = response(&headers(options), request("OPTIONS", "/", &asked)).await;
-        let age = answer.headers().get("access-control-max-age");
+        let reply = response(&headers(options), request("OPTIONS", "/", &incoming)).await;
+        let age = reply.headers().get("access-control-max-age");
         assert_eq!(age.map_or("none", |age| age.to_str().unwrap()), wanted, "{options}");
     }
 }
@@ -311,7 +311,7 @@ async fn values_without_sense_disable_nothing() {
     let options = headers(
         r#"{"stsSeconds": -1, "forceSTSHeader": true, "customResponseHeaders": {"a b": "c", "X-A": "a"}}"#,
     );
-    let answer = response(&options, request("GET", "/", &[])).await;
-    assert_eq!(header(answer.headers(), "strict-transport-security"), "max-age=-1");
-    assert_eq!(header(answer.headers(), "x-a"), "a");
+    let reply = response(&options, request("GET", "/", &[])).await;
+    assert_eq!(header(reply.headers(), "strict-transport-security"), "max-age=-1");
+    assert_eq!(header(reply.headers(), "x-a"), "a");
 }

@@ -104,7 +104,7 @@ fn issuer(options: &Issuer, name: &X509Name<'_>) -> String {
 /// The attributes that are asked for, in this order. Of serial numbers and common names, Go keeps the last.
 fn parts(name: &X509Name<'_>, wanted: &[(bool, Oid<'_>, &str)]) -> String {
     let mut parts = Vec::new();
-    for (_, kind, label) in wanted.iter().filter(|(asked, ..)| *asked) {
+    for (_, kind, label) in wanted.iter().filter(|(is_selected, ..)| *is_selected) {
         let single = *kind == SERIAL_NUMBER || *kind == COMMON_NAME;
         let values = name.iter_attributes().filter(|attribute| attribute.attr_type() == kind);
         let values: Vec<String> = values.map(|attribute| text(attribute.attr_value())).collect();

@@ -17,7 +17,11 @@ const CERTIFICATE: HeaderName = HeaderName::from_static("ssl-client-cert");
 pub(super) const NAMES: [HeaderName; 4] = [VERIFY, SUBJECT, ISSUER, CERTIFICATE];
 
 /// Says so in `headers`, which have none of these. `verify` is what became of the check of a certificate.
-pub(super) fn tell(headers: &mut HeaderMap, chain: &[CertificateDer<'_>], verify: HeaderValue) {
+pub(super) fn add_headers(
+    headers: &mut HeaderMap,
+    chain: &[CertificateDer<'_>],
+    verify: HeaderValue,
+) {
     let Some(leaf) = chain.first() else {
         headers.insert(VERIFY, HeaderValue::from_static("NONE"));
         return;

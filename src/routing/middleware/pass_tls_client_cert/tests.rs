@@ -66,7 +66,7 @@ fn chain() -> Vec<CertificateDer<'static>> {
     vec![certificate.der().clone(), authority_certificate.der().clone()]
 }
 
-async fn told(json: &str, chain: Vec<CertificateDer<'static>>) -> HeaderMap {
+async fn described(json: &str, chain: Vec<CertificateDer<'static>>) -> HeaderMap {
     let options: PassTlsClientCert = serde_json::from_str(json).unwrap();
     let forged = [
         ("x-forwarded-tls-client-cert", "MII"),
@@ -86,7 +86,7 @@ const ALL: &str = r#"{"pem": true, "info": {"notAfter": true, "notBefore": true,
 async fn all_parts_come_in_traefiks_order_and_escaped() {
     let mut chain = chain();
     chain.truncate(1);
-    let headers = told(ALL, chain.clone()).await;
+    let headers = described(ALL, chain.clone()).await;
     assert_eq!(
         header(&headers, "x-forwarded-tls-client-cert-info"),
         "Subject%3D%22DC%3Dcheese%2CC%3DDE%2CST%3DSigning+State%2CL%3DTOULOUSE%2CO%3DCheese%2COU%3DSimple+Ops%2CSN%3D42\
@@ -103,7 +103,7 @@ async fn all_parts_come_in_traefiks_order_and_escaped() {
 async fn each_certificate_of_the_chain_is_told() {
     let chain = chain();
     let json = r#"{"pem": true, "info": {"subject": {"organization": true}}}"#;
-    let headers = told(json, chain.clone()).await;
+    let headers = described(json, chain.clone()).await;
     assert_eq!(
         header(&headers, "x-forwarded-tls-client-cert-info"),
         "Subject%3D%22O%3DCheese%22%2CSubject%3D%22O%3DCheese+%26+Co%2C+Inc%22"
@@ -115,14 +115,14 @@ async fn each_certificate_of_the_chain_is_told() {
 
 #[tokio::test]
 async fn what_is_not_asked_for_is_not_told() {
-    let headers = told(r#"{"info": {"issuer": {}}}"#, chain()).await;
+    let headers = described(r#"{"info": {"issuer": {}}}"#, chain()).await;
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert-info"), "%2C");
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert"), "MII");
 }
 
 #[tokio::test]
 async fn without_a_certificate_forged_headers_go() {
-    let headers = told(ALL, Vec::new()).await;
+    let headers = described(ALL, Vec::new()).await;
     assert!(headers.keys().all(|name| !name.as_str().contains("client")), "{headers:?}");
     let options: PassTlsClientCert = serde_json::from_str(ALL).unwrap();
     let seen = passed(&options, secure("GET", "/", &[])).await;
@@ -132,7 +132,7 @@ async fn without_a_certificate_forged_headers_go() {
 #[tokio::test]
 async fn what_is_no_certificate_is_told_as_nothing() {
     let broken = vec![CertificateDer::from(vec![0x30, 0x82, 1, 2])];
-    let headers = told(r#"{"info": {"sans": true}}"#, broken).await;
+    let headers = described(r#"{"info": {"sans": true}}"#, broken).await;
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert-info"), "");
 }
 
@@ -145,8 +145,8 @@ async fn servers_are_told_what_nginx_tells() {
         ("ssl_client_subject_dn", "CN=root"),
         ("ssl-client-issuer-dn", "CN=root"),
     ];
-    let asked = with_certificates("/", &forged, chain());
-    let headers = passed(&options, asked).await.headers().clone();
+    let incoming = with_certificates("/", &forged, chain());
+    let headers = passed(&options, incoming).await.headers().clone();
     assert_eq!(header(&headers, "ssl-client-verify"), "SUCCESS");
     let issuer = header(&headers, "ssl-client-issuer-dn");
     assert!(issuer.contains(r"CN=Our CA,O=Cheese & Co\, Inc,L=Lyon,ST=Rhone,C=FR"), "{issuer}");

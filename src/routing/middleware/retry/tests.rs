@@ -14,17 +14,17 @@ async fn tried(
     json: &str,
     mut request: Request,
     body: Body,
-    mut answers: Vec<Result<u16, ProxyError>>,
+    mut replies: Vec<Result<u16, ProxyError>>,
 ) -> (Result<Response, ProxyError>, Vec<String>) {
     let options: Retry = serde_json::from_str(json).unwrap();
     request.replace_body(body);
-    answers.reverse();
-    let answers = Mutex::new(answers);
+    replies.reverse();
+    let replies = Mutex::new(replies);
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = bodies.clone();
     let last = service(move |mut request| {
-        let answer = answers.lock().pop().unwrap_or(Ok(200));
-        let read = match &answer {
+        let reply = replies.lock().pop().unwrap_or(Ok(200));
+        let read = match &reply {
             Err(error) if error.nothing_sent() => String::new(),
             _ => {
                 let body = request.take_body().collect();
@@ -34,7 +34,7 @@ async fn tried(
             }
         };
         seen.lock().push(read);
-        answer.map(|status| {
+        reply.map(|status| {
             let mut response = Response::new(Body::Empty);
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
             response
@@ -64,25 +64,25 @@ const BY_STATUS: &str = r#"{"attempts": 3, "status": ["503"]}"#;
 
 #[tokio::test]
 async fn connections_that_fail_are_tried_again_with_the_body_untouched() {
-    let answers = vec![refused_connection(), refused_connection()];
+    let replies = vec![refused_connection(), refused_connection()];
     let post = request("POST", "/", &[]);
-    let (outcome, bodies) = tried(r#"{"attempts": 3}"#, post, streamed(), answers).await;
+    let (outcome, bodies) = tried(r#"{"attempts": 3}"#, post, streamed(), replies).await;
     assert_eq!(outcome.unwrap().status(), 200);
     assert_eq!(bodies, ["", "", "payload"]);
 }
 
 #[tokio::test]
 async fn the_last_failure_is_passed_on() {
-    let answers = (0..5).map(|_| refused_connection()).collect();
-    let (outcome, bodies) = tried(r#"{"attempts": 3}"#, get(), Body::Empty, answers).await;
+    let replies = (0..5).map(|_| refused_connection()).collect();
+    let (outcome, bodies) = tried(r#"{"attempts": 3}"#, get(), Body::Empty, replies).await;
     assert_eq!(outcome.unwrap_err().status(), 502);
     assert_eq!(bodies.len(), 3);
 }
 
 #[tokio::test]
 async fn one_attempt_means_no_second() {
-    let answers = vec![refused_connection()];
-    let (outcome, _) = tried(r#"{"attempts": 1}"#, get(), Body::Empty, answers).await;
+    let replies = vec![refused_connection()];
+    let (outcome, _) = tried(r#"{"attempts": 1}"#, get(), Body::Empty, replies).await;
     assert!(outcome.is_err());
 }
 
@@ -110,8 +110,8 @@ async fn listed_statuses_are_tried_again_with_the_body() {
 async fn other_statuses_and_spent_attempts_are_passed_on() {
     let (outcome, bodies) = tried(BY_STATUS, get(), Body::Empty, vec![Ok(500)]).await;
     assert_eq!((outcome.unwrap().status().as_u16(), bodies.len()), (500, 1));
-    let answers = vec![Ok(503), Ok(503), Ok(503)];
-    let (outcome, bodies) = tried(BY_STATUS, get(), Body::Empty, answers).await;
+    let replies = vec![Ok(503), Ok(503), Ok(503)];
+    let (outcome, bodies) = tried(BY_STATUS, get(), Body::Empty, replies).await;
     assert_eq!((outcome.unwrap().status().as_u16(), bodies.len()), (503, 3));
 }
 
@@ -124,8 +124,8 @@ async fn methods_that_change_things_need_leave() {
         ("PUT", BY_STATUS, 2),
         ("POST", r#"{"attempts": 3, "status": ["503"], "retryNonIdempotentMethod": true}"#, 2),
     ] {
-        let asked = request(method, "/", &[]);
-        let (_, bodies) = tried(json, asked, Body::Empty, vec![Ok(503)]).await;
+        let incoming = request(method, "/", &[]);
+        let (_, bodies) = tried(json, incoming, Body::Empty, vec![Ok(503)]).await;
         assert_eq!(bodies.len(), tries, "{method}");
     }
 }
@@ -140,8 +140,8 @@ async fn bodies_over_the_limit_pass_and_are_not_sent_again() {
     ] {
         for body in [streamed(), Body::from("payload")] {
             let json = format!(r#"{{"attempts": 3, {options}}}"#);
-            let answers = vec![Ok(503)];
-            let (outcome, bodies) = tried(&json, request("PUT", "/", &[]), body, answers).await;
+            let replies = vec![Ok(503)];
+            let (outcome, bodies) = tried(&json, request("PUT", "/", &[]), body, replies).await;
             assert_eq!(outcome.unwrap().status(), wanted, "{options}");
             assert_eq!(bodies, vec!["payload"; tries], "{options}");
         }
@@ -183,8 +183,8 @@ fn pauses_grow_to_the_double() {
 #[tokio::test]
 async fn a_pause_may_pass_the_timeout_and_an_answer_may_not() {
     let json = r#"{"attempts": 3, "initialInterval": "600ms", "timeout": "500ms"}"#;
-    let answers = vec![refused_connection(), refused_connection()];
-    let (outcome, bodies) = tried(json, get(), Body::Empty, answers).await;
+    let replies = vec![refused_connection(), refused_connection()];
+    let (outcome, bodies) = tried(json, get(), Body::Empty, replies).await;
     assert!(outcome.is_err());
     assert_eq!(bodies.len(), 2);
 }
@@ -205,7 +205,7 @@ fn refuses_what_cannot_work() {
 
 #[tokio::test]
 async fn a_request_that_the_queue_rejects_is_not_retried() {
-    let answers = vec![Err(ProxyError::Overloaded { reason: "the queue is full" })];
-    let (outcome, _) = tried(BY_STATUS, get(), Body::Empty, answers).await;
+    let replies = vec![Err(ProxyError::Overloaded { reason: "the queue is full" })];
+    let (outcome, _) = tried(BY_STATUS, get(), Body::Empty, replies).await;
     assert_eq!(outcome.unwrap_err().status(), 503);
 }

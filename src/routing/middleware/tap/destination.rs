@@ -23,7 +23,7 @@ const WAITING_MAX: u32 = 64 * 1024;
 /// What a record takes at least, so that small ones are not without number.
 const PERMITS_MIN: u32 = 16;
 /// Answers are read so far, that their connection can be used again.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Destination {
     /// Of the middleware, for the log.
@@ -70,19 +70,19 @@ impl Destination {
     }
 
     /// Sends a record; false where it was not taken, which is logged.
-    pub(super) async fn tell(&self, record: Record) -> bool {
+    pub(super) async fn deliver(&self, record: Record) -> bool {
         let kind = record.kind;
-        let told = match self.timeout {
+        let delivered = match self.timeout {
             None => Box::pin(self.send(record)).await,
             Some(limit) => match timeout(limit, Box::pin(self.send(record))).await {
-                Ok(told) => told,
+                Ok(delivered) => delivered,
                 Err(_elapsed) => Err(Failure::Late(limit)),
             },
         };
-        if let Err(failure) = &told {
+        if let Err(failure) = &delivered {
             self.log(kind, &failure.to_string());
         }
-        told.is_ok()
+        delivered.is_ok()
     }
 
     fn log(&self, kind: &str, cause: &str) {
@@ -94,7 +94,7 @@ impl Destination {
 
     /// Tells it beside what else happens, on the core whose connections it uses. Where too much is on its way already, the
     /// record is lost; so is what is on its way at shutdown.
-    pub(super) fn tell_later(self: &Arc<Self>, record: Record) {
+    pub(super) fn deliver_in_background(self: &Arc<Self>, record: Record) {
         let size = u32::try_from(record.json.len() / 1024).unwrap_or(u32::MAX);
         let permits = size.clamp(PERMITS_MIN, WAITING_MAX);
         let room = Arc::clone(&self.waiting).try_acquire_many_owned(permits);
@@ -108,7 +108,7 @@ impl Destination {
         let this = Arc::clone(self);
         runtime.spawn(async move {
             let _held = (room, lease);
-            this.tell(record).await;
+            this.deliver(record).await;
         });
     }
 
@@ -129,11 +129,11 @@ impl Destination {
         // An exchange of its own: what becomes of records must not show in the log line of the request.
         let exchange = Exchange::new(record.connection, Instant::now());
         let request = Request::new(Box::new(parts), Body::from(record.json), Arc::new(exchange));
-        let answer = self.service.handle(request).await;
-        let answer = answer.map_err(|error| Failure::Unreachable(error.to_string()))?;
-        let status = answer.status();
-        let (mut body, mut read) = (answer.into_body(), 0);
-        while read < ANSWER_BYTES_MAX
+        let response = self.service.handle(request).await;
+        let response = response.map_err(|error| Failure::Unreachable(error.to_string()))?;
+        let status = response.status();
+        let (mut body, mut read) = (response.into_body(), 0);
+        while read < RESPONSE_BYTES_MAX
             && let Some(Ok(frame)) = body.frame().await
         {
             read += frame.data_ref().map_or(0, bytes::Bytes::len);

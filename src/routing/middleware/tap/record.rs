@@ -39,7 +39,7 @@ pub(super) struct Head {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Told<'a> {
+struct RecordJson<'a> {
     id: &'a str,
     kind: &'a str,
     time: &'a str,
@@ -48,12 +48,12 @@ struct Told<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     request: Option<&'a Described>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    response: Option<ToldResponse<'a>>,
+    response: Option<ResponseJson<'a>>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ToldResponse<'a> {
+struct ResponseJson<'a> {
     status: u16,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: &'a Fields,
@@ -143,14 +143,15 @@ impl Head {
         &self,
         kind: &'static str,
         request: Option<&Described>,
-        response: Option<ToldResponse<'_>>,
+        response: Option<ResponseJson<'_>>,
     ) -> Record {
         let trace_id = self.trace.as_deref();
-        let told = Told { id: &self.id, kind, time: &self.time, trace_id, request, response };
+        let record_json =
+            RecordJson { id: &self.id, kind, time: &self.time, trace_id, request, response };
         Record {
             id: self.id.clone(),
             kind,
-            json: serde_json::to_vec(&told).expect("texts and numbers are JSON").into(),
+            json: serde_json::to_vec(&record_json).expect("texts and numbers are JSON").into(),
             host: self.host.clone(),
             connection: self.connection.clone(),
         }
@@ -158,14 +159,14 @@ impl Head {
 }
 
 /// A response as its record describes it, but for its body.
-pub(super) struct Answer {
+pub(super) struct ResponseHead {
     head: Head,
     request: Option<Described>,
     status: u16,
     headers: Fields,
 }
 
-impl Answer {
+impl ResponseHead {
     pub(super) fn new(head: Head, request: Option<Described>, response: &Response) -> Self {
         let headers = response.headers();
         let status = response.status().as_u16();
@@ -174,7 +175,7 @@ impl Answer {
 
     pub(super) fn record(&self, taken: &Prefix) -> Record {
         let duration: Duration = self.head.started.elapsed();
-        let response = ToldResponse {
+        let response = ResponseJson {
             status: self.status,
             headers: &self.headers,
             body: STANDARD.encode(&taken.bytes),

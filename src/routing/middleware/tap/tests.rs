@@ -35,7 +35,7 @@ fn post(body: Body) -> Request {
 }
 
 /// The response of a service that says `made`, and what it got of the request's body.
-async fn asked(options: &str, taker: SharedHandler, body: Body) -> (Response, String) {
+async fn send(options: &str, taker: SharedHandler, body: Body) -> (Response, String) {
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
     let last = service(move |mut request: Request| {
@@ -71,7 +71,7 @@ async fn both_records_have_one_id_and_the_bodies_up_to_their_limit() {
     let json = r#"{"request": {"service": "pages", "path": "in", "recordBody": true, "maxRecordBodySize": 3},
         "response": {"service": "pages", "path": "/out", "recordBody": true, "maxRecordBodySize": 2,
             "requestHeaders": ["X-Id"]}}"#;
-    let (response, sent) = asked(json, taker, Body::from("abcd")).await;
+    let (response, sent) = send(json, taker, Body::from("abcd")).await;
     assert_eq!((response.status().as_u16(), sent.as_str()), (201, "abcd"));
     assert_eq!(text(response.into_body()).await, "ab");
     let [(first, request), (second, response)] = &records(&got, 2).await[..] else { panic!() };
@@ -107,7 +107,7 @@ async fn a_record_that_is_not_taken_is_logged_or_rejects() {
         for (rejects, status) in [(false, 201), (true, 500)] {
             let (taker, got) = taker(400);
             let json = json!({side: {"service": "pages", "rejectOnRecordError": rejects}});
-            let (response, sent) = asked(&json.to_string(), taker, Body::from("abcd")).await;
+            let (response, sent) = send(&json.to_string(), taker, Body::from("abcd")).await;
             assert_eq!(response.status(), status, "{json}");
             // Nothing reaches the service unrecorded; what has reached it is not given out.
             assert_eq!(sent.is_empty(), rejects && side == "request", "{json}");
@@ -124,7 +124,7 @@ async fn a_response_that_is_held_back_arrives_whole() {
         let (taker, got) = taker(200);
         let json = json!({"response": {"service": "pages", "rejectOnRecordError": true, "recordBody": true,
             "maxRecordBodySize": max}});
-        let (response, _) = asked(&json.to_string(), taker, Body::Empty).await;
+        let (response, _) = send(&json.to_string(), taker, Body::Empty).await;
         let (_, record) = records(&got, 1).await.pop().unwrap();
         assert_eq!(record["response"]["body"].as_str(), cut);
         assert_eq!(
