@@ -1,4 +1,6 @@
-//! Accounts at authorities: made once, kept in the documents, used by every leader.
+//! ACME accounts. Each is registered once and replicated, so that every leader uses the same one.
+//!
+//! Registration holds a lock, because concurrent orders would otherwise create an account each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,12 +23,12 @@ use super::state::{Account, Key, Place, encoded};
 #[derive(Default)]
 pub(crate) struct Accounts(Mutex<BTreeMap<Place, Arc<tokio::sync::Mutex<Authority>>>>);
 
-/// What is known of an authority beside the documents.
+/// The state of a CA that is not replicated.
 #[derive(Default)]
 struct Authority {
     ca_client: Option<Arc<CaClient>>,
     list: Arc<List>,
-    /// It has been told where to write to.
+    /// The contact address was registered, or an update was attempted.
     moved: bool,
     failed: Option<(Instant, Arc<Error>)>,
 }
@@ -46,7 +48,7 @@ impl Accounts {
         }
     }
 
-    /// A session at an authority; makes the account where there is none yet.
+    /// Opens a session with a CA, and registers the account if there is none.
     pub(crate) async fn session(
         &self,
         book: &Arc<dyn Book>,
@@ -55,7 +57,7 @@ impl Accounts {
     ) -> Result<Session, Failure> {
         let called_at = Instant::now();
         let authority = self.authority(resolver, directory);
-        // Whoever comes second waits for the first: two accounts would be one too many. If it is down, all have waited.
+        // The lock prevents a second account. If the CA is down, the waiting callers share that failure.
         let mut authority = authority.lock().await;
         if let Some((since, error)) = &authority.failed
             && *since >= called_at
@@ -128,7 +130,7 @@ impl Accounts {
     }
 }
 
-/// Completes a key rollover, if one has begun. It is given up only if the CA rejects it for good.
+/// Completes a pending key rollover. It is abandoned only if the CA rejects it permanently.
 async fn finish_rollover(
     book: &Arc<dyn Book>,
     resolver: &Resolver,
@@ -192,7 +194,7 @@ impl Authority {
         Ok(session)
     }
 
-    /// Tells the authority where to write to, where that has changed. Certificates do not depend on it.
+    /// Updates the account's contact address if it has changed. Certificates do not depend on it.
     async fn update(
         &mut self,
         book: &Arc<dyn Book>,
@@ -207,7 +209,7 @@ impl Authority {
         self.moved = true;
         match session.update_contact(email).await {
             Ok(()) => store(book, resolver, &Account { email: email.clone(), ..account }).await,
-            // The order will say the same, and then it matters.
+            // The order will fail with the same error, and report it.
             Err(error) => {
                 warn!(%error, resolver = resolver.name, "the CA rejected the new `email`");
                 Ok(())

@@ -1,4 +1,4 @@
-//! Selects the certificates that the leader has to look at, so that a decision does not go through all of them.
+//! Selects the certificates that the leader has to check, so that a decision does not scan all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,10 +31,10 @@ pub(crate) struct Agenda {
     wanted: Wanted,
     /// See [`Coverage::paused`].
     paused: BTreeMap<String, u64>,
-    /// What the configuration asks for and is not covered; `None`: all of it must be checked.
+    /// The configured names that no certificate covers; `None` if all must be checked.
     uncovered: Option<BTreeSet<Group>>,
     changed: BTreeSet<Key>,
-    /// By the time of their next look. One that is out of date only causes a look too many.
+    /// Ordered by the time of the next check. A stale timer only causes an extra check.
     timers: BTreeSet<(u64, Key)>,
     /// Renewals that are due, by the certificate's expiry. Those that have failed come last, so that they hide no others.
     renewals: BTreeSet<(bool, i64, Key)>,
@@ -101,14 +101,14 @@ impl Agenda {
         true
     }
 
-    /// Looks at everything again, as after a change of the clock.
+    /// Schedules a check of all certificates, for example after a change of the clock.
     pub(crate) fn review_all(&mut self) {
         self.changed.extend(self.inventory.certificates().keys().cloned());
         self.timers.clear();
         self.uncovered = None;
     }
 
-    /// Looks at a certificate in the next decision.
+    /// Includes a certificate in the next decision.
     pub(crate) fn review(&mut self, place: &Place) {
         self.changed.insert(key_of(&place.0, &place.1).into());
     }
@@ -139,7 +139,7 @@ impl Agenda {
         is_new
     }
 
-    /// The most urgent certificate whose CA is to be asked.
+    /// The most urgent certificate whose renewal information must be fetched.
     pub(crate) fn next_query(&mut self) -> Option<Place> {
         self.queries.pop_first().map(|(_, key)| place_of(&key))
     }
@@ -179,7 +179,7 @@ impl Agenda {
     pub(crate) fn decide(&mut self, running: &BTreeMap<Place, Vec<String>>, now: u64) -> Decision {
         let selected = self.select(now);
         let mut uncovered = self.uncovered.take().unwrap_or_else(|| self.configured.wanted.clone());
-        // Whatever has caused the look at a certificate may end its use for a name.
+        // The change that triggered the check may leave one of the certificate's names uncovered.
         let names = selected.iter().flat_map(|certificate| &certificate.pair.names);
         uncovered.extend(names.flat_map(|name| self.wanted.groups(name)).cloned());
         let coverage = self.coverage(now);
@@ -213,7 +213,7 @@ impl Agenda {
         keys.iter().filter_map(|key| self.inventory.certificates().get(key)).cloned().collect()
     }
 
-    /// Notes when the certificates of a decision need their next look.
+    /// Schedules the next check of each certificate in a decision.
     fn file(&mut self, selected: &[Arc<Certificate>], decision: &Decision) {
         self.renewal_infos.clear();
         let pending = decision.next.iter().filter(|(place, _)| self.inventory.at(place).is_none());

@@ -25,12 +25,12 @@ const BATCH_BYTES: usize = 1 << 20;
 #[error("{0}")]
 pub struct BookError(pub String);
 
-/// Which certificates are asked for.
+/// The certificates that the configuration requires.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Asked {
     /// Resolver and names of each, the main name first.
     pub wanted: BTreeSet<(String, Vec<String>)>,
-    /// Names of certificates that are served, are good, and come from no resolver.
+    /// The names of valid certificates that are served and come from no resolver.
     pub others: BTreeSet<String>,
 }
 
@@ -40,7 +40,7 @@ pub trait Book: Send + Sync {
     /// As applied on this peer.
     fn inventory(&self) -> Arc<Inventory>;
 
-    /// By the plan that is in force here: the same one as long as the plan is the same.
+    /// Derived from this peer's active plan. Returns the same `Arc` until the plan changes.
     fn asked(&self) -> Arc<Asked>;
 
     /// Changes when the inventory or the plan may have.
@@ -58,7 +58,7 @@ pub trait Book: Send + Sync {
 
     async fn commit(&self, batch: Batch) -> Result<Revision, BookError>;
 
-    /// Waits until every peer that can be reached acts by what was stored at `revision`.
+    /// Waits until every reachable peer has applied `revision`.
     async fn everywhere(&self, revision: Revision) -> Result<(), BookError>;
 }
 
@@ -148,7 +148,7 @@ impl Batch {
         self.bytes >= BATCH_BYTES
     }
 
-    /// What to propose, in this order. `term` is the leader's.
+    /// The operations to propose, in order. `term` is the leader's.
     pub fn operations(self, inventory: &Inventory, term: Option<u64>) -> Vec<Operation> {
         let mut out = Commands { inventory, writes: self.records, patches: BTreeMap::new() };
         let mut entries = self.entries;

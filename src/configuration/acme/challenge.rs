@@ -1,54 +1,54 @@
-//! Challenges of an authority (RFC 8555 §8), and who answers them.
+//! ACME challenges (RFC 8555 §8), and the interface of their solvers.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use pontoon_async_methods::async_methods;
 use sha2::{Digest as _, Sha256};
 
-/// What an authority wants to see before it believes that a name is ours.
+/// The proof of control over a name that a CA requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Challenge {
     /// The name in lower case, without `*.`.
     pub name: String,
-    /// The authority's.
+    /// Chosen by the CA.
     pub token: String,
     /// Token and thumbprint of the account's key (RFC 8555 §8.1).
     pub key_authorization: String,
 }
 
 impl Challenge {
-    /// SHA-256 of the key authorization: what TLS-ALPN-01 shows.
+    /// The SHA-256 digest of the key authorization, which TLS-ALPN-01 presents.
     pub(crate) fn digest(&self) -> [u8; 32] {
         Sha256::digest(&self.key_authorization).into()
     }
 
-    /// What DNS-01 puts into the TXT record `_acme-challenge.NAME`.
+    /// The value of the TXT record `_acme-challenge.NAME` for DNS-01.
     pub(crate) fn txt(&self) -> String {
         BASE64_URL_SAFE_NO_PAD.encode(self.digest())
     }
 }
 
-/// Why a challenge could not be answered. The text is shown to operators: it names the object, and holds no secret.
+/// Why a challenge could not be solved. Operators see the message, so it names the object and contains no secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct SolveError(pub String);
 
-/// Answers challenges of one kind.
+/// Solves challenges of one type.
 #[async_methods]
 pub(crate) trait Solver: Send + Sync {
-    /// As authorities call it: `http-01`, `tls-alpn-01`, `dns-01`.
+    /// The ACME challenge type: `http-01`, `tls-alpn-01` or `dns-01`.
     fn kind(&self) -> &'static str;
 
-    /// Whether an answer may be the only one that can be there: then the next comes when it has been taken away.
+    /// Whether a response may have to be removed before the next one can be published.
     fn is_alone(&self) -> bool {
         false
     }
 
-    /// Puts the answer where the authority looks, and returns when it is to be seen there. The same challenge may come
-    /// again, after a leader has ended in the middle; of one name there may be several at once.
+    /// Publishes the response, and returns once the CA can see it. A new leader may repeat the call for the same challenge, and
+    /// one name may have several challenges at a time.
     async fn present(&self, challenge: &Challenge) -> Result<(), SolveError>;
 
-    /// Takes the answer away. One that is not there is no mistake.
+    /// Removes the response. A missing one is not an error.
     async fn clean_up(&self, challenge: &Challenge) -> Result<(), SolveError>;
 }
 

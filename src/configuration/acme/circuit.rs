@@ -19,13 +19,13 @@ use super::status::{Fault, INDEFINITE, Incident};
 /// From a failed order to the first probe. It grows for a CA that passes probes but fails orders.
 const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(2));
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(30));
-/// How soon delayed orders look for the result of a probe.
+/// How soon delayed orders check the result of a probe.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 /// The length of a limit without `Retry-After`.
 const LIMIT: Duration = Duration::from_mins(1);
 /// While a fallback works, there is no hurry to return.
 const OPEN_MIN_WITH_FALLBACK: Duration = Duration::from_secs(30);
-/// One attempt in an hour does no harm, whatever `Retry-After` says.
+/// One attempt per hour is harmless, regardless of `Retry-After`.
 const OPEN_MAX: Duration = Duration::from_hours(1);
 
 /// By resolver and directory URL.
@@ -55,7 +55,7 @@ impl Trip {
         Self { incident, retry_at: Some(retry_at), failed_probes: 0, concurrency: 1 }
     }
 
-    /// `None` once it is over.
+    /// `None` once it has expired.
     fn remaining(&self, now: Now) -> Option<Duration> {
         let left = self.retry_at.unwrap_or(now.instant).saturating_duration_since(now.instant);
         if self.incident.fault == Fault::Outage {

@@ -10,18 +10,19 @@ use super::policy::Policy;
 use super::state::{Place, Record, key_of};
 use super::wanted::{Wanted, wildcard_for};
 
-/// So many names are ordered by themselves as soon as their wildcard fails. More could use up the CA's limit for the domain.
+/// Up to this many names are ordered individually as soon as their wildcard fails. More could exhaust the CA's limit for the
+/// domain.
 const FEW_NAMES: usize = 20;
-/// Those wait for this many failures, which take a quarter of an hour.
+/// Larger groups wait for this many failures, which take a quarter of an hour.
 const WILDCARD_FAILURES_MAX: u32 = 5;
 
-/// What is wanted and what is stored, at one moment.
+/// A snapshot of the wanted names and the stored certificates.
 pub(crate) struct Coverage<'a> {
     pub inventory: &'a Inventory,
     pub wanted: &'a Wanted,
     /// Names of valid certificates that come from no resolver.
     pub provided: &'a BTreeSet<String>,
-    /// Of the resolvers that work on this peer.
+    /// The policies of the resolvers that work on this peer.
     pub policies: &'a BTreeMap<String, Policy>,
     /// Until when resolvers cannot order from any of their CAs.
     pub paused: &'a BTreeMap<String, u64>,
@@ -34,7 +35,7 @@ pub(crate) struct Held<'a> {
     pub certificate: &'a Certificate,
     pub place: Place,
     pub record: Record,
-    /// Of its own resolver.
+    /// The policy of its own resolver.
     pub policy: Option<&'a Policy>,
     /// The configuration wants one of its names from its resolver.
     pub is_used: bool,

@@ -1,4 +1,4 @@
-//! What is stored when an on-demand name arrives or leaves.
+//! Updates the stored state when an on-demand name is added or removed.
 
 use pontoon_state::records::{Kind, Write};
 

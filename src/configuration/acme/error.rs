@@ -1,4 +1,4 @@
-//! Why an authority did not do as it was asked.
+//! Errors of requests to a CA, and their classification.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ const DETAIL_BYTES_MAX: usize = 8000;
 /// Longest type of a problem.
 const KIND_CHARS_MAX: usize = 64;
 
-/// What went wrong between an authority and us.
+/// Why a request to a CA failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("request to `{url}` failed: {reason}")]
     Url { url: String, reason: String },
     #[error("requesting {url}: {source}")]
     Fetch { url: String, source: FetchError },
-    /// It says no. `after`: it wants to be left alone so long.
+    /// The CA rejected the request. `after` is its `Retry-After`.
     #[error("the CA rejected the request: {why}")]
     Refused { why: Refusal, after: Option<Duration> },
     #[error("{url} returned status {status}")]
     Status { url: String, status: StatusCode, after: Option<Duration> },
     #[error("{url} returned an unexpected response: {reason}")]
     Unexpected { url: String, reason: String },
-    /// The order or a challenge of it is over.
+    /// The order or one of its challenges has failed permanently.
     #[error("the CA marked the order as invalid: {0}")]
     GivenUp(Refusal),
     #[error("timed out waiting for the CA")]
     Late(Option<Duration>),
-    /// Somebody else has asked just now.
+    /// The error of a concurrent request whose result this caller shares.
     #[error(transparent)]
     Before(Arc<Error>),
     #[error("option `profile`: the CA does not offer `{profile}`, only `{offered}`")]
@@ -72,7 +72,7 @@ impl Error {
         }
     }
 
-    /// It cannot be reached, or cannot answer.
+    /// Whether the CA is unreachable or unavailable.
     pub(crate) fn is_unavailable(&self) -> bool {
         match self {
             Self::Fetch { .. } => true,
@@ -123,7 +123,7 @@ impl Error {
         }
     }
 
-    /// The account is unknown or deactivated (RFC 8555, 7.3.6). No problem type says the latter.
+    /// The account is unknown or deactivated (RFC 8555, 7.3.6). The latter has no problem type of its own.
     pub(crate) fn is_account_gone(&self) -> bool {
         let is_deactivated = |why: &Refusal| {
             let text = why.text.to_ascii_lowercase();
@@ -151,7 +151,7 @@ impl Error {
         }
     }
 
-    /// Whether an order may still come to a good end.
+    /// Whether the order can still succeed.
     pub(crate) fn leaves_order(&self) -> bool {
         match self {
             Self::Refused { why, .. } => why.is_transient(),
@@ -174,7 +174,7 @@ impl Error {
         )
     }
 
-    /// How long the authority wants to be left alone.
+    /// The delay that the CA demands before a retry.
     pub(crate) fn after(&self) -> Option<Duration> {
         match self {
             Self::Refused { after, .. } | Self::Status { after, .. } | Self::Late(after) => *after,
@@ -194,12 +194,12 @@ impl Error {
 impl From<instant_acme::Error> for Error {
     fn from(error: instant_acme::Error) -> Self {
         match error {
-            // `wire` has said it already.
+            // The transport has already classified it.
             instant_acme::Error::Other(error) => match error.downcast::<Self>() {
                 Ok(own) => *own,
                 Err(error) => Self::Client(instant_acme::Error::Other(error)),
             },
-            // Of a nonce, and else not of the answer, but within an order or a challenge.
+            // Either a bad nonce, or a problem embedded in an order or a challenge.
             instant_acme::Error::Api(problem) => match Refusal::from(&problem) {
                 why if why.is_about_nonce() => Self::Refused { why, after: None },
                 why => Self::GivenUp(why),
@@ -213,7 +213,7 @@ impl From<instant_acme::Error> for Error {
     }
 }
 
-/// Why it says no (RFC 9457, RFC 8555 §6.7), as far as it is kept.
+/// The relevant fields of a problem document (RFC 9457, RFC 8555 §6.7).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// The last part of its type.
@@ -223,7 +223,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// An authority may refuse any nonce (RFC 8555 §6.5).
+    /// A CA may reject any nonce (RFC 8555 §6.5).
     pub(crate) fn is_about_nonce(&self) -> bool {
         self.kind == "badNonce"
     }
@@ -232,7 +232,7 @@ impl Refusal {
         self.kind == "serverInternal"
     }
 
-    /// Later it may say yes.
+    /// Whether a later retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self.kind.as_str(), "badNonce" | "rateLimited" | "serverInternal")
     }
@@ -245,7 +245,7 @@ impl From<&Problem> for Refusal {
         let details: Vec<&str> = details.filter(|detail| !detail.is_empty()).collect();
         let mut text = details.join("; ");
         text.truncate(text.floor_char_boundary(DETAIL_BYTES_MAX));
-        // It is the authority's: it must not write lines of its own into the log.
+        // The text comes from the CA, which must not be able to inject log lines.
         text.retain(|c| !c.is_control());
         let kind = problem.r#type.as_deref().unwrap_or_default().rsplit(':').next();
         let kind = kind.unwrap_or_default().chars().filter(|c| !c.is_control());
@@ -279,7 +279,7 @@ mod tests {
         assert!(problem(&format!(r#"{{"detail":"see {link}"}}"#)).to_string().contains(&link));
     }
 
-    /// What the wire has said comes through the crate as it was.
+    /// A transport error passes through instant-acme unchanged.
     #[test]
     fn an_error_of_the_wire_stays_itself() {
         let why = Refusal { kind: "rateLimited".into(), text: "too many".into() };

@@ -1,7 +1,7 @@
-//! instant-acme's way to an authority: our own connections, with the resolver's certificates and time limits.
+//! The HTTP client for instant-acme: Pontoon's own connections, with the resolver's certificates and timeouts.
 //!
-//! The crate tells neither how long an authority wants to be left alone nor what it links to. What passes here does:
-//! refusals become an [`Error`] that says it, and the last answer of each line is kept.
+//! instant-acme exposes neither `Retry-After` nor `Link`. So rejections become an [`Error`] here, which carries the delay, and
+//! each `Line` keeps its last response.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -28,13 +28,13 @@ use super::options::Acme;
 use super::pacer::Pacer;
 use super::rsa::RsaKey;
 
-/// Largest answer: a chain of certificates has some kilobytes.
+/// The size limit of a response. A certificate chain has a few kilobytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Authorities keep all their URLs at one or two origins.
 const ORIGINS_MAX: usize = 8;
-/// How long the directory is not read again.
+/// How long the directory is cached.
 const DIRECTORY_AGE_MAX: Duration = Duration::from_hours(1);
-/// Longest time that an authority may ask for: dates far away must not end a name for ever, nor overflow.
+/// Caps `Retry-After`, so that a distant date neither blocks a name forever nor overflows.
 const AFTER_MAX: Duration = Duration::from_hours(7 * 24);
 
 const REPLAY_NONCE: &str = "replay-nonce";
@@ -42,7 +42,7 @@ const REPLAY_NONCE: &str = "replay-nonce";
 const BUSY_MAX: Duration = Duration::from_secs(10);
 const BUSY_RETRIES: usize = 3;
 
-/// Connections to an authority.
+/// Connections to a CA.
 pub(crate) struct CaClient {
     /// Its directory.
     directory: Uri,
@@ -56,7 +56,7 @@ pub(crate) struct CaClient {
     pacers: Mutex<(Pacer, Pacer)>,
 }
 
-/// The URLs that the crate uses without a look at them.
+/// The URLs that instant-acme uses without validating them.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Directory {
@@ -91,7 +91,7 @@ impl CaClient {
         self.known.lock()
     }
 
-    /// Sends a request, and gives an answer that says yes. One about a nonce counts as such: the crate tries again.
+    /// Sends a request, and returns a successful response. A bad nonce also counts as one, because instant-acme retries it.
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let url = without_secrets(&request.uri().to_string());
         let is_directory = request.method() == Method::GET && *request.uri() == self.directory;
@@ -215,13 +215,13 @@ impl CaClient {
     }
 }
 
-/// What one conversation needs: an order, or a question. One request follows the other.
+/// The client for one sequence of requests, such as an order. Its requests never overlap.
 #[derive(Clone)]
 pub(crate) struct Line {
     ca_client: Arc<CaClient>,
     /// Signs in place of the crate.
     rsa: Option<Arc<RsaKey>>,
-    /// The last answer that said yes.
+    /// The last successful response.
     last_response: Arc<Mutex<Response<Bytes>>>,
 }
 
@@ -230,12 +230,12 @@ impl Line {
         Self { ca_client, rsa, last_response: Arc::default() }
     }
 
-    /// The last answer that said yes.
+    /// The last successful response.
     pub(crate) fn last_response(&self) -> Response<Bytes> {
         self.last_response.lock().clone()
     }
 
-    /// Until somebody answers again.
+    /// Clears the last response.
     pub(crate) fn forget(&self) {
         *self.last_response.lock() = Response::default();
     }
@@ -270,7 +270,7 @@ impl HttpClient for Line {
     }
 }
 
-/// The request as it is sent: its target alone, and who we are beside the name of the crate (RFC 8555 §6.1).
+/// Reduces the URI to its request target, and adds Pontoon to instant-acme's `User-Agent` (RFC 8555 §6.1).
 fn prepare(mut request: Request<Bytes>) -> Request<Bytes> {
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = target.map_or_else(|| Uri::from_static("/"), Uri::from);
@@ -282,7 +282,7 @@ fn prepare(mut request: Request<Bytes>) -> Request<Bytes> {
     request
 }
 
-/// The options, with lego's variables where none of them is about the authority's own certificate, as in Traefik.
+/// Falls back to lego's variables if no option concerns the CA's server certificate, as Traefik does.
 fn completed(options: &Acme, variable: impl Fn(&str) -> Option<String>) -> Acme {
     let mut options = options.clone();
     if options.ca_certificates.is_empty() && options.ca_server_name.is_empty() {
@@ -296,7 +296,7 @@ fn completed(options: &Acme, variable: impl Fn(&str) -> Option<String>) -> Acme 
     options
 }
 
-/// Connections to the authority, as the resolver's options want them.
+/// Derives the transport options from the resolver's options.
 fn connections(options: &Acme) -> Result<upstream::Options, String> {
     let mut root_cas = Vec::new();
     for file in &options.ca_certificates {
@@ -317,7 +317,7 @@ fn connections(options: &Acme) -> Result<upstream::Options, String> {
     })
 }
 
-/// An answer that says yes, or that the crate can do something about.
+/// Passes successful responses, and errors that instant-acme handles itself.
 fn checked(url: &str, mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
     let after = retry_after(response.headers()).map(|after| after.min(AFTER_MAX));
     let status = response.status();
@@ -335,7 +335,7 @@ fn checked(url: &str, mut response: Response<Bytes>) -> Result<Response<Bytes>, 
             _ => Err(Error::Status { url: url.to_owned(), status, after }),
         };
     }
-    // The crate adds it to the time without a look.
+    // instant-acme adds it to the current time without an overflow check.
     match after {
         Some(after) => drop(response.headers_mut().insert(RETRY_AFTER, after.as_secs().into())),
         None => drop(response.headers_mut().remove(RETRY_AFTER)),
@@ -396,7 +396,7 @@ mod tests {
         assert!(CaClient::new("https://ca.test/a b", &options).is_err(), "the crate would panic");
     }
 
-    /// `caCertificates`: whoever had named a private authority this way got `UnknownIssuer`.
+    /// Without `caCertificates`, a private CA in lego's variables must be trusted.
     #[test]
     fn variables_of_lego_count_where_the_options_say_nothing() {
         let variable = |name: &str| match name {

@@ -78,7 +78,7 @@ impl Certificate {
         packed::revoked(&self.value)
     }
 
-    /// A copy with what its record says about it; `None` if that is nothing new.
+    /// A copy with the annotations from its record; `None` if they are unchanged.
     fn annotated(&self, record: Option<&Record>) -> Option<Self> {
         let has_staging_directory = record.is_some_and(|it| policy::is_staging(&it.directory));
         let superseded = record.map(|it| it.superseded.as_slice()).unwrap_or_default();
@@ -106,7 +106,7 @@ impl Certificate {
     }
 }
 
-/// All that is stored of ACME, at one moment.
+/// A snapshot of all stored ACME state.
 #[derive(Clone, Default)]
 pub struct Inventory {
     /// `.acme`, and the documents of resolvers.

@@ -1,4 +1,4 @@
-//! Keys of certificates, and what is signed with them: the request to an authority.
+//! Private keys and certificate signing requests.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use super::options::Acme;
 /// Longest common name (RFC 5280, `ub-common-name`).
 const COMMON_NAME_MAX: usize = 64;
 
-/// Why a key cannot be made or used. Nothing of the key is in it.
+/// Why a key cannot be generated or used. It contains no key material.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyError {
     #[error("the stored key of the account cannot be read")]
@@ -35,8 +35,8 @@ impl From<error::Unspecified> for KeyError {
     }
 }
 
-/// Makes the key of a certificate, in PEM. `kind` is the option `keyType`; what is unknown counts as RSA4096, as in
-/// Traefik. A large RSA key takes seconds: not for a runtime's threads.
+/// Generates a certificate's key, in PEM. `kind` is the option `keyType`; unknown values mean RSA4096, as in Traefik. A large
+/// RSA key takes seconds, so do not call this on a runtime thread.
 pub(crate) fn certificate_key(kind: &str) -> Result<Secret, KeyError> {
     let rsa = |size| KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, size);
     let pair = match kind.to_ascii_uppercase().as_str() {
@@ -54,7 +54,7 @@ pub(crate) fn certificate_key(kind: &str) -> Result<Secret, KeyError> {
     Ok(pair.map_err(|_none| KeyError::Make)?.serialize_pem().into())
 }
 
-/// What is asked of an authority (RFC 2986), in DER. `names` has the main name first.
+/// A certificate signing request (RFC 2986), in DER. The main name comes first in `names`.
 pub(crate) fn signing_request(
     names: &[String],
     key: &Secret,
@@ -64,7 +64,7 @@ pub(crate) fn signing_request(
     let refused = |error: rcgen::Error| KeyError::Request(error.to_string());
     let mut params = CertificateParams::new(names).map_err(refused)?;
     params.distinguished_name = DistinguishedName::new();
-    // Let's Encrypt refuses an address there.
+    // Let's Encrypt rejects an IP address as the common name.
     let main = names.iter().find(|name| name.parse::<IpAddr>().is_err());
     let main = main.filter(|main| main.len() <= COMMON_NAME_MAX);
     if let Some(main) = main.filter(|_| !options.disable_common_name) {

@@ -1,4 +1,4 @@
-//! What an issued certificate says of itself: names, lifetime, and how an authority calls it.
+//! Parses the names, validity period and identifier of an issued certificate.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -41,7 +41,7 @@ impl Leaf {
     }
 }
 
-/// The common name of whoever signed the last certificate of a chain in PEM.
+/// The common name of the issuer of the last certificate in a PEM chain.
 pub(crate) fn root_of(chain: &str) -> Option<String> {
     let last = CertificateDer::pem_slice_iter(chain.as_bytes()).filter_map(Result::ok).last()?;
     let (_, parsed) = X509Certificate::from_der(&last).ok()?;

@@ -1,7 +1,7 @@
 //! Certificates from an ACME CA (RFC 8555). Only the leader orders them; every peer serves them.
 //!
 //! - [`state`] and [`packed`] are the stored formats, [`inventory`] is every peer's index of them, and [`book`] writes them.
-//! - `scheduler` makes the leader's decisions: `agenda` selects what needs a look, `coverage` compares it with what is
+//! - `scheduler` makes the leader's decisions: `agenda` selects what needs a check, `coverage` compares it with what is
 //!   `wanted`, `schedule` decides what is due, and `lanes` what starts next, and at which CA.
 //! - [`worker`] does their I/O: `order` carries an order out, and `session` talks to the CA.
 //! - `circuit` tracks the outages and limits of each CA, and [`status`] shows them to all peers.

@@ -1,5 +1,7 @@
-//! The list of an account's orders, looked through once for all certificates that want to know at the same time: after a
-//! change of leader that can be many, and each look asks for every order.
+//! Finds an open order in the account's order list. Concurrent callers share one fetch.
+//!
+//! A fetch requests every order, and after a change of leader many certificates need the list at the same time. A caller reuses
+//! only a fetch that started after its own call, because an earlier one may have missed its order.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -17,7 +19,7 @@ pub(super) struct Open {
     pub(super) names: BTreeSet<String>,
 }
 
-/// What was found last.
+/// The most recent fetch. The lock is held while fetching.
 #[derive(Default)]
 pub(super) struct List(Mutex<Option<Fetch>>);
 
@@ -27,8 +29,8 @@ struct Fetch {
 }
 
 impl List {
-    /// The URL of the open order for these very names. `fetch` is asked unless somebody has begun to look since this was
-    /// called: an older look may have missed the order.
+    /// The URL of the open order for exactly these names. Calls `fetch` unless another caller has started a fetch since this
+    /// call began.
     pub(super) async fn find<F>(
         &self,
         names: &[String],

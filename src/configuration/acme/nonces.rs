@@ -1,4 +1,4 @@
-//! Unused nonces of a CA. Every response carries one, so most requests need not ask for a new one (RFC 8555, 6.5).
+//! Unused nonces of a CA. Every response carries one, so most requests need not fetch a new one (RFC 8555, 6.5).
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -28,12 +28,12 @@ use super::{customers, status};
 const HANDSHAKES_MAX: usize = 2048;
 /// Names that they wait for.
 const NAMES_MAX: usize = 1024;
-/// Requests to `ask` endpoints at the same time.
+/// The limit of concurrent requests to `ask` endpoints.
 const ASK_REQUESTS_MAX: usize = 16;
 /// With this many orders waiting or failing, handshakes queue no more for later.
 const BACKLOG_MAX: usize = 5000;
 const REFUSALS_MAX: usize = 20_000;
-/// How long a refusal is cached.
+/// How long a rejection is cached.
 const REFUSAL_TTL: Duration = Duration::from_mins(1);
 /// How long the failure of an endpoint is cached.
 const FAILURE_TTL: Duration = Duration::from_secs(5);
@@ -43,10 +43,10 @@ const REQUEST_TTL_MS: u64 = 120_000;
 const LEVEL_WAIT: Duration = Duration::from_secs(5);
 /// How long handshakes wait for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// Between two tries to store a request, as during an election.
+/// The delay between attempts to store a request, for example during an election.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Names without a certificate that handshakes have asked for, by result.
+/// Counts the names without a certificate that handshakes have requested, by result.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub allowed: AtomicU64,
@@ -57,7 +57,7 @@ pub struct Counts {
     pub overloaded: AtomicU64,
 }
 
-/// Names that were refused, and until when.
+/// Names that were rejected, and until when.
 struct Refusals(Recent<Box<str>, Instant>);
 
 impl Default for Refusals {

@@ -94,7 +94,7 @@ pub fn revoked(records: &Records) -> BTreeMap<String, Revision> {
     revoked
 }
 
-/// Those without a result.
+/// The operations that have no result yet.
 pub(crate) fn open(inventory: &Inventory) -> Vec<(Arc<str>, Operation)> {
     let keys = inventory.records().of(Kind::AcmeOperations).records().keys();
     let all = keys.filter_map(|key| Some((key.clone(), Operation::read(inventory, key)?)));

@@ -127,7 +127,7 @@ impl Acme {
         self.fallback(directory).map_or(&self.profile, |fallback| &fallback.profile)
     }
 
-    /// Whether DNS-01 is answered by the cluster's own DNS responder.
+    /// Whether the cluster's own DNS responder solves DNS-01.
     pub fn uses_own_dns(&self) -> bool {
         self.dns_challenge.as_ref().is_some_and(|dns| dns.provider == "pontoon")
     }

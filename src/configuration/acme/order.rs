@@ -1,5 +1,6 @@
-//! One order, from the decision to the certificate (RFC 8555 §7.4). Each step that matters is stored before the next, so
-//! that another leader goes on where this one ends.
+//! Runs one order, from the decision to the certificate (RFC 8555 §7.4).
+//!
+//! Each significant step is stored before the next begins, so that a new leader resumes the order instead of placing another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,13 +31,13 @@ use super::session::{Session, poll_policy, retry_bad_nonce};
 use super::state::{Issued, Order, Place, Record};
 use super::wanted::is_wildcard;
 
-/// Longest wait for an authority to look at the answers.
+/// The timeout for the CA's validation of the challenges.
 const VALIDATION_MAX: Duration = Duration::from_mins(5);
-/// Between two looks at what it thinks of one answer.
+/// The interval at which a challenge's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for answers to be taken away.
+/// The timeout for removing challenge responses.
 const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
-/// For a CA to respond before it has the order, if a fallback is available. A visitor may be waiting.
+/// The timeout for a CA's responses before the order exists, if a fallback is available. A visitor may be waiting.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The last step of an order, in [`Failure::Late`].
 const ISSUANCE: &str = "issued the certificate";
@@ -74,7 +75,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// How long the authority wants to be left alone.
+    /// The delay that the CA demands before a retry.
     pub(crate) fn after(&self) -> Option<Duration> {
         match self {
             Self::Authority(error) => error.after(),
@@ -92,8 +93,8 @@ impl Failure {
         }
     }
 
-    /// The authority wants fewer orders, whatever they are for. Where a limit is about names, it says so: one of them or a
-    /// parent stands in its text, or that they are the same as before.
+    /// Whether a rate limit applies to the whole account. The message of a limit on names mentions one of them, a parent domain,
+    /// or a duplicate set of names.
     pub(crate) fn is_about_account(&self, names: &[String]) -> bool {
         // A failed challenge is always about its name.
         let Self::Authority(error) = self else { return false };
@@ -122,7 +123,7 @@ impl Failure {
         matches!(self, Self::Authority(error) if error.is_unreachable())
     }
 
-    /// Whether the order may still come to a good end.
+    /// Whether the order can still succeed.
     pub(crate) fn leaves_order(&self) -> bool {
         match self {
             Self::Authority(error) => error.leaves_order(),
@@ -139,7 +140,7 @@ impl Failure {
     }
 }
 
-/// What has not been done in time.
+/// Adds the name of the step to a timeout.
 fn late(what: &'static str) -> impl FnOnce(Error) -> Failure {
     move |error| match error {
         Error::Late(after) => Failure::Late { what, after },
@@ -147,11 +148,11 @@ fn late(what: &'static str) -> impl FnOnce(Error) -> Failure {
     }
 }
 
-/// What came of an order.
+/// The result of an order.
 pub(crate) enum Outcome {
-    /// It is stored, and served from now on.
+    /// The certificate is stored, and served from now on.
     Issued,
-    /// The names are proved to an authority for tests.
+    /// A staging CA has validated the names.
     Rehearsed,
 }
 
@@ -159,12 +160,12 @@ pub(crate) enum Outcome {
 pub(crate) struct Job {
     pub resolver: Arc<Resolver>,
     pub id: String,
-    /// With the names, and an order that is on its way.
+    /// Holds the names and any pending order.
     pub record: Record,
     /// The certificate that it renews.
     pub replaces: Option<Leaf>,
     pub cause: Cause,
-    /// An operator has asked for it.
+    /// An operator has requested it.
     pub is_requested: bool,
     /// No router wants it, so `onDemand` must still allow it.
     pub needs_permission: bool,
@@ -233,7 +234,7 @@ impl Job {
     }
 }
 
-/// What jobs need.
+/// The resources that all jobs share.
 pub(crate) struct JobContext {
     pub book: Arc<dyn Book>,
     pub accounts: Accounts,
@@ -241,11 +242,11 @@ pub(crate) struct JobContext {
     pub account_keys: RwLock<()>,
 }
 
-/// A challenge that is answered, or was by another leader.
+/// A challenge whose response this or an earlier leader publishes.
 struct Proof {
     way: Way,
     challenge: Challenge,
-    /// The authority has not decided yet.
+    /// The CA has not decided yet.
     open: bool,
 }
 
@@ -254,7 +255,8 @@ impl JobContext {
         Self { book, accounts: Accounts::default(), account_keys: RwLock::default() }
     }
 
-    /// The names that `onDemand`, if the resolver has it, allows. No visitor asks for a wildcard, so that stays with any other.
+    /// The names that the resolver's `onDemand`, if any, allows. No visitor requests a wildcard, so it is kept along with any
+    /// other name.
     pub(crate) async fn allowed(
         &self,
         resolver: &Resolver,
@@ -272,7 +274,7 @@ impl JobContext {
         Ok(if is_any_allowed { kept } else { Vec::new() })
     }
 
-    /// Gets the certificate and puts it in force.
+    /// Obtains the certificate and activates it.
     pub(crate) async fn carry_out(&self, job: &mut Job) -> Result<Outcome, Failure> {
         if job.needs_permission {
             let names = self.allowed(&job.resolver, &job.record.names).await?;
@@ -318,7 +320,7 @@ impl JobContext {
         Ok(Outcome::Issued)
     }
 
-    /// The order at the authority: the one that was begun, or a new one.
+    /// Resumes the pending order at the CA, or places a new one.
     async fn placed(
         &self,
         session: &Session,
@@ -350,7 +352,7 @@ impl JobContext {
         Ok(placed)
     }
 
-    /// Changes what is stored of the order.
+    /// Updates the stored order.
     async fn note(&self, job: &mut Job, change: impl FnOnce(&mut Order)) -> Result<(), Failure> {
         if let Some(order) = &mut job.record.order {
             change(order);
@@ -365,7 +367,7 @@ impl JobContext {
 /// The order that was begun, unless it is gone: then another takes its place.
 async fn taken_up(session: &Session, names: &[String], url: &str) -> Result<Option<Placed>, Error> {
     let found = match url {
-        // Whoever decided to order may have ended before it stored the answer.
+        // The previous leader may have stopped before it stored the CA's response.
         "" => session.known_order(names).await,
         url => session.known(url).await.map(Some),
     };
@@ -380,8 +382,8 @@ async fn taken_up(session: &Session, names: &[String], url: &str) -> Result<Opti
     }
 }
 
-/// Answers for all names, waits until the authority has looked, and takes the answers away; with `taken_over` also those
-/// that another leader may have given. Where only one answer can be there, the names are proved one after another.
+/// Publishes the challenge responses for all names, waits for validation, and removes them; with `taken_over`, also those of an
+/// earlier leader. If only one response can exist at a time, the names are validated in sequence.
 async fn prove(
     session: &Session,
     job: &Job,
@@ -399,7 +401,7 @@ async fn prove(
     Ok(())
 }
 
-/// What there is to prove.
+/// The challenges to solve.
 async fn proofs(
     session: &Session,
     job: &Job,
@@ -429,7 +431,7 @@ async fn proofs(
     Ok(proofs)
 }
 
-/// What can be proved together.
+/// Groups the challenges that can be solved concurrently.
 fn rounds(proofs: Vec<Proof>) -> Vec<Vec<Proof>> {
     let alone = |proof: &Proof| proof.open && proof.way.solver.is_alone();
     let (alone, together): (Vec<_>, Vec<_>) = proofs.into_iter().partition(alone);
@@ -437,8 +439,8 @@ fn rounds(proofs: Vec<Proof>) -> Vec<Vec<Proof>> {
     first.into_iter().chain(alone.into_iter().map(|proof| vec![proof])).collect()
 }
 
-/// Gives the answers of one round, and waits for the authority's verdict. How long an answer takes to be seen is the
-/// solver's matter: only the authority's look has a limit here.
+/// Publishes the responses of one round, and waits for the CA's verdict. Only validation has a timeout here; the solver bounds
+/// propagation.
 async fn solve_round(
     job: &Job,
     order: &mut Placed,
@@ -465,7 +467,7 @@ async fn solve_round(
     }
 }
 
-/// Reads all authorizations, so that looking through them asks nobody.
+/// Fetches all authorizations, so that iterating over them sends no requests.
 async fn read(order: &mut Placed) -> Result<(), Error> {
     retry_bad_nonce!(async {
         let mut all = order.authorizations();
@@ -476,7 +478,7 @@ async fn read(order: &mut Placed) -> Result<(), Error> {
     })
 }
 
-/// Has the authority look at the answers of a round, and waits for its verdict.
+/// Requests validation of a round's challenges, and waits for the verdict.
 async fn validated(
     job: &Job,
     order: &mut Placed,
@@ -491,7 +493,7 @@ async fn validated(
         let Some((_, kind)) = way.filter(|_| found.status == AuthorizationStatus::Pending) else {
             continue;
         };
-        // Another leader may have said so already.
+        // An earlier leader may already have requested validation.
         let challenge = found.challenge(kind).filter(|one| is_here(&one.token));
         let Some(mut challenge) = challenge.filter(|one| one.status == ChallengeStatus::Pending)
         else {
@@ -513,7 +515,7 @@ async fn validated(
     Ok(OrderStatus::Pending)
 }
 
-/// Whether the authority has still to decide on one of these answers.
+/// Whether the CA has yet to decide on one of these challenges.
 async fn is_validating(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Result<bool, Error> {
     let mut all = order.authorizations();
     while let Some(found) = all.next().await {
@@ -531,7 +533,7 @@ async fn is_validating(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Re
     Ok(false)
 }
 
-/// Which name the authority does not believe, and why; `why` is what it says of the whole order.
+/// Finds the name that failed validation, and the cause. `why` is the error of the whole order.
 async fn unproved(order: &mut Placed, why: Refusal) -> Failure {
     let mut all = order.authorizations();
     while let Some(Ok(mut found)) = all.next().await {
@@ -547,12 +549,12 @@ async fn unproved(order: &mut Placed, why: Refusal) -> Failure {
     Error::GivenUp(why).into()
 }
 
-/// How long an authority may take from the request for the certificate on.
+/// The timeout from finalization to issuance.
 fn issue_max(options: &Acme) -> Duration {
     options.certificate_timeout.into()
 }
 
-/// Takes all answers away. One that stays does no harm.
+/// Removes all challenge responses. A leftover is harmless.
 async fn clean_up(proofs: &[Proof]) {
     let end = Instant::now() + CLEAN_UP_MAX;
     let all = proofs.iter().map(async |proof| {
@@ -564,7 +566,7 @@ async fn clean_up(proofs: &[Proof]) {
     join_all(all).await;
 }
 
-/// Whether a chain is the one that is wanted: the name of whoever signed its last certificate says so.
+/// Whether `preferred` is the issuer of the chain's last certificate.
 fn ends_at(chain: &str, preferred: &str) -> bool {
     preferred.is_empty() || root_of(chain).as_deref() == Some(preferred)
 }

@@ -55,7 +55,7 @@ pub(crate) fn record(
     }
     let life = job.replaces.as_ref().map(|leaf| leaf.not_after.saturating_sub(leaf.not_before));
     let mut record = job.record.clone();
-    // Without a verdict, the previous one stands.
+    // Without a verdict, the previous one still applies.
     record.departed &= matches!(failure, Failure::Ask(_));
     let wait = if matches!(failure, Failure::NotAllowed) {
         info!(resolver = job.resolver.name, names = ?record.names, "certificate not renewed: `onDemand` no longer allows it");

@@ -23,7 +23,7 @@ const VERSION: u8 = 1;
 const HAS_RESPONDER: u8 = 1;
 /// Older releases ignore this flag.
 const REVOKED: u8 = 2;
-/// The issuer's name begins within so many bytes of a certificate.
+/// The issuer's name begins within this many bytes of a certificate.
 const ISSUER_BYTES_MAX: usize = 160;
 
 /// A certificate that has been validated, ready to be stored.

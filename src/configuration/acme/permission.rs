@@ -90,7 +90,7 @@ impl Permission {
     }
 }
 
-/// Redirects, rejected credentials and overload say nothing about the name. As refusals, they would silently end all renewals.
+/// Redirects, rejected credentials and overload say nothing about the name. As rejections, they would silently end all renewals.
 fn verdict(status: StatusCode) -> Result<bool, AskError> {
     match status.as_u16() {
         300..=399 | 401 | 407 | 408 | 421 | 425 | 429 | 500.. => Err(AskError::Status(status)),

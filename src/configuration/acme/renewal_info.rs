@@ -1,4 +1,4 @@
-//! What is stored of the CA's renewal information (RFC 9773), and when to ask again.
+//! The stored renewal information of a CA (RFC 9773), and when to refresh it.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(crate) fn next_query(info: &RenewalInfo, now: u64) -> u64 {
     if info.next_query > now.saturating_add(QUERY_MAX + QUERY_MIN) { 0 } else { info.next_query }
 }
 
-/// The information after a query. A failed query leaves the known window in force.
+/// The information after a query. A failed query keeps the known window.
 pub(crate) fn updated(
     known: Option<RenewalInfo>,
     identifier: &str,

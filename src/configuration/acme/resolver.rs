@@ -15,7 +15,7 @@ use super::shared::{DNS_01, HTTP_01, Shared, TLS_ALPN_01};
 use super::state::Place;
 
 const NO_CHALLENGE: &str = "it needs `httpChallenge`, `tlsChallenge` or `dnsChallenge`";
-/// After so many failures in a row the next authority is asked.
+/// The number of consecutive failures after which the next CA is tried.
 const TRIES: u32 = 3;
 
 /// A resolver that can order.
@@ -32,21 +32,21 @@ pub struct Resolver {
 #[derive(Clone)]
 pub struct Way {
     pub(crate) solver: Arc<dyn Solver>,
-    /// Between the answer and the request to look at it.
+    /// The delay between publishing the response and requesting validation.
     pub delay: Duration,
 }
 
-/// Who is asked next.
+/// A CA to try.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Authority<'a> {
     /// The URL of its directory.
     pub directory: &'a str,
-    /// It only has to say that the names are proved: nothing is served of it.
+    /// The CA only validates the names; no certificate from it is served.
     pub(crate) rehearsal: bool,
 }
 
 impl Resolver {
-    /// What is wrong with the options, if they cannot work at all.
+    /// Fails if the options cannot work at all.
     pub fn new(name: &str, options: &Acme, book: &Arc<dyn Book>) -> Result<Self, String> {
         let mut solvers: Vec<Way> = Vec::new();
         let mut share = |kind, delay| {
@@ -99,7 +99,8 @@ impl Resolver {
             .then(|| error.to_string())
     }
 
-    /// What a start would say of the options. Variables that are missing here may be there: they are secrets.
+    /// Validates the options as startup does. Missing variables are accepted, because they are secrets that only the server may
+    /// have.
     pub fn check(options: &Acme) -> Result<(), String> {
         match &options.dns_challenge {
             Some(_) if options.uses_own_dns() => Ok(()),
@@ -119,7 +120,7 @@ impl Resolver {
         self.solvers.iter().any(|way| way.solver.kind() == DNS_01)
     }
 
-    /// One of the ways that the CA offers: the first, and after each failure the next.
+    /// Picks one of the offered challenge types: the first, and the next after each failure.
     pub fn way(&self, offered: &[Challenge], failures: u32) -> Option<(&Way, ChallengeType)> {
         let ways = self.solvers.iter().filter_map(|way| {
             let one = offered.iter().find(|one| kind(&one.r#type) == way.solver.kind())?;
@@ -139,9 +140,9 @@ impl Resolver {
         self.authorities(0, true).into_iter().map(|authority| self.ca(authority.directory))
     }
 
-    /// Whom to ask after so many `failures`; the next one at once where one does not answer. Each of `caServer` and
-    /// `caServers` gets some tries. Where one of `caServers` is for tests (its URL says `staging`), the names are proved
-    /// there first, so that what is wrong with them does not use up what the others allow.
+    /// The CAs to try after `failures` failures; the next is used immediately if one does not respond. Each of `caServer` and
+    /// `caServers` gets several attempts. If a URL in `caServers` contains `staging`, the names are validated there first, so
+    /// that invalid names do not exhaust the rate limits of the others.
     pub fn authorities(&self, failures: u32, rehearsed: bool) -> Vec<Authority<'_>> {
         let is_staging = |url: &&str| url.contains("staging") && *url != self.options.ca_server;
         let (staging, real): (Vec<_>, Vec<_>) =
@@ -158,12 +159,12 @@ impl Resolver {
     }
 }
 
-/// Whether a CA has just had its tries.
+/// Whether a CA has just used up its attempts.
 pub(crate) fn is_next_turn(failures: u32) -> bool {
     failures > 0 && failures.is_multiple_of(TRIES)
 }
 
-/// As authorities call it.
+/// The challenge type's name in ACME.
 pub fn kind(of: &ChallengeType) -> &str {
     match of {
         ChallengeType::Http01 => HTTP_01,

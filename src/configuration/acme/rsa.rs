@@ -1,8 +1,7 @@
-//! Accounts that Traefik has made: they have RSA keys, and instant-acme signs with P-256 keys only.
+//! Signs for accounts imported from Traefik, which have RSA keys. instant-acme supports only P-256.
 //!
-//! Such an account goes on: an authority may know it by an external account whose key is good once, or DNS may name it
-//! as the one that may order (RFC 8657). The crate signs with a key that nobody knows, and this signature takes the place
-//! of its own where the message leaves ([`super::http_client`]).
+//! Such an account must be kept: it may be bound to a single-use external account key, or named in a CAA record (RFC 8657). So
+//! instant-acme signs with a throwaway key, and [`super::http_client`] replaces that signature before sending.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeyPair;
@@ -69,7 +68,7 @@ impl RsaKey {
         signed.map(|()| signature).map_err(|_error| KeyError::Account)
     }
 
-    /// What answers a challenge with this token (RFC 8555 §8.1).
+    /// The key authorization for this token (RFC 8555 §8.1).
     pub(crate) fn authorization(&self, token: &str) -> String {
         format!("{token}.{}", self.thumbprint)
     }

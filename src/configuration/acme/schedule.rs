@@ -1,4 +1,4 @@
-//! What is to be ordered, renewed and given up, and when to look again. Pure: time is an argument.
+//! Decides which certificates to order, renew and drop, and when to check again. It is pure: the time is an argument.
 
 mod missing;
 
@@ -20,10 +20,10 @@ const PAUSE: u64 = 60;
 /// The longest.
 const PAUSE_MAX: u64 = 24 * 3600;
 
-/// Between the refusal of an on-demand name and the renewal that a visitor causes.
+/// The delay between the rejection of an on-demand name and a renewal that a visitor triggers.
 const RETURN_PAUSE: u64 = 5;
 
-/// Between two renewals of a name that nobody has asked for, in seconds; less for what lives shortly.
+/// The minimum time between two automatic renewals of a name, in seconds. It is less for short-lived certificates.
 const AGAIN: u64 = 24 * 3600;
 
 /// Certificates that live shorter are renewed after half of their lifetime, as Let's Encrypt recommends.
@@ -46,18 +46,18 @@ pub(crate) struct Facts<'a> {
     pub running: &'a BTreeMap<Place, Vec<String>>,
 }
 
-/// What is to be done.
+/// The actions that are due.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     /// To be ordered now, each with the record to start from: renewals by their expiry, then new certificates.
     pub due: Vec<(Place, Record)>,
-    /// Certificates whose CA is to be asked when to renew them.
+    /// Certificates whose renewal information must be fetched.
     pub queries: Vec<Place>,
-    /// Records that are to be stored otherwise than they are; `None`: removed.
+    /// Records to update; `None` deletes one.
     pub records: BTreeMap<Place, Option<Record>>,
-    /// Certificates that have ended and that nobody has asked for in long.
+    /// Expired certificates that have long been unused.
     pub ended: Vec<Place>,
-    /// When each needs another look, in seconds since 1970.
+    /// The time of each one's next check, in seconds since 1970.
     pub next: BTreeMap<Place, u64>,
 }
 
@@ -173,7 +173,7 @@ fn note_use(coverage: &Coverage<'_>, held: &Held<'_>, policy: &Policy, record: &
     }
     let is_allowed = record.names.iter().any(|name| coverage.is_allowed(&held.place.0, name));
     if is_allowed && record.ca_failures > 0 {
-        // Its renewal still waits for the CA, so the error stands.
+        // Its renewal still waits for the CA, so the error remains.
         record.departed = false;
     } else if held.is_used || is_allowed || !policy.is_on_demand {
         record.clear_failures();
@@ -275,8 +275,8 @@ fn renewal(policy: &Policy, id: &str, leaf: &Leaf, window: Option<(u64, u64)>) -
     leaf.not_before.saturating_add(age).saturating_sub(share(id, counted / 20))
 }
 
-/// Before this time nothing is renewed again. Where the clock is months ahead, or an authority names a time that has gone
-/// for what it has just issued, a certificate would be ordered for ever.
+/// The earliest time for another renewal. Without it, a clock that is months ahead, or a CA that suggests a past time for a new
+/// certificate, would cause endless orders.
 pub(crate) fn soonest(record: &Record, leaf: &Leaf, now: u64) -> u64 {
     let life = leaf.not_after.saturating_sub(leaf.not_before);
     match record.issued_at {
@@ -306,8 +306,8 @@ fn is_abandoned(coverage: &Coverage<'_>, place: &Place, record: &Record) -> bool
     !is_configured && !is_remembered
 }
 
-/// How long to wait after so many failures: a minute, doubling, a day at most; longer where the authority wants it. What
-/// lives for a day only, as `life` says of the certificate that is there, must not end between two tries.
+/// The backoff after `failures` failures: one minute, doubling up to a day, or longer if the CA demands it. `life` is the
+/// current certificate's lifetime; a short-lived one must not expire between two attempts.
 pub(crate) fn pause(failures: u32, after: Option<u64>, life: Option<u64>) -> u64 {
     let longest = life.map_or(PAUSE_MAX, |life| (life / 24).clamp(PAUSE, PAUSE_MAX));
     let backoff = Backoff::new(Duration::from_secs(PAUSE), Duration::from_secs(longest));

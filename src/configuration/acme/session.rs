@@ -1,4 +1,4 @@
-//! An account at an authority, over instant-acme: what the crate offers, and the little that it has no name for.
+//! An account's session with a CA. It wraps instant-acme, and adds the few requests that the crate lacks.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -28,17 +28,17 @@ use super::renewal_info;
 use super::rsa::RsaKey;
 use super::state;
 
-/// An authority may refuse a nonce at any time (RFC 8555 §6.5). The crate itself tries three times, which is not enough
-/// for pebble, that can be told to refuse every third.
+/// A CA may reject a nonce at any time (RFC 8555 §6.5). instant-acme's three attempts are too few for Pebble, which can be
+/// configured to reject every third nonce.
 pub(super) const NONCE_TRIES: usize = 6;
-/// Other chains that are looked at.
+/// The maximum number of alternate chains to fetch.
 const CHAINS_MAX: usize = 8;
-/// Pages of the list of orders that are looked through.
+/// The maximum number of pages of the order list to search.
 const PAGES_MAX: usize = 20;
-/// First pause between two looks, where the authority names none.
+/// The initial polling delay, unless the CA specifies one.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Asks again where nothing but the nonce was refused: then nothing has happened.
+/// Retries a request that failed only because of its nonce, and so had no effect.
 macro_rules! retry_bad_nonce {
     ($call:expr) => {{
         let mut tries = 0;
@@ -54,17 +54,17 @@ macro_rules! retry_bad_nonce {
 }
 pub(super) use retry_bad_nonce;
 
-/// A conversation of an account with its authority.
+/// An account's session with its CA.
 pub(crate) struct Session {
     account: Account,
     line: Line,
     list: Arc<List>,
-    /// Of an account that Traefik has made.
+    /// The key of an account imported from Traefik.
     rsa: Option<Arc<RsaKey>>,
 }
 
 impl Session {
-    /// Goes on with an account that is stored.
+    /// Opens a session with a stored account.
     pub(crate) async fn restore(
         ca_client: Arc<CaClient>,
         list: Arc<List>,
@@ -84,7 +84,7 @@ impl Session {
         Ok(Self { account: account.await?, line, list, rsa })
     }
 
-    /// Makes an account, with what is to be stored of it. `eab` binds it to one that the customer has already.
+    /// Registers an account, and also returns the data to store. `eab` binds it to an existing external account.
     pub(crate) async fn register(
         ca_client: Arc<CaClient>,
         list: Arc<List>,
@@ -118,14 +118,14 @@ impl Session {
         Ok((Self { account, line, list, rsa: None }, stored))
     }
 
-    /// Tells the authority another address to write to; an empty one: none.
+    /// Updates the contact address. An empty one removes it.
     pub(crate) async fn update_contact(&self, email: &str) -> Result<(), Error> {
         let contact = contact(email);
         let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
         retry_bad_nonce!(self.account.update_contacts(&contact))
     }
 
-    /// What answers a challenge.
+    /// The key authorization for a challenge.
     pub(crate) fn key_authorization_for(&self, challenge: &ChallengeHandle<'_>) -> String {
         match &self.rsa {
             Some(key) => key.authorization(&challenge.token),
@@ -153,7 +153,7 @@ impl Session {
             match retry_bad_nonce!(self.account.new_order(&order_request)) {
                 Ok(order) => return Ok(order),
                 Err(error) if replaces.is_some() && is_about_replacing(&error) => replaces = None,
-                // The crate does not like the answer: the order is there all the same.
+                // The order may exist although instant-acme rejects the response.
                 Err(error) => match location(&self.line.last_response()) {
                     Some(url) => return self.known(&url).await,
                     None => return Err(error),
@@ -167,8 +167,8 @@ impl Session {
         retry_bad_nonce!(self.account.order(url.to_owned()))
     }
 
-    /// The order for these very names that the account has already, where the authority lists them (RFC 8555 §7.1.2.1).
-    /// Whoever ordered may have ended before its URL was stored.
+    /// The account's existing order for exactly these names, if the CA lists orders (RFC 8555 §7.1.2.1). An earlier leader may
+    /// have stopped before it stored the URL.
     pub(crate) async fn known_order(&self, names: &[String]) -> Result<Option<Order>, Error> {
         match self.list.find(names, || self.open_orders()).await? {
             Some(url) => self.known(&url).await.map(Some),
@@ -208,8 +208,8 @@ impl Session {
         Ok(open)
     }
 
-    /// Something that the crate has no name for. It signs such questions for orders alone: what it makes of the answer
-    /// does not matter, since the line keeps it.
+    /// Fetches a resource for which instant-acme has no method, by requesting it as an order. The crate's result is irrelevant,
+    /// because the `Line` keeps the raw response.
     async fn resource(&self, url: &str) -> Result<Response<Bytes>, Error> {
         match self.known(url).await {
             Ok(_) | Err(Error::Client(instant_acme::Error::Json(_))) => {
@@ -245,7 +245,7 @@ impl Session {
         Ok(chain)
     }
 
-    /// Asks when the CA wants a certificate renewed (RFC 9773).
+    /// Fetches a certificate's renewal information (RFC 9773).
     pub(crate) async fn renewal(&self, identifier: &str) -> renewal_info::Response {
         use renewal_info::Response::{LongTermError, TemporaryError, Unsupported, Window};
         let Some(identifier) = certificate(identifier) else { return Unsupported };
@@ -292,7 +292,7 @@ pub(crate) fn is_ours(key: &Secret) -> bool {
     instant_acme::Key::from_pkcs8_der(key.into()).is_ok()
 }
 
-/// What an order is searched for.
+/// The fields of an order that the search needs.
 #[derive(Deserialize)]
 struct Listed {
     identifiers: Vec<Named>,
@@ -307,12 +307,12 @@ struct Named {
 fn is_alive(status: OrderStatus) -> bool {
     match status {
         OrderStatus::Pending | OrderStatus::Ready | OrderStatus::Processing => true,
-        // Its certificate has a key that nobody has, unless the key was stored: then so was its URL.
+        // The key of a valid order is lost: had it been stored, the order's URL would have been too.
         OrderStatus::Valid | OrderStatus::Invalid => false,
     }
 }
 
-/// How often to look, where the authority does not say.
+/// The polling policy, unless the CA specifies a delay.
 pub(super) fn poll_policy(timeout: Duration) -> RetryPolicy {
     RetryPolicy::new().initial_delay(POLL_INTERVAL).backoff(1.2).timeout(timeout)
 }
@@ -330,7 +330,7 @@ fn identifier(name: &str) -> Identifier {
     name.parse().map_or_else(|_no_address| Identifier::Dns(name.to_owned()), Identifier::Ip)
 }
 
-/// What a new order asks for.
+/// Builds the request for a new order.
 fn order_request<'a>(
     identifiers: &'a [Identifier],
     profile: &'a str,
@@ -346,21 +346,21 @@ fn order_request<'a>(
     }
 }
 
-/// A certificate as its authority calls it (RFC 9773 §4.1).
+/// Parses a certificate identifier (RFC 9773 §4.1).
 fn certificate(identifier: &str) -> Option<CertificateIdentifier<'_>> {
     let (issuer, serial) = identifier.split_once('.')?;
     let (authority_key_identifier, serial) = (Cow::Borrowed(issuer), Cow::Borrowed(serial));
     Some(CertificateIdentifier { authority_key_identifier, serial })
 }
 
-/// An authority may refuse the reference to the certificate before, and nothing else of the order: it has been replaced
-/// already, as after a change of names, or another authority has issued it.
+/// Whether the CA rejected only the order's reference to the previous certificate. That one may already have been replaced, for
+/// example after a change of names, or come from another CA.
 fn is_about_replacing(error: &Error) -> bool {
     matches!(error, Error::Client(instant_acme::Error::Unsupported(_)))
         || matches!(error.kind(), "alreadyReplaced" | "conflict" | "malformed" | "unauthorized")
 }
 
-/// Where what was asked for is from now on.
+/// The URL of the created resource.
 fn location(response: &Response<Bytes>) -> Option<String> {
     response.headers().get(LOCATION)?.to_str().ok().map(str::to_owned)
 }

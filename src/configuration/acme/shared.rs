@@ -1,4 +1,6 @@
-//! HTTP-01, TLS-ALPN-01 (RFC 8555 §8.3, RFC 8737), and DNS-01 through `cluster.dns`: the answer is replicated, and whichever peer is asked gives it.
+//! HTTP-01, TLS-ALPN-01 (RFC 8555 §8.3, RFC 8737), and DNS-01 through `cluster.dns`.
+//!
+//! The CA may contact any peer, so the challenge response is replicated before validation starts.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ pub const HTTP_01: &str = "http-01";
 pub const DNS_01: &str = "dns-01";
 pub const TLS_ALPN_01: &str = "tls-alpn-01";
 
-/// Gives the answer to all peers, and waits until they have it.
+/// Replicates the challenge response, and waits until the peers have it.
 pub struct Shared {
     kind: &'static str,
     book: Arc<dyn Book>,

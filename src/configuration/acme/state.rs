@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `accounts/RESOLVER/DIGEST` | [`Account`], by a digest of its CA's directory | the leader |
 //! | `answers/http-01/TOKEN`, `answers/dns-01/TOKEN`, `answers/tls-alpn-01/NAME` | [`Answer`] | the leader |
-//! | `imported/RESOLVER` | `true` once the resolver has had certificates; `false` while its file is imported | whoever stores one |
+//! | `imported/RESOLVER` | `true` once the resolver has had certificates; `false` while its file is imported | the peer that stores one |
 //! | `status` | [why resolvers cannot order](crate::status), from feature level 5 on | the leader |
 //! | `term` | the leader's, which fences off earlier leaders | the leader |
 //! | `renewals/RESOLVER/ID` | when a renewal was requested, in seconds since 1970 | the API |
@@ -38,7 +38,7 @@ use super::status::Status;
 
 /// The document that holds all but the certificates themselves.
 pub const DOCUMENT: &str = ".acme";
-/// What follows the resolver's name in the name of the document with its certificates.
+/// Appended to a resolver's name to name the document with its certificates.
 const SUFFIX: &str = ".acme";
 const CERTIFICATES: &str = "tls/certificates";
 /// Longest pause after a failure, in seconds: a date far away must not end a name for ever.
@@ -65,18 +65,18 @@ pub fn place_of(key: &str) -> Place {
     (percent_decode_str(resolver).decode_utf8_lossy().into_owned(), id.to_owned())
 }
 
-/// An account at an authority.
+/// An account at a CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Account {
-    /// Its authority: the URL of the directory.
+    /// The directory URL of its CA.
     pub directory: String,
-    /// The account itself, at the authority.
+    /// The account's URL.
     pub url: String,
     /// As it was registered.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub email: String,
-    /// In base64: PKCS#8 of a P-256 key, or PKCS#1 of an RSA key that Traefik has made.
+    /// In base64: a P-256 key in PKCS#8, or an RSA key from Traefik in PKCS#1.
     pub key: Secret,
     /// During a key rollover: the key that the CA may already have switched to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -94,7 +94,7 @@ pub struct Issued {
     pub key: Secret,
 }
 
-/// What is stored of one resolver where no cluster is configured, and what can be taken over from Traefik.
+/// The state of one resolver, as stored without a cluster or imported from Traefik.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stored {
     pub account: Option<Account>,
@@ -103,14 +103,13 @@ pub struct Stored {
     pub provenance: BTreeMap<String, Provenance>,
 }
 
-/// What is known of a certificate that is wanted or was: its order, failures and renewal. Times are in seconds since
-/// 1970.
+/// The order, failures and renewal of a certificate that is or was wanted. Times are in seconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
     /// The main name first.
     pub names: Vec<String>,
-    /// The authority that issued what is there: the URL of its directory.
+    /// The directory URL of the CA that issued the current certificate.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub directory: String,
     /// The order that is on its way.
@@ -122,7 +121,7 @@ pub struct Record {
     /// Attempts that ran into an outage of a CA, which do not count as `failures`.
     #[serde(skip_serializing_if = "is_default")]
     pub ca_failures: u32,
-    /// Not before this time is it tried again: [`Record::not_before`] tells whether that can be believed.
+    /// The earliest time for a retry. [`Record::not_before`] checks that it is plausible.
     #[serde(skip_serializing_if = "is_default")]
     pub next_try: u64,
     /// When the last try failed, by the clock of the leader; 0: an earlier release has not noted it.
@@ -134,19 +133,19 @@ pub struct Record {
     /// The last try did not reach the CA, so another leader need not wait for `next_try`. Older releases ignore this.
     #[serde(skip_serializing_if = "is_default")]
     pub unreachable: bool,
-    /// After these failures, an authority for tests has accepted the names.
+    /// A staging CA has validated the names since these failures.
     #[serde(skip_serializing_if = "is_default")]
     pub rehearsed: bool,
     /// A renewal was requested and has not succeeded yet.
     #[serde(skip_serializing_if = "is_default")]
     pub requested: bool,
-    /// When the certificate that is there was issued, by the clock of the leader; 0: not here.
+    /// When the current certificate was issued, by the leader's clock; 0 if it was ordered elsewhere.
     #[serde(skip_serializing_if = "is_default")]
     pub issued_at: u64,
-    /// When the certificate that is there is renewed.
+    /// When the current certificate is due for renewal.
     #[serde(skip_serializing_if = "is_default")]
     pub renew_at: u64,
-    /// Since when no router has asked for it; 0: one does.
+    /// Since when no router has used it; 0 while one does.
     #[serde(skip_serializing_if = "is_default")]
     pub unused_since: u64,
     /// The certificate replaced one that had just been issued.
@@ -154,7 +153,7 @@ pub struct Record {
     pub was_early: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renewal_info: Option<RenewalInfo>,
-    /// `onDemand` refused the name when it was last checked.
+    /// `onDemand` rejected the name when it was last checked.
     #[serde(skip_serializing_if = "is_default")]
     pub departed: bool,
     /// Names of the certificate for which handshakes prefer another one. Older releases ignore this.
@@ -168,11 +167,11 @@ pub struct Record {
     pub failed_ca_server: String,
 }
 
-/// The result of asking the CA when to renew (RFC 9773). Times are in seconds since 1970.
+/// The CA's renewal information (RFC 9773). Times are in seconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RenewalInfo {
-    /// Tells the certificate that it is about from its successor.
+    /// Distinguishes the certificate that it describes from its successor.
     pub certificate: u64,
     /// Start and end of the suggested window.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -220,13 +219,13 @@ impl Record {
     }
 }
 
-/// An order, with all that another leader needs to go on with it.
+/// An order, with everything that another leader needs to resume it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Order {
-    /// Its authority: the URL of the directory.
+    /// The directory URL of its CA.
     pub directory: String,
-    /// Empty between the decision to order and the authority's answer.
+    /// Empty between the decision to order and the CA's response.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub url: String,
     /// The key that the certificate will have: PEM.
@@ -234,7 +233,7 @@ pub struct Order {
     pub since: u64,
 }
 
-/// What any peer answers to an authority that looks.
+/// A challenge response, which any peer can serve to the CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Answer {
@@ -290,7 +289,7 @@ pub(crate) fn certificate_id(key: &str) -> Option<String> {
     Some(percent_decode_str(id).decode_utf8().ok()?.into_owned())
 }
 
-/// The entry of `.acme` that asks the leader to renew a certificate now.
+/// The entry of `.acme` that requests an immediate renewal from the leader.
 pub fn renewal_wanted(resolver: &str, id: &str, now: u64) -> (String, Bytes) {
     (Key::Renewal { resolver, id }.to_string(), encoded(&now))
 }
@@ -302,7 +301,7 @@ pub fn encoded(value: &impl Serialize) -> Bytes {
 
 /// The key of an entry of `.acme`.
 pub enum Key<'a> {
-    /// By the URL of the authority's directory.
+    /// By the URL of the CA's directory.
     Account {
         resolver: &'a str,
         directory: &'a str,
@@ -350,16 +349,16 @@ fn joined(kind: &str, within: &str, name: &str) -> String {
     entry_key(&entry_key(kind, within), name)
 }
 
-/// What `.acme` holds. An entry that cannot be read counts as none: a newer release may have written it.
+/// The contents of `.acme`. An unreadable entry is ignored, because a newer release may have written it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     /// By resolver and digest of the directory.
     pub accounts: BTreeMap<Place, Account>,
     /// By resolver and id; only those written below feature level 4.
     pub(crate) records: BTreeMap<Place, Record>,
-    /// By kind and what they are found by.
+    /// By challenge type and lookup key.
     pub answers: BTreeMap<Place, Answer>,
-    /// Renewals that were asked for, by resolver and id, with the time of that.
+    /// The times at which renewals were requested, by resolver and id.
     pub renewals: BTreeMap<Place, u64>,
     pub(crate) status: Option<Status>,
 }
@@ -413,7 +412,7 @@ impl Issued {
     }
 }
 
-/// A certificate does not say which of its names is the main one.
+/// A certificate does not record which of its names is the main one.
 pub(crate) fn main_first(mut names: Vec<String>, main: &str) -> Vec<String> {
     if let Some(at) = names.iter().position(|name| name == main) {
         names.swap(0, at);

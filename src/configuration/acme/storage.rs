@@ -1,13 +1,13 @@
 //! Traefik's `acme.json`: accounts and certificates of all resolvers in one file of mode 0600.
 //!
-//! Traefik v3: `acme.storage`. Same format, same refusal of a file that others may read. What a newer Traefik has put into
-//! it stays as it is.
+//! Traefik v3: `acme.storage`. The format is the same, and a file that others can read is rejected too. Fields from a newer
+//! Traefik are preserved.
 //!
 //! Differs: the file is replaced in one step and synced, so that neither a crash nor a full disk leaves half of it. Where
 //! it cannot be replaced (a file that is mounted into a container), it is written in place.
 //!
-//! Differs: accounts that are made here have P-256 keys, which Traefik cannot read. They stand in the file without `Email`:
-//! a Traefik that gets it makes an account of its own, and keeps the certificates.
+//! Differs: new accounts have P-256 keys, which Traefik cannot read. They are written without `Email`, so that Traefik registers
+//! its own account and keeps the certificates.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -30,9 +30,9 @@ use super::state::{Account, Issued, Stored, id};
 const BYTES_MAX: u64 = 1 << 30;
 /// The store that certificates belong to.
 const STORE: &str = "default";
-/// Where an account says what it is called at its authority.
+/// The JSON pointer to an account's URL.
 const URL: &str = "/Registration/uri";
-/// Where it names its addresses.
+/// The JSON pointer to an account's first contact address.
 const CONTACT: &str = "/Registration/body/contact/0";
 /// How Traefik writes `RSA4096`, the type that its accounts have.
 const RSA: &str = "4096";
@@ -52,7 +52,7 @@ pub enum Error {
     Write { path: PathBuf, source: std::io::Error },
 }
 
-/// What a file holds, by resolver. Accounts do not say which directory they belong to: it is empty.
+/// The contents of a file, by resolver. The file does not record an account's directory, so that field is empty.
 pub type Resolvers = BTreeMap<String, Stored>;
 
 /// Reads a file; one that is empty or not there holds nothing. Blocks.
@@ -84,7 +84,7 @@ pub struct Unread {
     pub reason: String,
 }
 
-/// Reads what a file holds, and says what of it cannot be read.
+/// Parses a file, and also returns the entries that are unreadable.
 pub fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error> {
     let content = Content::parse(bytes)?;
     let alone = content.0.get("Certificates").is_some_and(Value::is_array);
@@ -96,8 +96,8 @@ pub fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error
     Ok((content.resolvers(), content.unread()))
 }
 
-/// Puts what resolvers have now in place of what the file has of them; all else in it stays. The file is written whole or
-/// not at all, for its owner only. Blocks until it is on the disk.
+/// Replaces the entries of `resolvers`, and preserves the rest of the file. The write is atomic, and only the owner gets access.
+/// Blocks until the file is on disk.
 pub fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
     let mut content = Content::read(path)?;
     for (name, stored) in resolvers {
@@ -166,7 +166,7 @@ pub fn split(bytes: &[u8], count: usize) -> Result<Vec<Vec<u8>>, serde_json::Err
     Ok(files)
 }
 
-/// The file as it is, also what we do not know of.
+/// The whole file, including unknown fields.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Content(Map<String, Value>);
 
@@ -193,12 +193,12 @@ impl Content {
         serde_json::from_slice(bytes).map(Self)
     }
 
-    /// As Traefik lays it out.
+    /// Formats the file as Traefik does.
     fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(&self.0).unwrap_or_default()
     }
 
-    /// As in Traefik, a certificate without content is none.
+    /// As in Traefik, an empty certificate is ignored.
     fn resolvers(&self) -> Resolvers {
         let one = |(name, stored): (&String, &Value)| {
             let certificates = listed(stored).filter_map(|one| issued(one).ok()).collect();
@@ -418,7 +418,7 @@ mod tests {
         }
     }
 
-    /// A resolver whose file could not be made ordered its certificates anew at each start, until the authority had enough.
+    /// Without its file, a resolver would order again at each start, until it hit the CA's rate limit.
     #[test]
     fn a_file_is_made_where_there_is_none_or_the_reason_is_told() {
         let temporary = tempfile::tempdir().unwrap();
@@ -465,7 +465,7 @@ mod tests {
         assert_eq!(write(&path, &resolvers).unwrap_err().to_string(), expected);
     }
 
-    /// A certificate whose base64 was damaged was left out without a word.
+    /// A certificate with invalid base64 must not be skipped silently.
     #[test]
     fn what_cannot_be_read_is_named() {
         let file = FILE.replace("\"key\": \"a2V5\"", "\"key\": \"!\"");

@@ -46,7 +46,7 @@ pub struct Worker {
     outages: Arc<Outages>,
 }
 
-/// What this leader knows beside the replicated state.
+/// The leader's state that is not replicated.
 struct Memory<'a> {
     scheduler: Scheduler,
     tasks: FuturesUnordered<BoxFuture<'a, Done>>,
@@ -56,7 +56,7 @@ struct Memory<'a> {
     wake: Instant,
 }
 
-/// Tells when the wall clock has been set: what was decided by it does not count any more.
+/// Detects jumps of the wall clock, which invalidate the decisions based on it.
 struct Wall {
     time: Duration,
     since: Instant,
@@ -67,7 +67,7 @@ impl Wall {
         Self { time: clock::now(), since: Instant::now() }
     }
 
-    /// Whether it was since the last question.
+    /// Whether the clock has jumped since the previous call.
     fn was_set(&mut self) -> bool {
         let expected = self.time + self.since.elapsed();
         *self = Self::new();
@@ -75,7 +75,7 @@ impl Wall {
     }
 }
 
-/// What has ended.
+/// The result of a finished task.
 enum Done {
     Order(Box<Job>, Result<Outcome, Failure>),
     /// The result of an order is stored, and another may start.
@@ -102,8 +102,8 @@ impl Worker {
         }
     }
 
-    /// Works until `stop`; what is on its way then is left to the next leader.
-    /// `broken` has the errors of the resolvers that could not be built.
+    /// Runs until `stop`, and leaves pending work to the next leader. `broken` has the errors of the resolvers that could not be
+    /// built.
     pub async fn run(&self, broken: BTreeMap<String, String>, stop: CancellationToken) {
         stop.run_until_cancelled(self.work(broken)).await;
     }

@@ -1,5 +1,5 @@
-//! What is odd, or cannot work, although each object compiles. `pontoon check`, writes through the API, the log and the list of
-//! problems all report these findings.
+//! Finds configuration that is suspicious or cannot work, although each object compiles. `pontoon check`, writes through the
+//! API, the log and the list of problems all report these findings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct Advice {
 }
 
 impl Compiled {
-    /// Looks at all objects but internal ones. Without `settings`, entry points and certificate resolvers are unknown.
+    /// Checks all objects except internal ones. Without `settings`, entry points and certificate resolvers are unknown.
     pub fn advice(&self, settings: Option<&Settings>) -> BTreeSet<Advice> {
         let mut found = self.weak_tls_options();
         found.extend(settings.into_iter().flat_map(|settings| self.weak_middlewares(settings)));
@@ -64,7 +64,8 @@ impl Compiled {
         found.into_iter().collect()
     }
 
-    /// The part of [`Self::advice`] that is about `objects` of `provider`, by kind and name. Its cost goes by their number.
+    /// The part of [`Self::advice`] that concerns `objects` of `provider`, by kind and name. Its cost is proportional to their
+    /// number.
     pub(super) fn advice_about(
         &self,
         settings: &Settings,
@@ -104,7 +105,7 @@ impl Compiled {
         found.into_iter().collect()
     }
 
-    /// The qualified name that a router was written under: an entry point may have made another one of it.
+    /// A router's qualified name in the configuration, before an entry point's model renamed it.
     pub fn written_as<'a>(&'a self, router: &'a str) -> &'a str {
         self.memory.routers.get(router).map_or(router, |router| router.origin())
     }
@@ -125,7 +126,7 @@ impl Compiled {
                     .sticky_cookie()
                     .and_then(|it| unknown("sameSite", &it.same_site, &SAME_SITES));
                 reasons.extend(same_site.map(|reason| (Severity::Warning, reason)));
-                // A server with an impossible port is skipped too, which has just been said.
+                // A server with an invalid port is skipped too, but has already been reported.
                 if reasons.iter().all(|(severity, _)| *severity != Severity::Error) {
                     let built = self.report.services.get(&*name()).and_then(|it| it.built.as_ref());
                     let warnings = built.into_iter().flat_map(|built| built.warnings());
@@ -209,7 +210,7 @@ fn of_router(router: &Kept, settings: Option<&Settings>, found: &mut Vec<Advice>
     }));
 }
 
-/// What to say of an option that is set to none of the `known` values.
+/// The finding for an option that has none of the `known` values.
 pub(super) fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reason> {
     (!value.is_empty() && !known.contains(&value)).then(|| {
         let text = format!("{option}: `{value}` is not one of {}: it is ignored", known.join(", "));

@@ -52,7 +52,7 @@ pub fn entry_bytes(settings: &Settings, provider: &str, key: &str, bytes: &[u8])
 /// Running totals, so that a change within the budget does not visit the other objects.
 #[derive(Clone, Default)]
 pub(crate) struct Ledger {
-    /// With the objects that are rejected.
+    /// Includes the rejected objects.
     written: Sources,
     /// The sum of [`Estimate::bytes`].
     bytes: u64,

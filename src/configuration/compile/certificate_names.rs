@@ -1,4 +1,4 @@
-//! Names as certificates have them, and names that no certificate can have.
+//! Normalizes names for certificates, and detects those that no certificate can have.
 
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::value::Domain;

@@ -1,4 +1,4 @@
-//! What differs between two states of all documents.
+//! The difference between two states of all documents.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// As keys of documents begin.
+    /// The prefix of its keys in documents.
     pub(crate) fn place(self) -> &'static str {
         match self {
             Self::Service => "http/services",
@@ -113,7 +113,7 @@ impl Changes {
         self.routers.extend(old.keys().chain(new.keys()).filter(|name| !is_same(name)).cloned());
     }
 
-    /// Objects that have a mistake now, or had one: whoever names them is told so.
+    /// Adds the objects that are or were invalid, because their users report that error.
     fn add_mistaken(&mut self, provider: &Arc<str>, old: &Source, new: &Source) {
         let rejected = old.rejected.symmetric_difference(&new.rejected);
         let (old, new) = (&old.errors, &new.errors);

@@ -1,9 +1,10 @@
-//! Routers that ask for different TLS options for one host of one entry point.
+//! Resolves conflicts between routers that require different TLS options for one host on one entry point.
 //!
-//! Traefik: routers, TLS options. A handshake knows the host alone, so that the host can have one set of options.
-//! Differs: Where one of the options in conflict asks for client certificates, the host goes on asking for them; Traefik gives
-//! it the default options, which ask for none. Where they ask for certificates of different authorities, or one of them does
-//! not exist, the host refuses handshakes. Other hosts of the same routers keep their options.
+//! Traefik: routers, TLS options. A handshake knows only the host, so a host can have only one set of options.
+//!
+//! Differs: if one of the conflicting options requests client certificates, the host still requests them; Traefik falls back to
+//! the default options, which do not. If the options require different CAs, or one of them does not exist, the host rejects
+//! handshakes. Other hosts of the same routers keep their options.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use super::routers::compiled::Kept;
 use super::routers::draft::{Context, Draft};
 use super::tls::{Agreed, DEFAULT};
 
-/// How each message begins, as in Traefik.
+/// The prefix of each message, as in Traefik.
 const CONFLICT: &str = "router's TLSOptions configuration is conflicting with other routers on the same entrypoint and host";
 
 /// An entry point and a host of it.
 type Place = (Text, String);
 
-/// Places for which routers ask for different TLS options, with all that they ask for. `staying` are routers beside the
+/// The places for which routers require different TLS options, with those options. `staying` are the routers other than the
 /// drafts.
 pub(super) fn between<'a>(
     drafts: &[Draft],
@@ -55,8 +56,8 @@ fn takes_part(draft: &Draft) -> bool {
     draft.options.tls.is_some() && !draft.is_layered()
 }
 
-/// Tells routers that are in conflict, each on its own for the entry points concerned, what comes of it. True if there are
-/// such.
+/// Records the outcome on each conflicting router, separately for each affected entry point. Returns whether there are
+/// conflicts.
 pub(super) fn settle(context: &Context<'_>, drafts: &mut Vec<Draft>) -> bool {
     if drafts.iter().all(|draft| draft.tls_options == DEFAULT) {
         return false;
@@ -89,7 +90,7 @@ pub(super) fn settle(context: &Context<'_>, drafts: &mut Vec<Draft>) -> bool {
                 context.settings.strict_tls_options,
             ));
         }
-        // It stays as it is where nothing contradicts.
+        // A router without a conflict is unchanged.
         if clash {
             draft.using.retain(|one| calm.contains(one));
             draft.entry_points = calm.into();
@@ -102,7 +103,7 @@ pub(super) fn settle(context: &Context<'_>, drafts: &mut Vec<Draft>) -> bool {
     true
 }
 
-/// The router on one entry point, with what comes of each of its hosts; `None` for those without a conflict.
+/// The router on one entry point, with the outcome for each of its hosts; `None` for hosts without a conflict.
 fn conflicted(
     draft: &Draft,
     entry_point: &Text,
@@ -149,7 +150,7 @@ fn conflicted(
     if strict || !served {
         draft.status = Status::Disabled;
     }
-    // What is in force is shown, where that is the same for all its hosts.
+    // Reports the effective options if all its hosts share them.
     if let ([(Agreed::On(options), names)], Some(tls)) =
         (&*outcomes.into_iter().collect::<Vec<_>>(), &mut Arc::make_mut(&mut draft.options).tls)
         && names.len() == hosts.len()

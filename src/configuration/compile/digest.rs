@@ -91,7 +91,7 @@ fn of_router(router: &Kept) -> Option<[u64; 4]> {
     Some(words(&hash.finalize()))
 }
 
-/// What was found out about a router.
+/// Hashes the findings about a router.
 fn found<O>(hash: &mut Sha256, report: &RouterReport<O>) {
     hash.update(report.status.as_str());
     let using = report.using.iter().map(|name| &**name);

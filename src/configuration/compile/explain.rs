@@ -1,4 +1,4 @@
-//! Which router takes a request, why the others do not, and what the request passes then.
+//! Explains which router matches a request, why the others do not, and which middlewares and services follow.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use super::routers::compiled::Kept;
 use super::settings::{Model, Settings};
 use super::source::{INTERNAL, qualify, split};
 
-/// Most other routers that are told of, an entry point.
+/// The maximum number of other routers reported per entry point.
 const OTHERS_MAX: usize = 200;
 /// How deep services and chains are followed.
 const DEPTH_MAX: usize = 8;
-/// Most middlewares that are told of.
+/// The maximum number of middlewares reported.
 const MIDDLEWARES_MAX: usize = 256;
 
-/// What is asked.
+/// The request to explain.
 pub struct Question<'a> {
     pub target: Target<'a>,
     /// The request came over TLS.
     pub secure: bool,
-    /// The port of its URL. If an entry point listens on it, the others are left out; else it may be forwarded to any.
+    /// The port of its URL. If an entry point listens on it, the others are omitted; else it may be forwarded to any.
     pub port: Option<u16>,
     /// `None`: all entry points that have a router for it.
     pub entry_point: Option<&'a str>,
@@ -113,12 +113,12 @@ pub struct Other {
     pub near: Near,
 }
 
-/// How little is missing for a router to take the request.
+/// How close a router is to matching the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Near {
-    /// It asks for another host.
+    /// It requires another host.
     Far,
-    /// It takes requests for the host.
+    /// It matches the host.
     Host,
     /// Its rule matches: another one is tried before it, or it does not work.
     Rule,
@@ -130,9 +130,9 @@ impl Serialize for Near {
     }
 }
 
-/// What a request passes behind a router.
+/// The request's path after a router.
 pub struct Way {
-    /// Those that the router's rule names.
+    /// The hosts in the router's rule.
     pub hosts: Vec<String>,
     pub middlewares: Vec<Middleware>,
     /// `None`: other routers are below it.
@@ -164,7 +164,7 @@ impl Compiled {
     }
 }
 
-/// Explains what is in force.
+/// Explains how the active plan routes a request.
 pub fn explain(
     compiled: &Compiled,
     settings: &Settings,
@@ -264,7 +264,7 @@ fn one<'a>(
     }
 }
 
-/// A router that does not take the request. There may be a hundred thousand: words are made for those that are told of.
+/// A router that does not take the request. There may be 100,000, so only the reported ones get a description.
 struct Tried<'a> {
     router: &'a Kept,
     near: Near,
@@ -318,7 +318,7 @@ fn shown(router: &Kept) -> Router {
 
 /// Whether it takes requests over TLS, or without, as this one came.
 fn takes_encryption(router: &Kept, question: &Question<'_>) -> bool {
-    // Of those in layers, the ones above have decided.
+    // For child routers, the parents have already decided this.
     !router.report.options.parent_refs.is_empty() || tls(router) == question.secure
 }
 

@@ -1,7 +1,7 @@
-//! What was probably meant, where a name leads nowhere.
+//! Suggests the intended name for an unresolved reference.
 //!
-//! Messages are part of a plan's digest, and what is near to a name depends on all others. So it is found when a message is
-//! shown.
+//! Messages are part of a plan's digest, but the nearest name depends on all other objects. So a hint is computed only when its
+//! message is shown.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use pontoon_router as router;
 use super::compilation::Compiled;
 use super::source::{Source, split};
 
-/// Most messages at once that a hint is looked for: each has a missing name compared with many.
+/// Limits the messages that get a hint in one call, because each compares a missing name with many others.
 pub const HINTS_MAX: usize = 100;
 /// Most names of a kind that a missing one is compared with.
 const NAMES_MAX: usize = 20_000;
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(compiled.hint(&"the service \"web@file\" is slow".into()), None);
     }
 
-    /// Whatever an object refers to, and whatever stands between the two.
+    /// Covers every kind of reference, direct or indirect.
     #[test]
     fn errors_carry_the_name_that_leads_nowhere() {
         let server = json!({"loadBalancer": {"servers": [{"url": "http://127.0.0.1:1"}]}});

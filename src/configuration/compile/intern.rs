@@ -1,4 +1,4 @@
-//! Interning of what is in force for routers: many have it alike.
+//! Interns the effective settings of routers, because many routers share them.
 
 use std::sync::{Arc, LazyLock};
 

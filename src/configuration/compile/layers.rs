@@ -1,10 +1,11 @@
-//! Routing in layers: which routers stand below which, and what is wrong with that.
+//! Multi-layer routing: builds and validates the hierarchy of routers.
 //!
-//! Traefik: routers, `parentRefs`. Roots have rules, entry points and TLS; a router with others below it
-//! has no service; routers below run after the middlewares of the one above.
-//! Differs: a parent that does not exist is always an error of its child; Traefik forgets it where an entry point
-//! adds something to routers. A parent that is renamed since its TLS options are in conflict keeps its children.
-//! A router with a service and children is not served; Traefik calls it disabled and asks its children.
+//! Traefik: routers, `parentRefs`. Roots have rules, entry points and TLS. A parent has no service, and its children run after
+//! its middlewares.
+//!
+//! Differs: a missing parent is always an error of its child; Traefik loses that error if an entry point adds something to
+//! routers. A parent that is renamed because its TLS options conflict keeps its children. A router with both a service and
+//! children is not served; Traefik reports it as disabled, but matches its children.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,27 +16,27 @@ use pontoon_config::text::Text;
 use super::object_report::Status;
 use super::routers::draft::Draft;
 
-/// How deep routers may be nested. Differs: Traefik has no limit, and a deep one ends in its stack.
+/// How deep routers may be nested. Differs: Traefik is limited only by its stack.
 pub(crate) const LAYERS_MAX: usize = 32;
 
 pub(crate) const NO_SERVICE: &str = "router must have either a service or child routers; if it only redirects, set `service: noop@internal`";
 
-/// What came of looking at all routers that stand in layers.
+/// The hierarchy of all parent and child routers.
 pub(crate) struct Layers {
-    /// Places of drafts, those below before those above.
+    /// The indices of drafts, children before parents.
     pub order: Vec<usize>,
-    /// By the place of a draft: the places of those directly below it.
+    /// The indices of each draft's children, by its index.
     below: HashMap<usize, Vec<usize>>,
 }
 
 impl Layers {
-    /// Those directly below the draft at `place`.
+    /// The children of the draft at `place`.
     pub(crate) fn below(&self, place: usize) -> &[usize] {
         self.below.get(&place).map_or(&[], Vec::as_slice)
     }
 }
 
-/// Finds the layers and notes what is wrong in the drafts. `drafts` must hold all routers that stand in layers.
+/// Builds the hierarchy, and records errors in the drafts. `drafts` must contain all parents and children.
 pub(crate) fn arrange(drafts: &mut [Draft]) -> Layers {
     let mut findings = Findings::default();
     let below = if drafts.iter().any(Draft::is_layered) {
@@ -70,14 +71,14 @@ pub(crate) fn arrange(drafts: &mut [Draft]) -> Layers {
         if let Some(draft) = drafts.get_mut(place) {
             let status = found.iter().map(|(status, _)| *status).max().unwrap_or_default();
             draft.status = draft.status.max(status);
-            // What is wrong with layers is said before what is wrong with the router itself.
+            // Errors of the hierarchy precede the router's own.
             draft.errors.splice(0..0, found.into_iter().map(|(_, reason)| reason));
         }
     }
     Layers { order, below }
 }
 
-/// Of the routers that a request passes, one may have time limits of its own. `order`: those below before those above.
+/// Only one router on a request's path may have its own timeouts. `order` has children before parents.
 fn limit_once(
     drafts: &[Draft],
     below: &HashMap<usize, Vec<usize>>,
@@ -98,7 +99,7 @@ fn limit_once(
     }
 }
 
-/// What is wrong, by the place of the draft.
+/// The problems, by index of the draft.
 #[derive(Default)]
 struct Findings(HashMap<usize, Vec<(Status, Reason)>>);
 
@@ -112,7 +113,7 @@ impl Findings {
     }
 }
 
-/// Who stands below whom, by the names that routers were written under: all that became of a parent are meant.
+/// Maps parents to children by configured name, so a reference covers all routers derived from that parent.
 fn children(drafts: &mut [Draft], findings: &mut Findings) -> HashMap<usize, Vec<usize>> {
     let mut named: HashMap<Arc<str>, Vec<usize>> = HashMap::new();
     for (place, draft) in drafts.iter().enumerate() {
@@ -165,7 +166,7 @@ enum State {
     Done,
 }
 
-/// Walks from the roots down, by name, and cuts what leads back up.
+/// A depth-first search from the roots, in name order, which breaks cycles.
 struct Walk<'a> {
     drafts: &'a [Draft],
     below: HashMap<usize, Vec<usize>>,
@@ -208,7 +209,7 @@ impl Walk<'_> {
 
     /// Without recursion: a document may nest as deep as it likes.
     fn descend(&mut self, root: usize, findings: &mut Findings) {
-        // A router that is open, and how many of those below it have been walked.
+        // Each router on the current path, and the number of its children already visited.
         let mut path: Vec<(usize, usize)> = vec![(root, 0)];
         self.set(root, State::Open);
         while let Some((place, walked)) = path.last_mut() {

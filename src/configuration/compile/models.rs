@@ -1,7 +1,7 @@
-//! What entry points add to the routers on them.
+//! Applies the defaults of entry points to their routers.
 //!
-//! Traefik makes a model of an entry point that says something of its routers; a router on several entry points becomes
-//! one for each that has a model, and one for the others.
+//! Traefik calls these defaults a model. A router on several entry points is split into one router for each entry point with a
+//! model, and one for the others.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) fn draft(
     drafts
 }
 
-/// The options with what the model and the startup configuration add: the same ones where that is nothing.
+/// Adds the defaults of the model and the startup configuration. Returns the same options if there are none.
 fn applied(settings: &Settings, options: &Arc<Options>, model: Option<&Model>) -> Arc<Options> {
     let mut options = options.clone();
     let syntax = settings.written_syntax.as_ref().filter(|syntax| !syntax.is_empty());

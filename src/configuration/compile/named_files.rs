@@ -1,4 +1,4 @@
-//! Files that objects name where only their contents will do: what is written through the API is read by every peer.
+//! Finds file paths where contents are required, because every peer reads what is written through the API.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use pontoon_tls::options::CertificateOptions;
 use super::source::{Objects, Source};
 use super::validation::Fault;
 
-/// A fault for each object, of those that `keys` name, that has the name of a file in the place of its content.
+/// A fault for each object in `keys` that has a file path instead of the file's contents.
 pub fn named_files(source: &Source, keys: &[&str]) -> Vec<Fault> {
     let mut faults = Vec::new();
     for &key in keys {
         let Some(mut object) = object(source, key) else { continue };
         let mut found = None;
         object.each_file(|_, option, value| {
-            // One user may stand on a single line, as names of files do.
+            // A single user fits on one line, like a path.
             let is_user = option.ends_with("usersFile") && value.as_str().contains(':');
             if found.is_none() && value.is_path() && !is_user {
                 found = Some(format!(

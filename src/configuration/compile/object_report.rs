@@ -1,4 +1,4 @@
-//! What became of one router, service or middleware: its status, its errors, and who uses it.
+//! The report of one router, service or middleware: its status, errors and users.
 
 use std::sync::Arc;
 
@@ -44,12 +44,12 @@ impl Serialize for Status {
 /// Names of routers.
 pub(crate) type Users = Map<Arc<str>, ()>;
 
-/// What became of a router.
+/// The result of compiling a router.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RouterReport<O = router::Options> {
     /// As written, or with what the entry point's model adds.
     pub options: Arc<O>,
-    /// Of HTTP routers.
+    /// Set only for HTTP routers.
     pub applied: Option<Arc<Applied>>,
     pub status: Status,
     /// Entry points on which it listens.
@@ -58,7 +58,7 @@ pub struct RouterReport<O = router::Options> {
     pub priority: i64,
 }
 
-/// What is in force for a router and does not stand in its options. Many routers have it alike.
+/// A router's effective settings that are not in its options. Many routers share them.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Applied {
     pub entry_points: Texts,
@@ -68,8 +68,8 @@ pub struct Applied {
 }
 
 impl RouterReport {
-    /// The options as in force: entry points and observability resolved, names of middlewares qualified. `name` is the
-    /// router's, qualified.
+    /// The effective options, with entry points and observability resolved and middleware names qualified. `name` is the
+    /// router's qualified name.
     pub fn in_force(&self, name: &str) -> router::Options {
         let mut options = router::Options::clone(&self.options);
         let provider = split(name).1;
@@ -84,7 +84,7 @@ impl RouterReport {
     }
 }
 
-/// What became of a service or a middleware.
+/// The result of compiling a service or a middleware.
 #[derive(Clone)]
 pub struct ObjectReport<O> {
     pub options: Arc<O>,
@@ -99,7 +99,7 @@ impl<O> ObjectReport<O> {
         Self { options, status: Status::Enabled, used_by: Users::new(), errors: Vec::new() }
     }
 
-    /// Notes what is wrong with an object that works all the same.
+    /// Adds warnings to an object that still works.
     pub(super) fn warned(mut self, warnings: &[String]) -> Self {
         if !warnings.is_empty() {
             self.status = self.status.max(Status::Warning);
@@ -119,17 +119,17 @@ impl<O> ObjectReport<O> {
     }
 }
 
-/// A service's report, with what the API asks it for.
+/// A service's report, and the instance that the API queries.
 #[derive(Clone)]
 pub struct ServiceReport {
     pub object: ObjectReport<service::Options>,
-    /// Present where a router has made it.
+    /// Set if it was built for a router.
     pub built: Option<Arc<dyn service::Service>>,
 }
 
-/// A TCP service's report, with what the API asks it for.
+/// A TCP service's report, and the instance that the API queries.
 pub struct StreamServiceReport {
     pub object: ObjectReport<tcp::options::Service>,
-    /// Present where a router has made it.
+    /// Set if it was built for a router.
     pub built: Option<Arc<dyn tcp::Service>>,
 }

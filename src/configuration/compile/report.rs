@@ -1,4 +1,4 @@
-//! What became of all objects. The API shows it; the digest of the plan is made of it.
+//! The report of all compiled objects. The API shows it, and the plan's digest is computed from it.
 
 use std::collections::BTreeSet;
 use std::ops::Index;
@@ -18,7 +18,7 @@ use super::source::{Sources, qualify, split};
 use super::streams::Streams;
 use super::tls::Tls;
 
-/// What became of routers, by qualified name: compile's own routers, shown.
+/// The reports of routers, by qualified name. It is a view of the compiled routers.
 #[derive(Clone, Default)]
 pub struct Routers(Map<Arc<str>, Arc<Kept>>);
 
@@ -44,31 +44,30 @@ impl Routers {
 impl Index<&str> for Routers {
     type Output = RouterReport;
 
-    /// As the standard library's maps: the router must be there.
+    /// Panics if the router is missing, like the standard library's maps.
     fn index(&self, name: &str) -> &RouterReport {
         self.get(name).expect("the router is in the report")
     }
 }
 
-/// What became of all objects, by qualified name.
+/// The reports of all objects, by qualified name.
 #[derive(Clone, Default)]
 pub struct Report {
     pub routers: Routers,
-    /// Those of them that are not just enabled.
+    /// The routers that are disabled or have warnings.
     pub faulty: Routers,
     pub services: Map<Arc<str>, ServiceReport>,
     pub middlewares: Map<Arc<str>, ObjectReport<middleware::Options>>,
     /// TCP and UDP.
     pub streams: Arc<Streams>,
-    /// What is wrong beside the objects above: entries that do not decode, certificates, TLS options. Each line names
-    /// its object.
+    /// Other problems: undecodable entries, certificates and TLS options. Each line names its object.
     pub problems: Vec<String>,
-    /// Those of HTTP.
+    /// Counts only HTTP.
     disabled: usize,
 }
 
 impl Report {
-    /// Has a server of a service, HTTP, TCP or UDP, obey what an operator decided.
+    /// Applies the state that an operator set to a server of an HTTP, TCP or UDP service.
     pub fn rule(&self, service: &str, server: &str, state: State) {
         let Streams { tcp, udp, .. } = &*self.streams;
         if let Some(built) = self.services.get(service).and_then(|found| found.built.as_ref()) {
@@ -114,18 +113,18 @@ impl Report {
     }
 }
 
-/// What a report is made of.
+/// The inputs of a report.
 pub(crate) struct Input<'a> {
     pub sources: &'a Sources,
     pub built: &'a Built,
     pub tls: &'a Tls,
     pub routers: &'a Outcome,
     pub streams: &'a Arc<Streams>,
-    /// Services and middlewares that have changed, or what came of them or who uses them has.
+    /// The services and middlewares whose options, result or users have changed.
     pub(crate) touched: &'a BTreeSet<Key>,
 }
 
-/// The report and the sum of its digests, from the last ones and what has changed.
+/// Updates the previous report and the sum of its digests incrementally.
 pub(crate) fn make(input: &Input<'_>, previous: &Report, sum: &Sum) -> (Report, Sum) {
     let (mut report, mut sum) = (previous.clone(), sum.clone());
     routers(&mut report, &mut sum, input.routers);
@@ -241,7 +240,7 @@ fn used_by(input: &Input<'_>, key: &Key) -> Users {
     users
 }
 
-/// An object of our own that tools made for Traefik do not see.
+/// An internal object that is hidden from tools written for Traefik.
 const HIDDEN: &str = "ready@internal";
 
 fn hidden(name: &str) -> bool {

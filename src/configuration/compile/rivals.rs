@@ -58,7 +58,7 @@ fn duplicates(routers: &[&Kept], is_selected: Selector<'_>) -> Vec<Advice> {
             found.push(warning(router, text));
             continue;
         }
-        // Whoever sets a priority has chosen the winner.
+        // An explicit priority means that the order is intended.
         let rule = router.rule.iter().filter(|rule| options.priority == 0 && rule.has_only_hosts());
         for host in rule.flat_map(|rule| rule.hosts()) {
             let first = *hosts.entry(host.clone()).or_insert(router);

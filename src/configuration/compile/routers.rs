@@ -1,4 +1,8 @@
-//! HTTP routers: entry points and their models, rule, TLS options, chain and service of each.
+//! Compiles HTTP routers: their entry points and models, rules, TLS options, middlewares and services.
+//!
+//! Only the routers that a change affects are recompiled, but the result must equal that of a full compilation, because peers
+//! compare the digests of their plans. So all are compiled whenever one router can change an unrelated one, through conflicting
+//! TLS options or a duplicate name.
 //!
 //! Traefik: routers.
 
@@ -30,17 +34,17 @@ use super::reconfigured::Routers;
 use super::source::{INTERNAL, is_rejected, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
 
-/// From this number of changed routers on, and if they are half of all, all are compiled.
+/// All routers are compiled if at least this many, and at least half of them, are affected.
 const FULL_COMPILATION_MIN: usize = 1000;
 
-/// What the last compilation has left.
+/// The results of the previous compilation.
 pub(super) struct Previous<'a> {
     pub(super) routers: &'a All,
     pub(super) tls: &'a Tls,
     pub(super) objects: &'a Built,
 }
 
-/// Which routers a change concerns, by the qualified names of what is written; `None` where all are to be compiled.
+/// The configured, qualified names of the routers that a change affects; `None` if all must be compiled.
 fn affected(
     context: &Context<'_>,
     changes: &Changes,
@@ -74,14 +78,14 @@ pub(super) fn compile(
         .unwrap_or_else(|| compile_all(context, previous.routers, changes.all_routers))
 }
 
-/// A router as it is written, with the name of its provider.
+/// A router as configured, with the name of its provider.
 fn configured<'a>(context: &Context<'a>, origin: &str) -> Option<(&'a Arc<str>, &'a Arc<Options>)> {
     let (short, provider) = split(origin);
     let (provider, source) = context.sources.get_key_value(provider)?;
     source.routers.get(short).map(|options| (provider, options))
 }
 
-/// Adds the routers that stand in layers where one of `origins` does, or did.
+/// Adds all parent and child routers if one of `origins` is or was among them.
 fn with_family(
     context: &Context<'_>,
     mut origins: BTreeSet<Arc<str>>,
@@ -100,7 +104,7 @@ fn with_family(
     origins
 }
 
-/// `None` if what changes may change others.
+/// Returns `None` if the change may affect other routers.
 fn compile_only(
     context: &Context<'_>,
     origins: &BTreeSet<Arc<str>>,
@@ -158,7 +162,7 @@ fn compile_all(context: &Context<'_>, previous: &All, effect: Routers) -> Outcom
     Outcome { all, removed, added, is_irregular }
 }
 
-/// Those of the first that are not among the second, and the reverse.
+/// Returns the removed and the added routers, compared by identity.
 fn removed_and_added(
     before: Vec<Arc<Kept>>,
     after: Vec<Arc<Kept>>,
@@ -186,7 +190,7 @@ fn parse(context: &Context<'_>, draft: &mut Draft, previous: &All) {
         draft.disable("no valid entryPoint for this router");
         return;
     }
-    // Traefik asks this of routers that listen only.
+    // Traefik checks this only for root routers.
     if &*draft.provider != INTERNAL
         && !layered
         && let Err(error) = draft.options.check_priority()

@@ -1,4 +1,4 @@
-//! What the startup configuration says to the compiler.
+//! The compiler's settings, derived from the startup configuration.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
@@ -21,7 +21,7 @@ use pontoon_upstream::{Identity, Transport};
 use super::budget::Budget;
 use super::source::Source;
 
-/// What the startup configuration says to the compiler.
+/// The part of the startup configuration that compilation depends on.
 pub struct Settings {
     /// Settings that differ in anything must differ in this.
     pub generation: u64,
@@ -34,7 +34,7 @@ pub struct Settings {
     pub default_syntax: Syntax,
     /// `core.defaultRuleSyntax` where it is written: it is shown with routers that name none.
     pub written_syntax: Option<String>,
-    /// Routers that ask for different TLS options for one host are disabled.
+    /// Disables routers that require different TLS options for one host.
     pub strict_tls_options: bool,
     /// Objects of the provider `internal`.
     pub internal: Arc<Source>,
@@ -72,8 +72,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// What an entry point adds, by a name that routers use: its own, or `web@192.0.2.7` for those who connect to that address
-    /// of the machine. For gateways, a port will do: `:9300`.
+    /// An entry point's model, by a name that routers use: its own, or `web@192.0.2.7` for connections to that local address.
+    /// Gateways may give only a port: `:9300`.
     pub fn entry_point(&self, name: &str, provider: &str) -> Option<&Model> {
         if let Some(model) = self.entry_points.get(name) {
             return Some(model);
@@ -86,7 +86,7 @@ impl Settings {
         })
     }
 
-    /// What is wrong if there is no certificate resolver of this name.
+    /// Returns an error message if no certificate resolver has this name.
     pub(super) fn missing_resolver(&self, name: &str) -> Option<String> {
         if name.is_empty() || self.resolvers.contains(name) {
             return None;
@@ -105,14 +105,14 @@ static CONNECTIONS: LazyLock<Model> = LazyLock::new(Model::default);
 
 static DATAGRAMS: LazyLock<Model> = LazyLock::new(|| Model { udp: true, ..Model::default() });
 
-/// What an entry point adds to its routers.
+/// The defaults that an entry point applies to its routers.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     pub udp: bool,
     /// The port that it listens on, if that is fixed.
     pub port: Option<u16>,
     pub as_default: bool,
-    /// Something else is written that Traefik makes a model of: what is observed, or encoded characters.
+    /// Another option for which Traefik creates a model is set: observability, or encoded characters.
     pub written: bool,
     /// Put in front of each router's own.
     pub middlewares: Vec<String>,

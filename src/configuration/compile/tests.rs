@@ -1,4 +1,4 @@
-//! What becomes of configurations, and what stays when they change.
+//! Tests of compilation results, and of reuse after changes.
 
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ fn certificates_are_wanted_for_domains_or_for_the_names_of_rules() {
     }
 }
 
-/// Authorities refuse such a name as it is written; lego, Traefik's client, encodes it, too.
+/// CAs reject such a name as it is written; lego, Traefik's client, encodes it, too.
 #[test]
 fn certificates_are_wanted_for_names_in_ascii() {
     let mut configuration = example();
@@ -102,7 +102,7 @@ fn certificates_are_wanted_for_names_in_ascii() {
     assert_eq!(wanted, [["xn--bcher-kva.test", "*.xn--bcher-kva.test"]]);
 }
 
-/// `http.tls` of an entry point: its routers want what it says.
+/// Routers inherit `http.tls` of their entry point.
 #[test]
 fn an_entry_point_asks_for_certificates_of_its_routers() {
     let mut settings = settings();
@@ -134,7 +134,7 @@ fn a_store_gets_its_default_certificate_from_a_resolver() {
     }
 }
 
-/// One that is the default one, too, was told twice, which Prometheus does not take.
+/// Prometheus rejects duplicates, so a certificate that is also the default must be listed once.
 #[test]
 fn certificates_are_listed_once_and_without_the_generated_one() {
     let listed = |tls: &Value| compiled(&json!({ "tls": tls })).listed_certificates.len();
@@ -214,7 +214,7 @@ fn equal_documents_give_equal_digests_whatever_came_before() {
     assert_ne!(direct.digest, empty.digest);
 }
 
-/// What leads to `api@internal` and the like is in logs and metrics only where internal things are.
+/// Routers to services such as `api@internal` appear in logs and metrics only if internal objects do.
 #[test]
 fn a_router_is_internal_by_its_service() {
     let mut configuration = example();
@@ -260,14 +260,14 @@ fn different_tls_options_for_one_host_fall_back_to_the_default() {
     assert_eq!(conflicted.options.tls.as_ref().unwrap().options, "default");
 }
 
-/// An authority that is made up.
+/// Generates a CA.
 fn authority() -> String {
     let params = rcgen::CertificateParams::default();
     params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
 }
 
-/// Routers on one entry point, each a rule and the name of its TLS options, with options that ask for certificates of the
-/// authorities `a` and `b`, and such that ask for none.
+/// Compiles routers on one entry point, each given by its rule and the name of its TLS options. The options require client
+/// certificates from the CAs `a` and `b`, or none.
 fn shaken(settings: &Settings, routers: &[(&str, &str)]) -> Compiled {
     let router = |(place, (rule, options)): (usize, &(&str, &str))| {
         let tls = json!({"options": options});
@@ -339,7 +339,8 @@ fn who_asks_for_client_certificates_keeps_them_whatever_others_ask_for() {
     }
 }
 
-/// What a host's handshakes are is known by its nearest name. Routers by wider names were reached without a certificate.
+/// The most specific name selects a host's TLS options. That must not expose routers with broader names to clients without a
+/// certificate.
 #[test]
 fn a_router_serves_only_who_has_shown_what_it_asks_for() {
     let rules =
@@ -354,7 +355,7 @@ fn a_router_serves_only_who_has_shown_what_it_asks_for() {
     assert_eq!(web.tls.options_of("i.x.test").map(|found| &**found), Some("default"));
     assert!(serves("/open", "default") && !serves("/", "default") && !serves("/", "b@file"));
     assert!(serves("/", "a@file") && serves("/", "same@file") && !serves("/", "both@file"));
-    // Without a name, it depends on the host of each request, as the router is told.
+    // Without a name, each request's host decides, and the router gets a warning.
     assert!(serves("/p", "default"));
 }
 
@@ -375,7 +376,7 @@ fn strict_options_disable_routers_in_conflict() {
     }
     let error = &report.routers["web-conflicted-r0@file"].errors[0];
     assert!(error.contains("(x.test)") && error.contains("core.strictTLSOptions"), "{error}");
-    // Whoever takes their requests now has the same certificates shown to him.
+    // The router that now takes their requests still requires the same client certificates.
     for host in ["x.test", "y.test"] {
         let options = compiled.plan.entry_points["web"].tls.options_of(host);
         assert_eq!(options.map(|found| &**found), Some("a@file"));
@@ -404,8 +405,8 @@ fn a_conflict_on_one_entry_point_leaves_the_others() {
     assert_eq!(options("web"), Some("default"));
 }
 
-/// What an entry point says of observation counts where its routers say nothing. How much is traced is
-/// `minimal` where they say something.
+/// An entry point's observability options are the defaults for its routers. If a router sets any, its trace verbosity defaults
+/// to `minimal`.
 #[test]
 fn what_is_observed_comes_from_the_router_and_else_from_its_entry_point() {
     let mut settings = settings();
@@ -523,7 +524,7 @@ fn what_takes_a_request_in_layers_is_explained() {
     );
 }
 
-/// A router with TLS options and without a host works with the default ones, and is told so.
+/// A router with TLS options but no host uses the default options, and gets a warning.
 #[test]
 fn tls_options_without_a_host_are_warned_of() {
     let mut configuration = example();
@@ -610,7 +611,7 @@ fn router_options() -> impl Strategy<Value = Value> {
     let service = prop_oneof![3 => "s[0-3]", 1 => Just(String::new())];
     (rule, entry_points, service, middlewares, tls, parents, 0..3).prop_map(
         |(rule, entry_points, service, middlewares, tls, parents, priority)| {
-            // Most of those below others are sound.
+            // Most child routers are valid.
             let below = parents != json!([]) && priority > 0;
             let (entry_points, tls) =
                 if below { (json!([]), Value::Null) } else { (entry_points, tls) };
@@ -634,7 +635,7 @@ fn service_options() -> impl Strategy<Value = Value> {
         Just(balancer(json!({}))),
         Just(balancer(json!({"serversTransport": "t"}))),
         Just(balancer(json!({"healthCheck": {"path": "/"}}))),
-        // Only upwards: which of a circle is found first is another question.
+        // References go in one direction only, because cycles are not the subject of this test.
         Just(json!({"weighted": {"services": [{"name": "s3"}]}})),
         Just(json!({})),
     ]
@@ -653,7 +654,7 @@ fn middleware_options() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// All that can be seen of a result.
+/// Everything observable about a result.
 fn seen(compiled: &Compiled) -> Vec<String> {
     let report = &compiled.report;
     let mut lines: Vec<String> = vec![format!("{} {}", compiled.digest, report.disabled())];
@@ -828,7 +829,7 @@ fn a_weighted_service_is_disabled_with_the_error_of_its_part() {
     }
 }
 
-/// traefik-3.8, rules: no authority signs a certificate for it.
+/// traefik-3.8, rules: no CA signs a certificate for it.
 #[test]
 fn no_certificate_is_wanted_for_all_names_below_another() {
     let tls = json!({"certResolver": "le"});

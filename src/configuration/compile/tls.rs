@@ -16,15 +16,15 @@ use super::hosts::Handshake;
 use super::settings::Settings;
 use super::source::{Source, Sources, split};
 
-/// The name of the options that routers get without asking.
+/// The name of the options that routers use by default.
 pub(crate) const DEFAULT: &str = "default";
 
-/// What is wrong, and with which object.
+/// An error, and the object that has it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Problem {
     /// Such as `tls/options`.
     pub kind: &'static str,
-    /// Qualified, but for those that belong to no provider.
+    /// Qualified, unless the object belongs to no provider.
     pub name: String,
     /// A sentence that names the object.
     pub text: String,
@@ -44,31 +44,31 @@ impl Problem {
     }
 }
 
-/// A certificate's options, the pair if it can be used, and what is wrong if not.
+/// A certificate's options, with its key pair or its error.
 type Read = (Arc<CertificateOptions>, Option<Arc<Pair>>, Option<String>);
 
-/// TLS options, and what was made of them.
+/// TLS options, and the configuration built from them.
 #[derive(Clone)]
 struct BuiltOptions {
     options: Arc<Options>,
     acceptance: Arc<Acceptance>,
     demand: Demand,
-    /// What is wrong with them.
+    /// Their error, if any.
     problem: Option<String>,
 }
 
-/// What comes of different TLS options for one host.
+/// The outcome of conflicting TLS options for one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Agreed {
-    /// Handshakes go by these.
+    /// Handshakes use these options.
     On(Text),
-    /// These do not exist: handshakes are refused.
+    /// These do not exist: handshakes are rejected.
     Missing(Text),
-    /// What they ask of clients' certificates is not to be had at once: handshakes are refused.
+    /// Their requirements for client certificates are incompatible, so handshakes are rejected.
     Nothing,
 }
 
-/// What handshakes need, by qualified name of the options.
+/// The handshake configurations, by qualified name of the options.
 #[derive(Default, Clone)]
 pub(crate) struct Tls {
     pub(crate) acceptances: HashMap<Arc<str>, Arc<Acceptance>>,
@@ -76,17 +76,17 @@ pub(crate) struct Tls {
     certificates: Option<Arc<Certificates>>,
     pairs: BTreeMap<String, Read>,
     default_pair: Option<Arc<Pair>>,
-    /// Of `defaultGeneratedCert`, the main one first.
+    /// The names of `defaultGeneratedCert`, the main one first.
     default_names: Vec<String>,
     built: HashMap<Arc<str>, BuiltOptions>,
     resumptions: HashMap<Arc<str>, Resumption>,
-    /// By options that ask for client certificates: all under which clients have shown them.
+    /// For each set of options that requests client certificates: all options whose handshakes satisfy it.
     proving: HashMap<Arc<str>, Arc<Proving>>,
     built_in: Arc<Options>,
 }
 
 impl Tls {
-    /// Builds what `sources` say, keeping what has not changed.
+    /// Builds the TLS objects of `sources`, and reuses the unchanged ones.
     pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Self) -> Self {
         let mut next = Self { built_in: previous.built_in.clone(), ..Self::default() };
         next.read_pairs(sources, previous);
@@ -137,7 +137,7 @@ impl Tls {
         self.named().chain(&self.default_pair)
     }
 
-    /// Certificates for the API and for metrics: each once, and without the one that is made here, as Traefik tells them.
+    /// The certificates for the API and metrics. As in Traefik, duplicates and the generated certificate are omitted.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &Arc<Pair>> {
         let default = self.default_pair.iter().filter(|pair| pair.common_name() != GENERATED);
         let mut known = HashSet::new();
@@ -192,7 +192,7 @@ impl Tls {
             })
     }
 
-    /// The default certificate: the one of the store `default`, else one made at start.
+    /// The default certificate: that of the store `default`, or else one generated at startup.
     fn read_default(&mut self, sources: &Sources, previous: &Self) -> Option<Arc<Pair>> {
         let mut stores: Vec<(&Arc<str>, &Arc<StoreOptions>)> = Vec::new();
         for (provider, source) in sources {
@@ -254,7 +254,7 @@ impl Tls {
         let is_mistaken = |source: &Arc<Source>| source.has_mistaken("tls/options", DEFAULT);
         match defaults.as_slice() {
             _ if sources.values().any(is_mistaken) => {
-                // They may ask for client certificates: nobody gets in without them.
+                // They may require client certificates, so fail closed.
                 let (options, config, certificates) = (DEFAULT.into(), None, None);
                 let closed = Arc::new(Acceptance { options, config, certificates });
                 self.acceptances.insert(DEFAULT.into(), closed);
@@ -299,7 +299,7 @@ impl Tls {
         self.compare();
     }
 
-    /// Finds out which options ask for no less than others do.
+    /// Determines which options are at least as strict as others.
     fn compare(&mut self) {
         let requiring: Vec<_> = self.built.iter().filter(|(_, made)| made.demand.asks()).collect();
         let proving = requiring.iter().map(|(name, requested)| {
@@ -310,14 +310,14 @@ impl Tls {
         self.proving = proving.collect();
     }
 
-    /// The options under which clients have shown what `options` ask for; `None` where those ask for no certificate.
+    /// The options whose handshakes satisfy `options`; `None` if `options` request no client certificate.
     pub(crate) fn proving(&self, options: &str) -> Option<&Arc<Proving>> {
         self.proving.get(options)
     }
 
-    /// The options of a host for which routers ask for different ones: the default ones, unless one of them wants client
-    /// certificates. Then it is the one that asks for no less than any other, and where there is none such, or one does not
-    /// exist, so that nobody knows what it asks for, nobody is let in.
+    /// Resolves conflicting options for one host. The default options apply unless one of them requests client certificates;
+    /// then the one that is at least as strict as all others applies. If there is none, or one is missing so that its
+    /// requirements are unknown, all clients are rejected.
     pub(crate) fn agreed(&self, requested: &[&Text]) -> Agreed {
         match requested {
             [] => return Agreed::On(DEFAULT.into()),

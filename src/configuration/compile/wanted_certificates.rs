@@ -1,4 +1,4 @@
-//! Which certificates are to be got from resolvers.
+//! Collects the certificates that resolvers must obtain.
 //!
 //! Traefik: certificate resolvers, "Domain definition": `tls.domains` of a router, else the names of `Host`
 //! and `HostSNI` in its rule; and `defaultGeneratedCert` of the store `default`.
@@ -11,17 +11,17 @@ use super::certificate_names::ascii;
 use super::compilation::Compiled;
 use super::tls::DEFAULT;
 
-/// A certificate that is asked for.
+/// A certificate that the configuration requires.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wanted {
     /// Name of the resolver; there may be none of that name.
     pub resolver: String,
-    /// In lower case, the main name first; none stands twice.
+    /// Unique and in lower case, the main name first.
     pub names: Vec<String>,
 }
 
 impl Compiled {
-    /// The certificates that routers and stores ask for, each once. Looks at all routers.
+    /// The distinct certificates that routers and stores require. Scans all routers.
     pub fn wanted(&self) -> BTreeSet<Wanted> {
         let mut wanted = BTreeSet::new();
         for router in self.memory.routers.iter() {
@@ -68,7 +68,7 @@ fn add(
                 unique.push(name);
             }
         }
-        // No authority signs such a name, nor the others of one order with it.
+        // No CA signs such a name, so it would fail the whole order.
         if !unique.is_empty() && !unique.iter().any(|name| name.starts_with("**.")) {
             wanted.insert(Wanted { resolver: resolver.to_owned(), names: unique });
         }

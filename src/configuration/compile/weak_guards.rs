@@ -1,5 +1,5 @@
-//! Settings that protect less than they appear to, which no middleware can tell by itself: TLS options, whom entry points trust, and
-//! guards that do not fit that trust.
+//! Settings that protect less than they appear to, which no middleware can detect alone: TLS options, the senders that entry
+//! points trust, and guards that do not fit that trust.
 //!
 //! They are not part of the report, since the digest must not depend on a peer's own lists of proxies.
 
@@ -18,7 +18,7 @@ use super::compilation::Compiled;
 use super::settings::{Model, Settings};
 use super::source::{qualify, split};
 
-/// Routers of one middleware whose entry points are looked at.
+/// The maximum number of a middleware's routers whose entry points are checked.
 const USERS_MAX: usize = 1000;
 
 /// Chains by the qualified names of their parts.
@@ -41,7 +41,7 @@ impl Settings {
     }
 }
 
-/// What is wrong with a list of proxies that restricts nothing.
+/// The warning for a list of proxies that restricts nothing.
 fn vain_list(proxies: &Proxies) -> Option<String> {
     if let Some(all) = proxies.listed.universal() {
         return Some(format!("`{all}` lets any client choose its address: list only your proxies"));
@@ -165,7 +165,7 @@ fn warning(kind: &'static str, name: &Arc<str>, reason: Reason) -> Advice {
     Advice { severity: Severity::Weak, kind, name: name.clone(), reason }
 }
 
-/// What is wrong with CAs that verify nothing.
+/// The warning for CAs that verify nothing.
 fn unverified(auth: &tls::options::ClientAuth) -> Option<Reason> {
     let kind = auth.client_auth_type.as_str();
     let verifies_nothing =
@@ -181,7 +181,7 @@ fn trusts_any_proxy_header(model: &Model) -> bool {
     model.proxy_protocol.as_ref().is_some_and(Proxies::trusts_everyone)
 }
 
-/// What is wrong with a guard on an entry point.
+/// The warning for a guard that does not fit its entry point.
 fn mismatch(options: &middleware::Options, reliance: Reliance, model: &Model) -> Option<String> {
     const REMEDY: &str = "list only your proxies in `forwardedHeaders.trustedIPs`";
     let proxies = &model.forwarded_headers;

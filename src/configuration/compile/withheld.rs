@@ -1,5 +1,5 @@
-//! A disabled router that has a guard, or may have one, keeps its place among the others and responds with 503: a broader router
-//! might admit whom it was to keep out. Other disabled routers are skipped, as in Traefik.
+//! A disabled router that has a guard, or may have one, keeps its priority and responds with 503. Otherwise a broader router
+//! might admit clients that the guard would reject. Other disabled routers are skipped, as in Traefik.
 //!
 //! Differs: Traefik skips every disabled router.
 
@@ -22,8 +22,7 @@ use super::tls::DEFAULT;
 
 /// Whether a router has a guard, and so keeps its requests when it is disabled.
 ///
-/// `below` are its children; `is_built` is false if its middlewares and service were
-/// not looked at.
+/// `below` are its children; `is_built` is false if its middlewares and service were never resolved.
 ///
 /// Working middlewares of the entry point do not count, since a broader router has them too.
 pub(super) fn has_guard(
@@ -61,7 +60,7 @@ pub(super) fn route() -> Route {
     }
 }
 
-/// Does not tell the client the cause, which may name files and objects.
+/// Hides the cause from the client, because it may name files and objects.
 struct Withheld;
 
 #[async_methods]

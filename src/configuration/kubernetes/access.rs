@@ -15,8 +15,8 @@ use super::kubeconfig;
 /// Where Kubernetes mounts the credentials of a pod.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// What options say of the API. Without any, it is that of the cluster in which we run, or the one that the file in the
-/// variable `KUBECONFIG` names.
+/// The options for reaching the API server. The default is the cluster that Pontoon runs in, or the one in the `KUBECONFIG`
+/// file.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Access {
     pub(crate) endpoint: String,
@@ -26,7 +26,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// A client. It does not connect yet, and must be made within the runtime that uses it.
+    /// Creates a client without connecting. Call it within the runtime that will use the client.
     pub(crate) async fn client(&self) -> Result<Client, String> {
         Box::pin(Client::new(self.config()?)).await.map_err(|error| error.to_string())
     }
@@ -94,7 +94,7 @@ fn with_scheme(address: &str, over_tls: bool) -> Result<Uri, String> {
     }
 }
 
-/// What led to an error of the client, without what its parts repeat. Its own text says only that there is one.
+/// The causes of a client error, without repetitions. The error's own message has no detail.
 pub(crate) fn causes(error: &dyn Error) -> String {
     let first = error.source().unwrap_or(error);
     let mut text = first.to_string();

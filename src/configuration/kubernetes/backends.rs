@@ -1,4 +1,4 @@
-//! Where the servers of a Kubernetes service are.
+//! Resolves a Kubernetes service to its servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +15,23 @@ pub(crate) struct Backends<'a> {
     pub(crate) rules: Rules,
 }
 
-/// What a provider's options say of servers.
+/// The provider options that affect servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rules {
-    /// Services may stand for names outside of the cluster.
+    /// Whether `ExternalName` services are allowed.
     pub(crate) external_names: bool,
-    /// Kubernetes balances, unless somebody says no.
+    /// Whether Kubernetes does the load balancing by default.
     pub(crate) native: bool,
     /// Services without servers are served: with 503.
     pub empty: bool,
-    /// Objects without a namespace are not looked at.
+    /// Cluster-scoped objects are not watched.
     pub(crate) no_nodes: bool,
 }
 
-/// How a reference wants its servers.
+/// How a reference selects its servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Selection {
-    /// The service's own address in the place of its pods'; `None`: as the options say.
+    /// Use the service's cluster IP instead of its pods' addresses; `None` for the provider's default.
     pub(crate) native: Option<bool>,
     /// The ports that nodes have open for it.
     pub(crate) node_ports: bool,
@@ -48,7 +48,7 @@ pub(crate) struct Found {
     /// Addresses of pods that are about to end: they keep their sessions and get no new ones.
     pub ending: Vec<String>,
     pub port: ServicePort,
-    /// The service stands for a name outside of the cluster.
+    /// It is an `ExternalName` service.
     pub(crate) external: bool,
 }
 
@@ -88,7 +88,7 @@ impl<'a> Backends<'a> {
         service.ok_or_else(|| format!("service `{namespace}/{name}` not found"))
     }
 
-    /// Kubernetes has told something of the pods of a service, if only that there are none.
+    /// Whether the service has an endpoint slice, even an empty one.
     pub(crate) fn has_slices(&self, namespace: &str, name: &str) -> bool {
         self.slices.contains_key(&key(namespace, name))
     }
@@ -129,7 +129,7 @@ impl<'a> Backends<'a> {
         Ok(Found { addresses, ending, port, external })
     }
 
-    /// Pods that take requests, and those that are about to end. Where there are no others, the latter take requests.
+    /// The ready pods and the terminating ones. The latter get requests only if there are no others.
     fn endpoints(
         &self,
         service: &str,
@@ -145,7 +145,7 @@ impl<'a> Backends<'a> {
             for endpoint in &slice.endpoints {
                 let is = &endpoint.conditions;
                 let leaves = is.terminating.unwrap_or(false);
-                // Who does not say whether it serves says it by being ready; what is unknown then is true.
+                // `serving` defaults to `ready`, which defaults to true.
                 let ready = is.ready.unwrap_or(true);
                 let serves = is.serving.unwrap_or(ready);
                 // Pods that are about to end are not ready, and may serve.
@@ -180,7 +180,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-/// The port of a service that is meant. A service that stands for an outer name has all.
+/// Finds the referenced port of a service. An `ExternalName` service accepts any port.
 fn service_port(service: &Service, wanted: &PortRef) -> Result<ServicePort, String> {
     if wanted.is_none() {
         return Err("the reference names no port".to_owned());

@@ -26,7 +26,7 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(65);
 /// Enough for a page of 500 objects of the largest size that etcd stores by default.
 const BODY_BYTES_MAX: usize = 1 << 30;
 const RETRIES_MAX: u32 = 15;
-/// Of a read from a server that is unavailable. More would hide the outage; watchers retry by themselves.
+/// The retries of a read from an unavailable server. More would hide the outage; watchers retry by themselves.
 const OUTAGE_RETRIES_MAX: u32 = 8;
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(5);
 /// Shorter waits are routine: the server responds with 429 while it fills the cache of a kind.

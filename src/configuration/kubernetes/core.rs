@@ -76,7 +76,7 @@ pub(crate) struct ServiceStatus {
     pub(crate) load_balancer: LoadBalancerStatus,
 }
 
-/// Where something is reached from outside; ingresses have the same.
+/// The external addresses of a service or an ingress.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LoadBalancerStatus {
@@ -193,7 +193,7 @@ impl Resource for Node {
     const KIND: Kind = Kind::of("", "v1", "Node", "nodes").cluster_wide();
 }
 
-/// Namespaces are looked at for their labels only.
+/// Only the labels of namespaces are read.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 pub(crate) struct Namespace {}
 

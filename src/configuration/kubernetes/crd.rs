@@ -1,6 +1,6 @@
 //! `kubernetesCRD`: `IngressRoute` and the other custom resources of `traefik.io`.
 //!
-//! As in Traefik v3. Same options, same defaults, same names of what is made.
+//! The options, defaults and generated names are those of Traefik v3.
 
 mod ai;
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub(super) enum Error {
 pub(super) enum Credentials {
     Fixed,
     File(TokenFile),
-    /// With what it issued last.
+    /// A plugin, and the credentials that it issued last.
     Plugin(Plugin, Option<Issued>),
 }
 

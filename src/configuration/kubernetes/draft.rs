@@ -1,4 +1,5 @@
-//! A document in the making: objects as values, decoded in the end, so that a bad one leaves the others alone.
+//! A document under construction. Objects remain JSON values until they are decoded at the end, so that an invalid one does not
+//! affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,22 +28,22 @@ pub(crate) const TLS_STORES: (&str, &str) = ("tls", "stores");
 /// Section and kind.
 pub(crate) type Place = (&'static str, &'static str);
 
-/// What a provider has made of the cluster's objects so far.
+/// The objects that a provider has translated so far.
 #[derive(Default)]
 pub struct Draft {
     objects: BTreeMap<Place, BTreeMap<String, Value>>,
-    /// By what they are known as, such as the name of their secret.
+    /// Keyed by their origin, such as the name of their secret.
     certificates: BTreeMap<String, Value>,
-    /// What is wrong: a sentence each, which names the object.
+    /// Error messages, each of which names its object.
     pub problems: Vec<String>,
-    /// What has no effect, in objects that are served.
+    /// Settings without effect in objects that are served.
     pub(crate) warnings: BTreeSet<String>,
     is_pruned: bool,
 }
 
 impl Draft {
-    /// One for objects whose options users write, perhaps for another release. Unknown ones are told. They are left out, as the
-    /// API of Kubernetes prunes what its definitions do not have, but for those of guards: see [`is_guard`].
+    /// A draft for options that users write, possibly for another release. Unknown options are reported and pruned, as the API
+    /// server prunes undefined fields. Guards are the exception: see [`is_guard`].
     pub(crate) fn pruned() -> Self {
         Self { is_pruned: true, ..Self::default() }
     }
@@ -62,12 +63,12 @@ impl Draft {
         name
     }
 
-    /// Gives an object that is there another value of a member.
+    /// Sets a field of an existing object.
     pub fn set(&mut self, place: Place, name: &str, key: &str, value: Value) {
         self.change(place, name, |object| object[key] = value);
     }
 
-    /// Changes an object that is there.
+    /// Modifies an existing object.
     pub fn change(&mut self, place: Place, name: &str, change: impl FnOnce(&mut Value)) {
         let object = self.objects.get_mut(&place).and_then(|objects| objects.get_mut(name));
         if let Some(object) = object {
@@ -79,7 +80,7 @@ impl Draft {
         self.objects.get(&place).is_some_and(|objects| objects.contains_key(name))
     }
 
-    /// Adds a certificate, unless it is there already.
+    /// Adds a certificate, unless it already exists.
     pub fn certificate(&mut self, key: String, chain: &str, private_key: &str, stores: &[String]) {
         self.certificates.entry(key).or_insert_with(
             || json!({"certFile": chain, "keyFile": private_key, "stores": stores}),
@@ -102,7 +103,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Notes what is wrong with an object.
+    /// Records an object's error.
     pub(crate) fn problem(
         &mut self,
         kind: &str,
@@ -149,10 +150,10 @@ impl Draft {
     }
 }
 
-/// True for what may keep somebody out, or check a server. One with an option that we do not know is not used, nor is who
-/// names it: without that option, more might be let through than its author wanted. Of the others, the rest counts.
+/// Whether an object may reject clients or verify a server. An unknown option disables such an object and its users, because
+/// ignoring it might admit more than intended. Other objects only lose that option.
 fn is_guard(kind: &str, object: &Value) -> bool {
-    // They shape answers, and decide when a request is sent again.
+    // These only modify responses or control retries.
     const HARMLESS: [&str; 6] =
         ["circuitBreaker", "compress", "contentType", "errors", "grpcWeb", "retry"];
     let harmless = |key: &String| HARMLESS.iter().any(|one| one.eq_ignore_ascii_case(key));
@@ -163,13 +164,13 @@ fn is_guard(kind: &str, object: &Value) -> bool {
     }
 }
 
-/// A name that no object has, for one that cannot be made. A router that needs it is disabled, and keeps its requests if a guard is
-/// involved.
+/// An unresolvable name for an object that cannot be translated. A router that needs it is disabled, and keeps its requests if a
+/// guard is involved.
 pub(crate) fn absent(namespace: &str, name: &str) -> String {
     format!("{namespace}/{name}")
 }
 
-/// Options of TLS by which nobody is let in: they stand for those with a mistake where having none lets in everybody.
+/// TLS options that reject every client. They replace invalid options whose absence would admit all clients.
 pub(crate) fn closed() -> Value {
     json!({"clientAuth": {"clientAuthType": "unusable: see the log of the provider"}})
 }
@@ -194,7 +195,7 @@ fn decoded(root: Map<String, Value>, is_pruned: bool, problems: &mut Vec<String>
     configuration
 }
 
-/// An object of those members that say something.
+/// An object with only the non-empty members.
 pub(crate) fn object<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let is_set = |value: &Value| match value {
         Value::Null => false,
@@ -245,7 +246,7 @@ mod tests {
         assert_eq!(left.collect::<Vec<_>>(), [0, 1, 0, 0]);
     }
 
-    /// A server that lacks its default options of TLS asks nobody for a certificate.
+    /// Without its default TLS options, a server would request no client certificates.
     #[test]
     fn default_options_of_tls_with_a_mistake_let_nobody_in() {
         let mut draft = Draft::pruned();

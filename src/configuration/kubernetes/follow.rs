@@ -1,4 +1,6 @@
-//! Follows a cluster for one of the providers: from changes of objects to documents and statuses.
+//! Watches a cluster for one provider, and turns changes of objects into documents and statuses.
+//!
+//! Statuses are written only after their document is stored, because readers start to use a route once it is reported as served.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,14 +26,13 @@ use super::objects::{Objects, Watched};
 use super::status::{self, Pace, Status};
 use super::watches::Watches;
 
-/// What comes within this time is looked at together.
+/// Events within this time are batched.
 const SETTLE: Duration = Duration::from_millis(10);
 const SETTLE_MAX: Duration = Duration::from_millis(100);
-/// After a document has been made, nothing is made for so many times as long as it took: a source that never rests
-/// costs a bounded share of a core.
+/// After a translation, pause for this multiple of its duration, so that constant changes cost a bounded share of a core.
 const PAUSE_FACTOR: u32 = 5;
 
-/// What a provider makes of a cluster's objects. It is pure.
+/// A provider's pure translation of the cluster's objects.
 pub trait Translate: Send + Sync + 'static {
     /// As in `NAME@provider`.
     fn name(&self) -> &'static str;
@@ -44,7 +45,7 @@ pub trait Translate: Send + Sync + 'static {
     fn translate(&self, objects: &Objects) -> Translation;
 }
 
-/// Where a provider looks, and how often.
+/// The scope and throttling of a provider's watches.
 #[derive(Debug, Clone, Default)]
 pub struct Source {
     pub(crate) access: Access,
@@ -63,7 +64,7 @@ impl Source {
     }
 }
 
-/// What has become of the objects.
+/// The result of translating the objects.
 #[derive(Default)]
 pub struct Translation {
     pub configuration: Configuration,
@@ -95,7 +96,7 @@ pub struct KubernetesProvider {
     source: Source,
 }
 
-/// What follows from what is known now.
+/// The output for the current objects.
 struct Translated {
     entries: Entries,
     problems: BTreeSet<String>,
@@ -103,10 +104,10 @@ struct Translated {
     statuses: Vec<Status>,
 }
 
-/// A document, and the statuses that tell of it.
+/// A document, and the statuses that describe it.
 type Publication = (Entries, Vec<Status>);
 
-/// Hands on statuses once the document that they tell of is in force: whoever reads that a route is served may use it.
+/// Forwards statuses once their document is stored.
 async fn forward_statuses(
     mut made: watch::Receiver<Publication>,
     updates: Updates,

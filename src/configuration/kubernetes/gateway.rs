@@ -1,6 +1,6 @@
 //! `kubernetesGateway`: the Gateway API, v1.
 //!
-//! As in Traefik v3. Same options, same names of what is made.
+//! The options and generated names are those of Traefik v3.
 
 mod addresses;
 mod authorities;
@@ -35,7 +35,7 @@ pub use translate::Gateways;
 pub struct EntryPoint {
     pub name: String,
     pub port: u16,
-    /// It takes datagrams, and no connections.
+    /// It is a UDP entry point.
     pub udp: bool,
     /// All its routers speak TLS.
     pub tls: bool,

@@ -1,6 +1,6 @@
 //! `kubernetesIngress`: `Ingress` of `networking.k8s.io/v1`, with its classes and our annotations.
 //!
-//! As in Traefik v3. Same options, same annotations, same names of what is made.
+//! The options, annotations and generated names are those of Traefik v3.
 
 pub(crate) mod annotations;
 mod order;

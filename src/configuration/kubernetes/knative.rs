@@ -1,6 +1,6 @@
 //! `knative`: the ingresses that Knative Serving makes for its services.
 //!
-//! As in Traefik v3. Same options, same names of what is made.
+//! The options and generated names are those of Traefik v3.
 
 #[cfg(test)]
 mod tests;

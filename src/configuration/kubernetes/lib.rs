@@ -1,7 +1,7 @@
 //! Kubernetes: ingresses, our custom resources, the Gateway API, ingress-nginx' annotations, Knative.
 //!
-//! `follow` watches the kinds that a provider needs and keeps them in `objects`; each provider is a pure function from
-//! those to a document and to what is told in the status of objects.
+//! `follow` watches the kinds that a provider needs and caches them in `objects`. Each provider is a pure function from those
+//! objects to a document and statuses.
 //!
 //! Objects decode into small types of this crate, so that one object of a newer API version does
 //! not invalidate a whole list.

@@ -1,10 +1,10 @@
-//! Whose a name is.
+//! Generates unique names for translated objects.
 //!
-//! Traefik joins names from parts, so that the objects `a-b/c` and `a/b-c` come to one name, and the last one takes the
-//! place of the other.
+//! Traefik joins the parts of a name with `-`, so the objects `a-b/c` and `a/b-c` collide, and the last one replaces the other.
 //!
-//! Differs: the oldest keeps the name, as others refer to it. The newer ones get names with a `_`, which no name of Kubernetes
-//! has, and the log says so. Who refers to an object of Kubernetes gets that object, and never one whose name reads the same.
+//! Differs: the oldest object keeps the name, because others may reference it. Newer ones get a name with a `_`, which
+//! Kubernetes names cannot contain, and this is logged. A reference to a Kubernetes object always resolves to that object, never
+//! to one whose name collides with it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,20 +13,20 @@ use super::draft::{Place, TLS_OPTIONS, TLS_STORES};
 use super::objects::{Meta, Object, Objects, Resource, key};
 use super::references::{hash, id};
 
-/// Times that names are given anew: by then each has one that is nobody else's.
+/// The rounds of renaming after which all names are unique.
 const ROUNDS_MAX: usize = 4;
 
-/// What a name is for.
+/// The owner of a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Bearer {
     /// Such as ``Middleware `a/b` ``.
     object: String,
-    /// Tells apart what is made of one object.
+    /// Distinguishes the objects generated from one resource.
     part: String,
     age: Age,
 }
 
-/// Who is older, and so keeps a name: those that are there, by their time, and then by namespace and name.
+/// The precedence for keeping a name: existing objects first, by creation time, then by namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Age {
     is_missing: bool,
@@ -52,7 +52,7 @@ impl Bearer {
         Self { object, part: String::new(), age: Age::of(meta) }
     }
 
-    /// One that somebody refers to, and that may not exist.
+    /// For a referenced object, which may not exist.
     pub(super) fn find<T: Resource>(objects: &Objects, namespace: &str, name: &str) -> Self {
         let meta = objects.get::<T>(namespace, name).map(|found: &Object<T>| &found.meta);
         let known = meta.map(|meta| Self::of(T::KIND.name, meta));
@@ -70,12 +70,12 @@ impl Bearer {
     }
 }
 
-/// The names of what a provider makes of a cluster.
+/// The names of the objects that a provider generates.
 #[derive(Default)]
 pub(super) struct Names {
-    /// Option `safeNaming`: nobody gets a name that is joined by `-`.
+    /// The option `safeNaming`: no name is joined with `-`.
     is_safe: bool,
-    /// Who has had to give way, how often, and to whom at first.
+    /// The owners that lost a collision, how often, and the first winner.
     moved: BTreeMap<(Place, Bearer), (usize, String)>,
     claims: RefCell<BTreeMap<(Place, String), BTreeSet<Bearer>>>,
     collisions: RefCell<BTreeSet<String>>,
@@ -114,7 +114,7 @@ impl Names {
         name
     }
 
-    /// That of an object of Kubernetes, whether or not it exists.
+    /// The name for a Kubernetes object, whether or not it exists.
     pub(super) fn object<T: Resource>(
         &self,
         objects: &Objects,
@@ -129,7 +129,7 @@ impl Names {
         self.of(place, bearer, usual, &format!("{namespace}_{name}"))
     }
 
-    /// Runs `make` until each name is for one only. Returns what it has made last, and who goes by another name.
+    /// Runs `make` until all names are unique. Returns its last result, and the messages about renamed objects.
     pub(super) fn settled<T>(mut self, mut make: impl FnMut(&Self) -> T) -> (T, BTreeSet<String>) {
         for _ in 1..ROUNDS_MAX {
             let made = make(&self);
@@ -140,7 +140,7 @@ impl Names {
         (make(&self), self.collisions.take())
     }
 
-    /// Where several have one name, all but the oldest are to get another. False: nobody has to.
+    /// Marks all but the oldest owner of each name for renaming. Returns false if there are no collisions.
     fn resolve_collisions(&mut self) -> bool {
         let mut any = false;
         for ((place, _), bearers) in self.claims.take() {

@@ -1,4 +1,4 @@
-//! What a Kubernetes cluster holds, as far as a provider looks at it: typed objects by kind, namespace and name.
+//! The cache of a provider's watched objects, typed and indexed by kind, namespace and name.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ pub struct Kind {
     pub version: &'static str,
     pub name: &'static str,
     pub plural: &'static str,
-    /// Objects stand in no namespace.
+    /// Its objects have no namespace.
     pub(crate) cluster_wide: bool,
 }
 
@@ -42,7 +42,7 @@ impl Kind {
     }
 }
 
-/// With its group, since several have an `Ingress`.
+/// Includes the group, because several groups have an `Ingress`.
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let dot = if self.group.is_empty() { "" } else { "." };
@@ -50,12 +50,12 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What we read of a kind. Fields that are not named here are passed over.
+/// The decoded fields of a kind. All others are ignored.
 pub trait Resource: DeserializeOwned + PartialEq + Send + Sync + 'static {
     const KIND: Kind;
 }
 
-/// What all objects have.
+/// The metadata that all objects have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Meta {
     pub(crate) namespace: String,
@@ -64,9 +64,9 @@ pub(crate) struct Meta {
     pub uid: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
-    /// Counts changes of what the user wants.
+    /// Counts the changes of the spec.
     pub(crate) generation: i64,
-    /// When it was made, in RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
 }
 
@@ -87,17 +87,17 @@ impl<T> std::ops::Deref for Object<T> {
 
 type Stored = Arc<dyn Any + Send + Sync>;
 
-/// Reads an object; `None` where it says what it said before.
+/// Decodes an object; `None` if it is unchanged.
 type Read = fn(Meta, Value, Option<&Stored>) -> Result<Option<Stored>, String>;
 
-/// A kind that a provider looks at.
+/// A kind that a provider watches.
 #[derive(Clone)]
 pub struct Watched {
     pub kind: Kind,
     read: Read,
     /// Only objects with these labels. Empty: all.
     pub(crate) selector: String,
-    /// It may be that we are not allowed to see it: then there is none.
+    /// Without permission to list it, the kind counts as empty.
     pub(crate) optional: bool,
 }
 
@@ -164,7 +164,7 @@ impl Objects {
         self.kinds.get(&T::KIND)?.get(&key(namespace, name))?.downcast_ref()
     }
 
-    /// What could not be read, a sentence each.
+    /// A message for each object that could not be decoded.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.unread.iter().map(|((kind, key), why)| format!("{} `{key}`: {why}", kind.name))
     }

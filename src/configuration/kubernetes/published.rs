@@ -1,19 +1,19 @@
-//! Where we are reached, as the status of ingresses and gateways says: at a service in front of us.
+//! The addresses to publish in the status of ingresses and gateways, taken from the service in front of Pontoon.
 //!
-//! Traefik's providers choose different addresses of one service, and other programs make DNS names of them. Each function
-//! returns `None` while there is nothing to tell.
+//! Traefik's providers choose different addresses of one service, and other programs derive DNS records from them. Each function
+//! returns `None` while there is nothing to publish.
 
 use super::core::{Node, Outside, Service};
 use super::objects::{Object, Objects};
 
 type Places = Result<Option<Vec<Outside>>, String>;
 
-/// For gateways: where its load balancer is.
+/// For gateways: the addresses of the service's load balancer.
 pub(crate) fn balanced(objects: &Objects, service: &str) -> Places {
     Ok(known(find(objects, service)?.status.load_balancer.ingress.clone()))
 }
 
-/// For `kubernetesIngress`: where it is from outside of the cluster.
+/// For `kubernetesIngress`: the service's external addresses.
 pub(crate) fn outside(objects: &Objects, service: &str) -> Places {
     let service = find(objects, service)?;
     Ok(known(match service.spec.kind.as_str() {
@@ -38,7 +38,7 @@ pub(crate) fn nodes(objects: &Objects) -> Option<Vec<Outside>> {
     known(places)
 }
 
-/// For `kubernetesIngressNGINX`: where nginx says that it is, which may be an address of the cluster.
+/// For `kubernetesIngressNGINX`: the addresses that ingress-nginx publishes, which may be cluster-internal.
 pub(crate) fn as_nginx(objects: &Objects, service: &str) -> Places {
     let service = find(objects, service)?;
     let spec = &service.spec;
@@ -85,7 +85,7 @@ status: {addresses: [{type: InternalIP, address: 10.1.0.1}, {type: ExternalIP, a
 ---
 ";
 
-    /// What the three functions say of a service: of its load balancer, from outside, as nginx.
+    /// The results of `balanced`, `outside` and `as_nginx` for a service.
     fn reported(spec: &str, status: &str) -> [String; 3] {
         let service = format!(
             "apiVersion: v1\nkind: Service\nmetadata: {{name: edge}}\nspec: {{{spec}}}\nstatus: {{loadBalancer: {{ingress: [{status}]}}}}"

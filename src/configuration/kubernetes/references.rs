@@ -1,4 +1,4 @@
-//! Names of what is made from objects, and which objects one may refer to.
+//! The names of generated objects, and the rules for references between objects.
 
 use pontoon_provider::labels::normalized;
 use sha2::{Digest as _, Sha256};
@@ -11,12 +11,12 @@ pub(crate) fn id(namespace: &str, name: &str) -> String {
     normalized(&format!("{namespace}-{name}"))
 }
 
-/// `TEXT-` and 20 hex digits that stand for a rule.
+/// `TEXT-`, followed by 20 hex digits of the rule's hash.
 pub(crate) fn hashed(text: &str, rule: &str) -> String {
     format!("{text}-{}", digest(rule))
 }
 
-/// 20 hex digits that stand for all of these parts: each has its length before it, so that no others come to the same.
+/// A hash of 20 hex digits. Each part is length-prefixed, so that the input is unambiguous.
 pub(crate) fn hash(parts: &[&str]) -> String {
     let mut text = String::new();
     for part in parts {

@@ -1,4 +1,4 @@
-//! What secrets hold: certificates, authorities, names and passwords. Errors name the secret, never what is in it.
+//! Reads certificates, CAs and credentials from secrets. Errors name the secret, never its contents.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

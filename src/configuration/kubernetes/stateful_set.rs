@@ -10,7 +10,7 @@ use super::access::Access;
 /// Longest wait for the API: the pod is about to end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether `set` (`NAMESPACE/NAME`) has been made smaller, so that `pod` does not come back.
+/// Whether `set` (`NAMESPACE/NAME`) has been scaled down, so that `pod` will not return.
 pub async fn has_dropped(set: &str, pod: &str) -> Result<bool, String> {
     let (namespace, name) = set.split_once('/').ok_or("it is not of the form NAMESPACE/NAME")?;
     let fetch = async {

@@ -1,7 +1,7 @@
-//! Tells in the status of objects what has become of them. Only the leader runs providers, so only one peer writes.
+//! Writes the statuses of objects. Only the leader runs providers, so only one peer writes.
 //!
-//! Other programs write there, too: an object is read anew, what is ours is changed in it, and it is put back only if nobody
-//! has changed it meanwhile. That needs the right to `list` its kind and to `update` its status.
+//! Other controllers write there too, and their entries must survive. So each write reads the object, changes only our part, and
+//! succeeds only if the object has not changed in between. This needs permission to `list` the kind and to `update` its status.
 
 mod shared;
 
@@ -22,35 +22,35 @@ use super::objects::{Kind, Meta, key};
 
 pub(crate) use shared::List;
 
-/// Time limit of one call.
+/// The timeout of one call.
 const CALL_MAX: Duration = Duration::from_secs(10);
 /// So often others may change an object while we do, until we give up for a while.
 const TRIES: usize = 5;
-/// A status is told again after so long, where somebody else changes it back.
+/// The delay before rewriting a status that another controller has reverted.
 const SAME_AGAIN: Duration = Duration::from_secs(5);
-/// And after so long where it could not be written, or was there already.
+/// The delay after a write that failed or was unnecessary.
 const IDLE_AGAIN: Duration = Duration::from_secs(30);
 /// Until the next try, where the API cannot be reached.
 const UNREACHED_AGAIN: Duration = Duration::from_secs(10);
 
-/// Who has written the members of an object, as the API notes it.
+/// The field manager that the API server records.
 const MANAGER: &str = "pontoon";
 
-/// Stands in a status where the time of writing belongs.
+/// The placeholder for the time of writing.
 pub(crate) const NOW: &str = "@now";
 
-/// What the status of an object is to be. Made only where it is something else.
+/// The desired status of an object. It is created only if the current one differs.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Status {
     pub kind: Kind,
     pub(crate) namespace: String,
     pub name: String,
-    /// Of which object this is said: another one may have its name by now.
+    /// Identifies the object, because another one may have its name by now.
     uid: String,
-    /// Members that are put in the place of those that are there; with [`Part::Whole`] an object of ours.
+    /// The fields to replace; with [`Part::Whole`], an entire object that we own.
     pub value: Value,
     part: Part,
-    /// The member that is a list with entries of others, and what entries of ours are about that are to go.
+    /// The list that is shared with other controllers, and the subjects of our entries to remove from it.
     shared: Option<(List, Vec<Value>)>,
 }
 
@@ -62,13 +62,13 @@ pub(crate) struct Subject<'a> {
     pub status: &'a Value,
 }
 
-/// What of an object is written.
+/// The part of an object to write.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Part {
     Status,
-    /// All that we say of it; it is made where it is not there.
+    /// All fields that we manage. The object is created if it is missing.
     Whole,
-    /// It is to go.
+    /// The object is deleted.
     Nothing,
 }
 
@@ -89,13 +89,13 @@ impl Status {
         Self { part: Part::Whole, ..Self::of(kind, &meta, value) }
     }
 
-    /// An object of ours that is there for nobody any more.
+    /// Deletes an object of ours that is no longer needed.
     pub(crate) fn gone(kind: Kind, meta: &Meta) -> Self {
         Self { part: Part::Nothing, ..Self::of(kind, meta, Value::Null) }
     }
 
-    /// What we tell in a list with entries of others; `None` where the status of `subject` says so already. Of the entries
-    /// with our name those are to go that are ours (another installation may have the same name) and are not told any more.
+    /// Updates our entries in a shared list; `None` if the status of `subject` is up to date. An obsolete entry is removed only
+    /// if it is ours, because another installation may use the same controller name.
     pub(crate) fn in_shared_list(
         subject: Subject<'_>,
         list: List,
@@ -118,7 +118,7 @@ impl Status {
         (self.kind, key(&self.namespace, &self.name))
     }
 
-    /// Changes an object as it is now. False: it says all this already, apart from times.
+    /// Applies the status to the current object. Returns false if nothing but timestamps would change.
     fn apply_to(&self, object: &mut DynamicObject, now: &str) -> bool {
         let old = object.data["status"].take();
         let mut new = if old.is_object() { old.clone() } else { json!({}) };
@@ -138,7 +138,7 @@ impl Status {
     }
 }
 
-/// How many calls the API gets: so many a second on average, and at once.
+/// The rate limit for API calls: the average per second, and the burst.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
     pub(crate) per_second: f64,
@@ -159,18 +159,18 @@ impl Pace {
     }
 }
 
-/// What was told of an object last.
+/// The last write to an object.
 struct LastWrite {
     uid: String,
     value: Value,
-    /// Before, the same is not told again.
+    /// An identical status is not rewritten before this time.
     until: Instant,
     problem: Option<String>,
 }
 
 /// Why a status has not been written.
 enum Failure {
-    /// It has something to do with this one.
+    /// The error is specific to this object.
     Refused(String),
     /// Others would not fare better.
     Unreached(String),
@@ -182,7 +182,7 @@ impl From<client::Error> for Failure {
     }
 }
 
-/// Writes the newest of `wanted`, until nobody wants anything any more.
+/// Writes the latest value of `wanted`, until the channel closes.
 pub(crate) async fn write(client: Client, mut wanted: watch::Receiver<Vec<Status>>, pace: Pace) {
     let mut writer = Writer::new(client, pace);
     let mut again = None;
@@ -217,7 +217,7 @@ impl Writer {
         }
     }
 
-    /// Writes what is due, until something else is wanted. Returns when the rest is due.
+    /// Writes the due statuses until the desired ones change. Returns the time at which the others are due.
     async fn write(
         &mut self,
         all: &[Status],
@@ -244,7 +244,7 @@ impl Writer {
         again
     }
 
-    /// Returns until when the same is not told again; `None` where the API cannot be reached.
+    /// Returns the earliest time for repeating this write; `None` if the API is unreachable.
     async fn put_and_note(&mut self, status: &Status, value: Value) -> Option<Instant> {
         let id = status.id();
         let (pause, problem) = match self.put(status).await {
@@ -378,7 +378,7 @@ fn stamp(value: &mut Value, now: &str) {
     }
 }
 
-/// What a status says, without since when.
+/// A status without its timestamps.
 fn without_times(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(without_times).collect(),

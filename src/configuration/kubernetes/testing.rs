@@ -1,4 +1,4 @@
-//! What tests of the providers share.
+//! Helpers for the tests of all providers.
 
 use pontoon_config::decode;
 use pontoon_config::node::{Document, Format};
@@ -53,10 +53,10 @@ pub(crate) fn options<T: DeserializeOwned>(json: &str) -> T {
     decode::json(json.as_bytes()).unwrap()
 }
 
-/// What all providers can be told of where to look.
+/// The source options that all providers accept.
 pub(crate) const SOURCE: &str = r#""endpoint": "https://a.test", "token": "t", "certAuthFilePath": "/ca", "throttleDuration": "2s""#;
 
-/// Fails where a provider with the options [`SOURCE`] looks elsewhere.
+/// Asserts that a provider uses the options in [`SOURCE`].
 #[track_caller]
 pub(crate) fn assert_source(provider: &impl Translate, namespaces: &[&str], selector: &str) {
     let source = provider.source();

@@ -1,4 +1,4 @@
-//! A token that stands in a file, which somebody renews: shown with each request to the API.
+//! A bearer token for the API, from a file that is rotated externally.
 //!
 //! `kube` would reject a file that ends with a line break.
 
@@ -13,10 +13,10 @@ use pontoon_base::waits::capped;
 use pontoon_config::encoding::read_text;
 use tokio::time::Instant;
 
-/// The file is read again after so long, as Kubernetes' own clients do it.
+/// The file is reread after this time, as in Kubernetes' own clients.
 const KEPT_MAX: Duration = Duration::from_mins(1);
 
-/// The file, and what it said last.
+/// The file and its cached token.
 #[derive(Clone)]
 pub(super) struct TokenFile {
     path: Arc<PathBuf>,

@@ -123,7 +123,7 @@ impl Watcher {
                         continue;
                     };
                     self.empty_watches = 0;
-                    // As in client-go: after any error in the stream, only a new list tells what was missed.
+                    // As in client-go: after any error in the stream, only a new list recovers the missed events.
                     let event = self.decode(&line).inspect_err(|_| self.state = State::Unlisted);
                     if let Some(event) = event? {
                         return Ok(event);

@@ -1,5 +1,4 @@
-//! Keeps what is known of a cluster's objects up to date: one watch for each kind, and for each namespace where not all are
-//! looked at.
+//! Keeps the object cache up to date, with one watch per kind, and per namespace if namespaces are restricted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,10 +17,10 @@ use super::client::{self, Client};
 use super::objects::{Meta, Objects, Watched, key};
 use super::watcher::{self, Event, Watcher};
 
-/// Waits between tries to go on with a watch.
+/// The backoff between attempts to resume a watch.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
-/// A watch that has gone on for so long works.
+/// A watch that has lasted this long counts as healthy.
 const WORKS: Duration = Duration::from_mins(1);
 /// Every cluster has these API groups, so a 404 for one of their kinds comes from something in front of the server.
 const BUILT_IN_GROUPS: [&str; 3] = ["", "discovery.k8s.io", "networking.k8s.io"];
@@ -34,7 +33,7 @@ pub(crate) struct Watches {
     updates: Updates,
     streams: SelectAll<BoxStream<'static, Seen>>,
     kinds: Vec<Watch>,
-    /// Why the API could not be reached last: that is told once, and not for each kind.
+    /// Why the API was last unreachable. It is reported once, not for each kind.
     outage: Option<String>,
 }
 
@@ -46,7 +45,7 @@ struct Watch {
     listed: BTreeSet<String>,
     /// All have been listed once, or it is known that there are none.
     complete: bool,
-    /// What was logged last.
+    /// The last logged error.
     last_logged: Option<String>,
     /// The cluster does not have this version of the kind.
     is_absent: bool,
@@ -129,7 +128,7 @@ impl Watches {
         self.streams = streams.collect();
     }
 
-    /// Waits for something to happen. True: what is known has changed. Nothing is lost where this is dropped.
+    /// Waits for an event, and returns whether the cache has changed. It is cancel safe.
     pub(crate) async fn next(&mut self, objects: &mut Objects) -> bool {
         let Some((number, seen)) = self.streams.next().await else {
             return std::future::pending().await;
@@ -184,7 +183,7 @@ impl Watches {
         })
     }
 
-    /// What cannot be watched now, but for kinds that need not be there.
+    /// The errors of failing watches, except for kinds that need not exist.
     pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
         let wanted = self.kinds.iter().filter(|watch| !watch.is_absent && !watch.watched.optional);
         let kinds = wanted.filter_map(|watch| {
@@ -200,7 +199,7 @@ impl Watches {
         self.kinds.iter().all(Watch::works)
     }
 
-    /// All kinds have been listed: before, what is known may lack what others refer to.
+    /// Whether all kinds have been listed. Until then, referenced objects may be missing from the cache.
     pub(crate) fn are_complete(&self) -> bool {
         self.kinds.iter().all(|watch| watch.complete)
     }
@@ -268,11 +267,11 @@ impl Watch {
         }
     }
 
-    /// The watch goes on by itself. What is known stays; of a kind that the cluster does not have, nothing is.
+    /// The watch retries by itself. Cached objects are kept, unless the cluster lacks the kind.
     fn failed(&mut self, error: &watcher::Error) -> bool {
         let kind = self.watched.kind;
         let status = status(error);
-        // The API forgets old versions as a matter of course, and the watcher lists anew.
+        // Old resource versions expire routinely, and the watcher lists again.
         if status == Some(410) && matches!(error, watcher::Error::Reported(_)) {
             return false;
         }
@@ -310,7 +309,7 @@ impl Watch {
     }
 }
 
-/// Why the API has not answered; `None` where it has, if only to refuse.
+/// Why the API did not respond; `None` if it did, even with a rejection.
 fn unreached(error: &watcher::Error) -> Option<String> {
     let (watcher::Error::List(error) | watcher::Error::Watch(error)) = error else { return None };
     (!error.has_response()).then(|| causes(error))
@@ -375,7 +374,7 @@ mod tests {
         DynamicObject { metadata: json!({"name": name, "namespace": "a"}), data: json!({}) }
     }
 
-    /// A closed port and a certificate of somebody else read the same.
+    /// A closed port and a wrong certificate must give different messages.
     #[test]
     fn the_cause_of_a_failure_is_told() {
         let refused = std::io::Error::other("connection refused");

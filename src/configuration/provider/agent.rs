@@ -1,5 +1,4 @@
-//! Asks agents of Consul and Nomad, whose HTTP interfaces are alike: JSON, tokens in headers, and queries that are
-//! answered once something has changed.
+//! The HTTP client for Consul and Nomad agents, whose APIs are similar: JSON, tokens in headers, and blocking queries.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -18,16 +17,16 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::heartbeat;
 
-/// Longest wait for an answer that waits for nothing.
+/// The timeout of a non-blocking query.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an agent may wait for a change where no option says it. Their own is five minutes, but a cut connection is noticed after so long.
+/// The default wait of a blocking query. The agents' own is five minutes, but a broken connection goes unnoticed for this long.
 const WAIT: Duration = Duration::from_mins(1);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// What a path cannot hold as it is.
+/// The characters to escape in a path.
 const PATH: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?');
 
-/// Why an agent did not say what was asked.
+/// Why a request to an agent failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -40,7 +39,7 @@ pub(crate) enum Error {
     Hidden { path: String },
 }
 
-/// How an agent is reached.
+/// The client for one agent.
 pub(super) struct Agent {
     client: Client,
     headers: HeaderMap,
@@ -52,7 +51,7 @@ pub(super) struct Agent {
 /// Something that is watched.
 pub(super) struct Place {
     path: String,
-    /// Of what was seen last; 0: nothing was.
+    /// The last index seen; initially 0.
     index: u64,
 }
 
@@ -62,11 +61,11 @@ impl Place {
     }
 }
 
-/// What an agent has said.
+/// An agent's decoded response.
 pub(super) struct Reply<T> {
     /// `None`: there is no such thing.
     pub(super) found: Option<T>,
-    /// Of what has changed last; 0 where it is not told.
+    /// The index of the latest change; 0 if the agent sent none.
     pub(super) index: u64,
     /// There may be more, which our token may not see.
     pub(super) is_filtered: bool,
@@ -99,7 +98,7 @@ impl Agent {
         Ok(Self { client, headers: HeaderMap::new(), query: String::new(), wait: WAIT })
     }
 
-    /// Where it answers.
+    /// The agent's URL.
     #[cfg(test)]
     pub(super) fn url(&self) -> &str {
         self.client.server().url()
@@ -149,19 +148,19 @@ impl Agent {
         self
     }
 
-    /// What there is at `path`, which has no query but may end with `?` and parameters.
+    /// Fetches `path` without blocking. It may end with `?` and parameters.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
         self.send_query(path, "", capped(TIMEOUT)).await
     }
 
-    /// Asks for what is newer than `index`, and gets an answer after a while in any case.
+    /// A blocking query, which returns after a change beyond `index`, or when the wait expires.
     pub(super) async fn newer<T: DeserializeOwned>(
         &self,
         path: &str,
         index: u64,
     ) -> Result<Reply<T>, Error> {
         let wait = self.wait.as_millis();
-        // Agents add up to a sixteenth, so that not all clients come back at once.
+        // Agents add up to a sixteenth as jitter.
         let timeout = self.wait + self.wait / 16 + TIMEOUT;
         let query = format!("&index={index}&wait={wait}ms");
         let silence = heartbeat::failure(&self.client, self.request("/v1/status/leader"));
@@ -169,7 +168,7 @@ impl Agent {
             reply = self.send_query(path, &query, timeout) => reply?,
             error = silence => return Err(error.into()),
         };
-        // It has begun anew: to wait for the old index would be to wait for long.
+        // The index was reset, so waiting for the old one would block for a long time.
         if reply.index < index {
             reply.index = 0;
         }

@@ -1,4 +1,4 @@
-//! What catalogues of services list, as objects: the same for Consul Catalog, Nomad and ECS.
+//! Translates the instances of a service catalog into objects, for Consul Catalog, Nomad and ECS.
 //!
 //! As in Traefik v3. Tags `PREFIX.key=value` are labels in another form. Only instances that have changed are
 //! read again.
@@ -20,9 +20,9 @@ use super::labels::{self, DefaultRule, Instance};
 /// Instances that are read before other tasks of the runtime have their turn.
 const BATCH_SIZE: usize = 50;
 
-/// What the options of a provider say.
+/// The provider options that apply to all instances.
 pub(super) struct Rules {
-    /// What tags begin with, with a dot behind it; it does not matter for labels.
+    /// The prefix of tags, with a trailing dot. It does not apply to labels.
     pub(super) prefix: String,
     pub(super) exposed_by_default: bool,
     pub(super) constraint: Constraint,
@@ -47,7 +47,7 @@ impl Rules {
         })
     }
 
-    /// The labels that tags stand for.
+    /// Converts tags into labels.
     pub(super) fn labels(&self, tags: &[String]) -> BTreeMap<String, String> {
         let label = |tag: &String| {
             let (key, value) = tag.split_once('=')?;
@@ -57,7 +57,7 @@ impl Rules {
         tags.iter().filter_map(label).collect()
     }
 
-    /// Whether something with these labels is used, unless constraints say no.
+    /// Whether these labels enable an instance. Constraints may still exclude it.
     pub(super) fn enables(&self, labels: &BTreeMap<String, String>) -> Result<bool, String> {
         Ok(flag(labels, "traefik.enable")?.unwrap_or(self.exposed_by_default))
     }
@@ -70,23 +70,22 @@ pub(super) struct Listed {
     pub(super) name: String,
     /// Name of its service where labels give none.
     pub(super) service: String,
-    /// What that name was made of, to the letter.
+    /// The exact source of the name, before normalization.
     pub(super) owner: String,
-    /// Since when it is there, in any unit: the oldest keeps a name.
+    /// Its creation time, in any unit. The oldest wins a name collision.
     pub(super) age: u64,
     pub(super) labels: BTreeMap<String, String>,
     /// Host or address; empty: there is no server now, and its service stays without one.
     pub(super) address: String,
-    /// Ports as the instance knows them, and as they are reached. The lowest of the latter is used where no label says
-    /// another.
+    /// Pairs of internal and reachable ports. The lowest reachable one is used unless a label selects another.
     pub(super) ports: Vec<(u16, u16)>,
-    /// How its server is reached if not in the clear.
+    /// The TLS settings for its server, if any.
     pub(super) secured: Option<Secured>,
     /// Why it cannot be used.
     pub(super) problem: Option<String>,
 }
 
-/// Objects of an instance whose server wants to know who asks.
+/// The objects for an instance whose server requires a client certificate.
 pub(super) type Secured = std::sync::Arc<super::consul_catalog::Secured>;
 
 impl Listed {
@@ -130,14 +129,14 @@ impl Listed {
     }
 }
 
-/// All instances that are used, and what they say together.
+/// All enabled instances, and their merged configuration.
 pub(super) struct Catalog<'a> {
-    /// What an instance is called in messages.
+    /// The word for an instance in messages.
     what: &'static str,
     rules: &'a Rules,
     known: BTreeMap<String, Known>,
     merged: Merged,
-    /// Who keeps a name that several services come to.
+    /// The winner of each name collision between services.
     holders: BTreeMap<String, String>,
 }
 
@@ -216,7 +215,7 @@ pub(super) fn key(parts: &[&str]) -> String {
     escaped.collect::<Vec<_>>().join("/")
 }
 
-/// The name of a service; a canary is one of its own, which its tags tell apart.
+/// The name of a service. A canary is a separate service, distinguished by its tags.
 pub(super) fn service_name(name: &str, tags: &[String], is_canary: bool) -> String {
     if !is_canary {
         return labels::normalized(name);
@@ -228,7 +227,7 @@ pub(super) fn service_name(name: &str, tags: &[String], is_canary: bool) -> Stri
     labels::normalized(&format!("{name}-{}", hasher.finish()))
 }
 
-/// What the name of a service is made of: canaries of one service with other tags are others.
+/// The identity behind a service's name. Canaries with different tags have different ones.
 pub(super) fn owner(name: &str, tags: &[String], is_canary: bool) -> String {
     if is_canary { format!("{name}/{}", service_name(name, tags, true)) } else { name.to_owned() }
 }
@@ -363,7 +362,7 @@ mod tests {
         assert!(Listed { ports: Vec::new(), ..one }.place(None).is_err());
     }
 
-    /// The number is what Go's `fnv.New64` gives for `a` and `b` one behind the other.
+    /// The number is Go's `fnv.New64` of `a` and `b`, concatenated.
     #[test]
     fn a_canary_is_a_service_of_its_own() {
         assert_eq!(service_name("my shop", &[], false), "my-shop");

@@ -1,5 +1,5 @@
-//! How Consul is reached, for its catalogue and for its keys: as options say, and as Consul's own clients read it from the
-//! environment where they say nothing.
+//! Connection settings for Consul's catalog and key-value store. Unset options fall back to the environment variables of
+//! Consul's own clients.
 
 use pontoon_config::value::{ClientTls, Secret, read_text};
 
@@ -14,7 +14,7 @@ const TLS: TlsNames = TlsNames {
     server_name: "CONSUL_TLS_SERVER_NAME",
 };
 
-/// What options say; empty: nothing.
+/// The configured options; an empty one is unset.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Access {
     pub(super) address: String,
@@ -40,7 +40,7 @@ impl Access {
         }
     }
 
-    /// With what the environment says in place of what is not set.
+    /// Fills unset options from the environment.
     fn completed(&self, environment: &Environment<'_>) -> Result<Self, String> {
         let is_secured = self.tls.is_some() || environment.flag("CONSUL_HTTP_SSL") == Some(true);
         let tls = match &self.tls {

@@ -1,4 +1,4 @@
-//! What the clients of a source read from the environment, where no option says it.
+//! The environment variables that a source's clients use for unset options.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use pontoon_config::value::{ClientTls, FileOrContent, boolean, read_text};
 pub(super) struct Environment<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>);
 
 impl Environment<'static> {
-    /// That of the program.
+    /// The process's environment.
     pub(super) const OWN: Self = Self(&machine::variable);
 }
 
-/// Names of the variables that say how a client speaks TLS.
+/// The names of a client's TLS variables.
 pub(super) struct TlsNames {
     pub(super) ca: &'static str,
-    /// A folder of authorities.
+    /// A directory of CAs.
     pub(super) ca_path: &'static str,
     pub(super) cert: &'static str,
     pub(super) key: &'static str,
@@ -28,12 +28,12 @@ impl Environment<'_> {
         (self.0)(name).filter(|value| !value.is_empty())
     }
 
-    /// `set`, or the variable in its place; empty: neither is there.
+    /// `set`, or else the variable; empty if both are unset.
     pub(super) fn or(&self, set: &str, name: &str) -> String {
         if set.is_empty() { self.get(name).unwrap_or_default() } else { set.to_owned() }
     }
 
-    /// A variable that says yes or no, as Go reads it; `None`: it says neither.
+    /// Parses a boolean variable as Go does; `None` if it is not one.
     pub(super) fn flag(&self, name: &str) -> Option<bool> {
         boolean(self.get(name)?.trim())
     }
@@ -45,7 +45,7 @@ impl Environment<'_> {
         Some((name.to_owned(), password.to_owned()))
     }
 
-    /// How TLS is spoken.
+    /// The TLS settings from the environment.
     pub(super) fn tls(&self, names: &TlsNames, skips_verify: bool) -> Result<ClientTls, String> {
         let file = |name: &str| FileOrContent(self.get(name).unwrap_or_default());
         let ca = match (file(names.ca), self.get(names.ca_path)) {
@@ -68,7 +68,7 @@ impl Environment<'_> {
     }
 }
 
-/// The certificates in the files of a folder.
+/// The certificates in the files of a directory.
 fn authorities(directory: &Path) -> std::io::Result<String> {
     let mut files = machine::list(directory)?;
     files.retain(|file| machine::path(file).is_file());

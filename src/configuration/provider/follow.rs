@@ -1,4 +1,7 @@
-//! Follows a source, and begins again whenever something breaks: the same for all providers that watch.
+//! The retry loop that all watching providers share.
+//!
+//! After an error, the source is followed again with backoff. The loop itself publishes no entries, so an outage leaves the last
+//! configuration active.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -10,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 use super::retry::Retry;
 use super::{Entries, ProviderError, Sent, Updates};
 
-/// A source that changes all the time gets this part of the time: one in ten.
+/// Limits the refreshes of a source that changes constantly to a tenth of the time.
 const PAUSE_FACTOR: u32 = 9;
-/// Shortest time between two looks.
+/// The shortest pause between two refreshes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Longest time that a change waits for the next look.
+/// The longest pause between two refreshes.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Where a source tells what it has.
+/// The handle through which a source publishes its entries and its health.
 pub(super) struct Feed {
     sent: Sent,
     retry: Retry,
@@ -25,7 +28,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Sends all objects, unless they are the same memory as the last ones.
+    /// Sends all objects, unless they share their memory with the previous ones.
     pub(super) fn send(&mut self, entries: &Entries) {
         self.sent.send(entries);
     }
@@ -35,23 +38,23 @@ impl Feed {
         self.updates.begin_epoch();
     }
 
-    /// The source answers: the next failure is a new one.
+    /// Reports that the source responds, so that the next failure starts a new outage.
     pub(super) fn works(&mut self) {
         self.retry.works();
     }
 }
 
-/// What can be followed. What it knows stays from one try to the next.
+/// A source that can be watched. It keeps its state across retries.
 #[async_methods]
 pub(super) trait Source: Send {
-    /// Why it cannot be followed any more.
+    /// The error that ends a watch.
     type Error: Display + Send;
 
-    /// Follows the source until something breaks. `Ok`: there is nothing to wait for.
+    /// Follows the source until it fails. Returns `Ok` if there is nothing to watch.
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Self::Error>;
 }
 
-/// Follows `source` until `stop`, with longer waits each time that it breaks. Its last entries stay in force meanwhile.
+/// Follows `source` until `stop`, and retries with backoff after each error.
 pub(super) async fn follow<S: Source>(
     provider: &'static str,
     mut source: S,
@@ -78,16 +81,16 @@ pub(super) async fn follow<S: Source>(
     }
 }
 
-/// Bounds what a source costs that changes all the time: after each look comes a rest, nine times as long.
+/// Throttles a source that changes constantly: each refresh is followed by a pause nine times as long.
 pub(super) struct Pace(Instant);
 
 impl Pace {
-    /// A look begins.
+    /// Marks the start of a refresh.
     pub(super) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// The look is over: waits until the next one may begin.
+    /// Ends the refresh, and waits until the next one may start.
     pub(super) async fn rest(self) {
         tokio::time::sleep(pause_after(self.0.elapsed())).await;
     }
@@ -101,7 +104,7 @@ fn pause_after(refresh: Duration) -> Duration {
 mod tests {
     use super::*;
 
-    /// Breaks as often as `breaks` says, and has one more object each time.
+    /// Fails `breaks` times, and adds an object on each attempt.
     struct Flaky {
         breaks: usize,
         entries: Entries,

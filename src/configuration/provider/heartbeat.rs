@@ -1,4 +1,4 @@
-//! Tells a source that has no news from a connection that has gone silent.
+//! Distinguishes an idle source from a dead connection.
 
 use std::time::Duration;
 

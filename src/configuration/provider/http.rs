@@ -1,8 +1,8 @@
-//! `http`: polls an endpoint that answers with a dynamic configuration in YAML or JSON.
+//! `http`: polls an endpoint that returns a dynamic configuration in YAML or JSON.
 //!
-//! As in Traefik v3. An answer that cannot be used changes nothing; all of its mistakes are logged.
+//! As in Traefik v3. A response that cannot be used changes nothing; all of its errors are logged.
 //!
-//! Differs: an object with a mistake costs that object, as in files.
+//! Differs: an error in an object affects only that object, as in files.
 
 use std::collections::BTreeMap;
 
@@ -175,7 +175,7 @@ fn is_unrelated(text: &str, document: &Document) -> bool {
         || !(members.is_empty() || members.iter().any(|member| is_section(&member.key)))
 }
 
-/// The configuration of a body, as YAML, of which JSON is a part but for tabs, and what is wrong with single objects.
+/// Parses a body as YAML, which includes JSON except for tabs. Also returns the errors of individual objects.
 fn decode(body: &[u8]) -> Result<(Configuration, Vec<String>), Vec<String>> {
     let text = &text_of(body).map_err(|error| vec![error.to_string()])?;
     let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Yaml };
@@ -205,7 +205,7 @@ impl Provider for HttpProvider {
         Ok(())
     }
 
-    /// The endpoint answers all who ask alike.
+    /// All peers get the same response.
     async fn digest(&self) -> Option<String> {
         None
     }

@@ -1,8 +1,8 @@
-//! Objects with mistakes, among others that have none: what is published of both.
+//! Decides what to publish when some objects of a configuration are invalid.
 //!
-//! One that was good before stays as it was, and with it those that name it and have changed, too: nothing is served in a
-//! mixture that nobody asked for. One that never was good is there with its mistake, so that who names it is not served
-//! without it.
+//! An invalid object keeps its last valid version. Changed objects that depend on it keep theirs too, or are disabled if they
+//! have none, so that no combination is served that was never configured. An object that has never been valid is published with
+//! its error, so that its users are not served without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,13 @@ use percent_encoding::percent_decode_str;
 use pontoon_dynamic::{Configuration, mistake, references};
 use serde_json::Value;
 
-/// The entries to publish, and what became of objects with mistakes and of those that name them.
+/// The entries to publish, and a message for each object that was held back or disabled.
 pub(super) struct Settled {
     pub(super) entries: BTreeMap<String, Vec<u8>>,
     pub(super) messages: Vec<String>,
 }
 
-/// Entries of `configuration`, which comes from `provider`. `before` gives what an object was published as last.
+/// The entries to publish for `provider`'s `configuration`. `before` returns an object's last published version.
 pub(super) fn settle(
     configuration: &Configuration,
     provider: &str,
@@ -25,7 +25,7 @@ pub(super) fn settle(
     let mut entries = configuration.entries();
     let mut messages = Vec::new();
     let last_valid = |key: &str| before(key).filter(|bytes| mistake(bytes).is_none());
-    // What stays as it was or needs that, whose users are to be looked at, and the object with the mistake.
+    // The work list: an object whose users must be checked, and the invalid object that is the cause.
     let mut pending: Vec<(String, String)> = Vec::new();
     for key in configuration.mistaken() {
         if let Some(bytes) = last_valid(&key) {
@@ -60,7 +60,7 @@ pub(super) fn settle(
     Settled { entries, messages }
 }
 
-/// The object with a mistake that it has not made itself.
+/// Marks an object with an error that a dependency has caused.
 fn with_error(object: &[u8], mistake: &str) -> Vec<u8> {
     let mut object: Value = serde_json::from_slice(object).unwrap_or_default();
     if let Value::Object(members) = &mut object {
@@ -81,7 +81,7 @@ fn name_of(key: &str) -> String {
     percent_decode_str(name).decode_utf8_lossy().into_owned()
 }
 
-/// `http.routers.NAME` of `http/routers/NAME`.
+/// Formats the key `http/routers/NAME` as `http.routers.NAME`.
 pub(super) fn shown(key: &str) -> String {
     format!("{}.{}", references::kind_of(key).replace('/', "."), name_of(key))
 }
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!((settled.entries.len(), settled.messages.len()), (5, 0));
     }
 
-    /// Nothing may be served in a mixture that nobody asked for.
+    /// A combination that was never configured must not be served.
     #[test]
     fn an_invalid_object_and_its_changed_users_are_held_back() {
         let before = with("users", "").entries();

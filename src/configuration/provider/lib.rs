@@ -1,4 +1,4 @@
-//! Providers: where dynamic configuration comes from. One file or folder each.
+//! Providers: where dynamic configuration comes from. One file or directory each.
 
 #![cfg_attr(
     not(all(feature = "catalogs", feature = "docker", feature = "stores")),
@@ -11,7 +11,7 @@ pub mod http;
 pub mod kubernetes_options;
 pub mod rest;
 
-// What several kinds of providers stand on.
+// Shared by several providers.
 mod agent;
 #[cfg(feature = "catalogs")]
 mod catalog;
@@ -29,7 +29,7 @@ pub mod retry;
 pub mod source_errors;
 mod updates;
 
-// Without its feature a provider has only its options, so that it can be said what is missing.
+// Without its feature, a provider keeps its options, so that the missing feature can be reported.
 #[cfg(feature = "docker")]
 pub mod docker;
 #[cfg(not(feature = "docker"))]
@@ -80,13 +80,13 @@ pub use updates::{Health, Intake, Sent, Update, Updates, probe};
 /// One provider's whole configuration as entries: key such as `http/routers/NAME`, value canonical JSON.
 pub type Entries = Map<Arc<str>, Value>;
 
-/// Why a provider cannot go on. It is logged; the others go on.
+/// Why a provider has stopped. It is logged, and the other providers continue.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
     /// The source cannot be used at all, so that watching it is of no use.
     #[error("{0}")]
     Source(String),
-    /// Nobody takes updates any more.
+    /// The receiver of updates is gone.
     #[error("the control loop has stopped")]
     Ended,
 }
@@ -103,17 +103,17 @@ pub trait Provider: Send + Sync {
         false
     }
 
-    /// Told before it runs for all peers of a cluster: what earlier leaders have published. As long as this peer cannot read a
-    /// part of the source, that part stays as it is in force.
+    /// Receives the document of earlier leaders, before the provider runs for the cluster. A part of the source that this peer
+    /// cannot read keeps its active version.
     async fn resume(&self, _active: &Arc<Document>) {}
 
-    /// Watches the source and sends what it says, until `stop` is cancelled.
+    /// Watches the source and sends its configuration, until `stop` is cancelled.
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError>;
 
     /// A digest of what this peer sees of the source now; `None` where it sees nothing.
     async fn digest(&self) -> Option<String>;
 
-    /// Keeps what the document of this provider holds, too, as that, and not a second time.
+    /// Shares memory with the provider's replicated document, instead of keeping a second copy.
     async fn share(&self, _document: &Arc<Document>) {}
 
     /// Where the entry of a key is written, as far as this peer knows. Blocks.
@@ -166,7 +166,7 @@ fn interned(name: String) -> &'static str {
     NAMES.lock().entry(name).or_insert_with_key(|name| name.clone().leak())
 }
 
-/// The entries of a configuration; those that are the same as in `last` are its own.
+/// Converts a configuration into entries, reusing the memory of equal ones in `last`.
 pub fn entries_after(last: &Entries, new: BTreeMap<String, Vec<u8>>) -> Entries {
     let mut entries = last.clone();
     for key in last.keys().filter(|key| !new.contains_key(&***key)) {

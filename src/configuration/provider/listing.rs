@@ -1,4 +1,4 @@
-//! A catalogue that an agent lists, and tells the changes of: the same for Consul Catalog and Nomad.
+//! The loop that lists and watches an agent's catalog, for Consul Catalog and Nomad.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::catalog::{Catalog, Listed, Rules};
 use super::follow::{Feed, Pace, Source, follow};
 use super::{Provider, ProviderError, Updates};
 
-/// When a catalogue is looked at again.
+/// When a catalog is refreshed.
 pub(super) enum Again {
-    /// Once the agent tells of a change, and not before so long after the last look.
+    /// When the agent reports a change, but at least this long after the previous refresh.
     Changed(Duration),
-    /// After so long.
+    /// At this interval.
     After(Duration),
 }
 
-/// What is particular to a catalogue.
+/// The operations that differ between catalogs.
 #[async_methods]
 pub(super) trait Listing: Send + Sync + 'static {
     /// Name of the provider.
@@ -31,7 +31,7 @@ pub(super) trait Listing: Send + Sync + 'static {
 
     fn again(&self) -> Again;
 
-    /// Where changes are told.
+    /// The endpoints to watch for changes.
     fn places(&self) -> Vec<Place>;
 
     /// All instances that are used, by a key of their own.
@@ -41,7 +41,7 @@ pub(super) trait Listing: Send + Sync + 'static {
     ) -> Result<BTreeMap<String, Listed>, Error>;
 }
 
-/// A catalogue that is followed, and what is known of it.
+/// A watched catalog and its cached state.
 struct Following<'a, L> {
     listing: &'a L,
     catalog: Catalog<'a>,
@@ -90,7 +90,7 @@ impl<L: Listing> Provider for L {
         follow(Listing::name(self), following, updates, stop).await
     }
 
-    /// A catalogue is the same for all who see it.
+    /// All peers see the same catalog.
     async fn digest(&self) -> Option<String> {
         None
     }

@@ -48,7 +48,7 @@ impl Missing {
         count_routers(self.0.keys())
     }
 
-    /// Of all kinds.
+    /// Counts objects of all kinds.
     pub fn objects(&self) -> usize {
         self.0.len()
     }
@@ -68,7 +68,7 @@ impl Missing {
     }
 }
 
-/// Of HTTP, TCP and UDP.
+/// Counts HTTP, TCP and UDP routers.
 pub fn count_routers<'a>(keys: impl Iterator<Item = &'a Arc<str>>) -> usize {
     keys.filter(|key| is_router(key)).count()
 }

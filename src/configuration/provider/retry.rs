@@ -1,4 +1,4 @@
-//! Exponential backoff between tries to reach a source, until it works again.
+//! Exponential backoff between attempts to reach a source, until it recovers.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use super::{Updates, source_errors};
 const FIRST: Duration = Duration::from_millis(250);
 const LONGEST: Duration = Duration::from_secs(15);
 
-/// The state of tries to reach one source.
+/// The retry state of one source.
 pub struct Retry {
     provider: &'static str,
     updates: Updates,
     backoff: Backoff,
-    /// What was logged last.
+    /// The last logged error.
     last_logged: Option<String>,
 }
 
@@ -25,7 +25,7 @@ impl Retry {
         Self { provider, updates, backoff: Backoff::new(FIRST, LONGEST), last_logged: None }
     }
 
-    /// The source answers.
+    /// Reports that the source responds.
     pub fn works(&mut self) {
         self.updates.report_success();
         self.reset();

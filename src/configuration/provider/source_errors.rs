@@ -1,4 +1,4 @@
-//! What keeps providers from saying what their sources hold. The log tells it once; who looks later finds it here.
+//! The current errors of the providers' sources. Each is logged only once, so it is kept here for later queries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Most texts that are kept of a provider.
 const TEXTS_MAX: usize = 20;
-/// For so long nobody wonders that a provider has said nothing yet.
+/// How long a provider may take for its first configuration before that is reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
 static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
@@ -20,22 +20,22 @@ static RETAINED: Mutex<BTreeMap<String, Retained>> = Mutex::new(BTreeMap::new())
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
     pub routers: usize,
-    /// Of all kinds.
+    /// Counts objects of all kinds.
     pub objects: usize,
     /// When they are deleted, in seconds since 1970.
     pub until: u64,
 }
 
-/// What is wrong with one provider.
+/// The problems of one provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
-    /// Why its source, or a part of that, cannot be used. None: it has said nothing since it started.
+    /// Why its source, or a part of it, is unusable. Empty if the provider has sent nothing since it started.
     pub texts: Vec<String>,
     /// In seconds since 1970.
     pub since: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained: Option<Retained>,
-    /// From when on it is told of, since 1970.
+    /// The time from which it is reported, since 1970.
     #[serde(skip)]
     due: Duration,
 }
@@ -56,7 +56,7 @@ pub fn start(provider: &str) {
     all().insert(provider.to_owned(), trouble);
 }
 
-/// Notes that a provider has said what its source holds.
+/// Records that a provider has sent a configuration.
 pub fn spoke(provider: &str) {
     let mut all = all();
     if all.get(provider).is_some_and(|trouble| trouble.texts.is_empty()) {

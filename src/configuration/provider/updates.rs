@@ -41,7 +41,7 @@ pub struct Updates {
 /// The control loop's side of [`Updates`].
 pub struct Intake {
     pub newest: watch::Receiver<Option<Update>>,
-    /// Is told what has been stored last.
+    /// Announces the most recently stored entries.
     pub stored: watch::Sender<Option<Entries>>,
     pub health: watch::Receiver<Health>,
 }
@@ -123,7 +123,7 @@ impl Sent {
         Self { updates, ended: false }
     }
 
-    /// Nobody takes updates any more.
+    /// Whether the receiver of updates is gone.
     pub fn has_ended(&self) -> bool {
         self.ended
     }

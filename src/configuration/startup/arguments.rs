@@ -8,7 +8,7 @@ use pontoon_config::node::flags;
 
 use super::{LoadError, Startup};
 
-/// Keys below which names stand.
+/// The keys whose children are user-defined names.
 const NAMED: [&str; 4] = [
     "entrypoints.",
     "certificatesresolvers.",
@@ -44,7 +44,7 @@ pub(super) fn join(arguments: &[String]) -> Result<Joined, LoadError> {
         let is_below_name = NAMED.iter().any(|key| path.starts_with(key));
         match rest.next().filter(|_| !is_below_name) {
             Some(value) => flags.push(format!("{argument}={value}")),
-            // The decoder says which options there are.
+            // The decoder determines which options exist.
             None if !takes(argument, "x") => flags.push(argument.clone()),
             None => {
                 let problem = format!("`{argument}` needs a value: write `{argument}=VALUE`");
@@ -55,7 +55,7 @@ pub(super) fn join(arguments: &[String]) -> Result<Joined, LoadError> {
     Ok(Joined { flags, ignored: None })
 }
 
-/// True for what can be on or off: booleans, and objects with defaults.
+/// Whether a flag is a boolean, or an object with defaults.
 pub fn is_switch(flag: &str) -> bool {
     takes(flag, "true") && !takes(flag, "x")
 }

@@ -138,7 +138,7 @@ impl Cluster {
         );
     }
 
-    /// Nothing is said of other peers: this one needs no port for them.
+    /// Whether no other peers are configured, so that no cluster port is needed.
     pub fn is_alone(&self) -> bool {
         let texts = [&self.address, &self.advertise, &self.stateful_set, &self.secret_file];
         texts.iter().all(|text| text.is_empty())

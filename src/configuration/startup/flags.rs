@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Startup;
 
-/// Stands in a flag where users choose a name.
+/// The placeholder for a user-defined name in a flag.
 pub const NAME: &str = "NAME";
 
 /// One option.

@@ -1,4 +1,4 @@
-//! Options that decode and have no effect yet: said once at start, never ignored in silence.
+//! Options that decode but have no effect yet. They are reported once at startup, never ignored silently.
 
 use super::{Experimental, Startup};
 
@@ -24,7 +24,7 @@ const NOT_BUILT: &[Entry] = &[
     ("providers.plugin", |s| !s.providers.plugin.is_empty()),
 ];
 
-/// Keys that are not meant to be built: their texts say why.
+/// Keys that will not be implemented, each with its reason.
 const WITHOUT_EFFECT: &[Entry] = &[
     ("api.debug", |s| s.api.as_ref().is_some_and(|api| api.debug)),
     ("experimental.fastProxy", |s| experimental(s, |e| e.fast_proxy.is_some())),
@@ -33,7 +33,7 @@ const WITHOUT_EFFECT: &[Entry] = &[
     }),
 ];
 
-/// All that may be built one day, with `NAME` for names.
+/// The keys that may be implemented later, with `NAME` for names.
 #[cfg(test)]
 pub fn all() -> Vec<String> {
     NOT_BUILT.iter().map(|(key, _)| (*key).to_owned()).collect()

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{Cluster, Experimental, Startup};
 
-/// What a peer runs with. It changes at the end of each reload.
+/// A peer's active startup configuration. It changes at the end of each reload.
 pub type Current = watch::Receiver<Arc<Startup>>;
 
 /// The paths of the options that differ. They contain no values.

@@ -1,4 +1,4 @@
-//! What becomes of options that are left open, written in words, or of no use: Traefik starts with them, and so do we.
+//! Normalizes options that are unset, written in words, or unusable. Traefik starts with them, so Pontoon must too.
 
 use std::io;
 use std::path::Path;

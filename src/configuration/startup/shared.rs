@@ -19,7 +19,7 @@ use crate::flags::reference;
 
 /// The schema keyword of the marks.
 pub const KEYWORD: &str = "x-machine-specific";
-/// Stands for a section, or for a value that is not compared.
+/// The placeholder for a section, or for a value that is not compared.
 const PRESENT: &str = "set";
 
 /// By path, such as `entryPoints.web.http3`. An option that has its default may be absent.

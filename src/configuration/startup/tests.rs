@@ -124,7 +124,7 @@ fn unknown_roots_are_ignored_in_files_and_variables_but_not_in_flags() {
     );
 }
 
-/// They were passed over in silence: with `entryPoint` for `entryPoints` a peer listened on port 80 and said nothing.
+/// Otherwise `entryPoint` instead of `entryPoints` would make a peer listen on port 80 without a warning.
 #[test]
 fn unknown_roots_are_named_with_what_was_meant() {
     let text = "entryPoint: {}\nhtpp: {}\nhttp: {}\nfrontends: {}\nx-common: {}\nping: {}\n";
@@ -602,7 +602,7 @@ fn the_flags_of_the_kubernetes_manifest_are_understood() {
     assert!(loaded.startup.providers.kubernetes_crd.is_some());
 }
 
-/// The providers in Traefik's order. Those of Kubernetes were missing.
+/// The providers are in Traefik's order.
 #[cfg(feature = "kubernetes")]
 #[test]
 fn the_overview_names_the_providers_of_kubernetes() {

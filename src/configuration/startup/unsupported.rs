@@ -1,4 +1,4 @@
-//! Options of Traefik that are not known here: a file with one starts all the same, and each is named.
+//! Traefik options that Pontoon does not support. Each is reported, and none prevents startup.
 
 use pontoon_config::decode::Error;
 use pontoon_config::node::{Document, Kind, Node, Scalar, Value};
@@ -41,7 +41,7 @@ fn remove(node: &mut Node, way: &[&str]) -> bool {
         Some(place) if rest.is_empty() => {
             entries.remove(place);
             if entries.is_empty() {
-                // The object is there all the same, such as a provider.
+                // The enclosing object, such as a provider, stays enabled.
                 node.value = Value::Scalar(Scalar { text: "true".to_owned(), kind: Kind::Bool });
             }
             true

@@ -1,10 +1,10 @@
-//! `basicAuth`: asks for a name and a password (RFC 7617).
+//! `basicAuth`: requires a user name and a password (RFC 7617).
 //!
 //! Traefik v3: HTTP middlewares, `BasicAuth`.
 //!
-//! Differs: what a client says in `headerField` is removed under its aliases (`X_User`, `X.User`) and from trailers, too;
-//! without any user, everybody is refused, where Traefik serves nothing of the whole document; a guard that lets nobody in
-//! has a warning in the API.
+//! Differs: the client's own `headerField` is also removed under its aliases (`X_User`, `X.User`) and from trailers. Without
+//! users, every request is rejected, whereas Traefik discards the whole document. A guard that admits no user has a warning in
+//! the API.
 
 pub mod hash;
 mod known;
@@ -104,20 +104,20 @@ impl Build for BasicAuth {
     }
 }
 
-/// Slow comparisons at once; more wait for their turn, so that guessing does not take all cores.
+/// Limits concurrent slow comparisons, so that password guessing cannot occupy all cores. Others wait.
 pub const COMPARISONS_MAX: usize = 4;
 
-/// Longer passwords are refused: comparing costs in proportion, and a head may hold megabytes.
+/// Longer passwords are rejected: comparing costs in proportion, and a head may hold megabytes.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
 
 struct User {
-    /// What `headerField` gets.
+    /// The value for `headerField`.
     name: HeaderValue,
     hash: Arc<Hash>,
 }
 
 impl User {
-    /// `None` where nobody can log in by that name. The log shows the name only.
+    /// `None` if the user could never log in. Only the name is logged.
     fn new(name: &str, hash: &str) -> Option<Self> {
         let Some(hash) = Hash::parse(hash).map(Arc::new) else {
             tracing::warn!(user = name, "unknown password hash type: this user cannot log in");
@@ -137,7 +137,7 @@ impl User {
 struct Guard {
     name: Arc<str>,
     users: HashMap<String, User>,
-    /// One for each kind of hash that users have, slow ones with another cost being another kind.
+    /// One dummy hash for each algorithm and cost that the users have.
     stand_ins: Arc<[Hash]>,
     challenge: HeaderValue,
     header_field: Option<UserField>,
@@ -203,8 +203,8 @@ impl Guard {
     }
 }
 
-/// True if `compare` says so of `own`. Where it does not, and where there is no such user, one hash of each kind is
-/// compared, so that all refusals take the same time: it does not tell whose name exists, nor how his password is kept.
+/// Whether `compare` accepts `own`. On a mismatch or for an unknown user, one hash of each kind is compared, so that the timing
+/// reveals neither which users exist nor their hash algorithm.
 fn fits_one(
     own: Option<&Hash>,
     stand_ins: &[Hash],
@@ -265,7 +265,7 @@ mod tests {
         }
     }
 
-    /// CGI-like servers take both spellings for the same: who had any login could be anybody there.
+    /// CGI-like servers treat both spellings as one, so any user could impersonate another.
     #[tokio::test]
     async fn no_spelling_of_the_header_is_the_clients() {
         let mut incoming = login("sam", "sha-pass");
@@ -293,7 +293,7 @@ mod tests {
         }
     }
 
-    /// With several kinds of hashes, a quick refusal told that the user exists and has a weak one.
+    /// With several kinds of hashes, a fast rejection would reveal that the user exists and has a weak one.
     #[test]
     fn each_refusal_is_the_same_work() {
         let hash = |text: &str| Hash::parse(text).unwrap();
@@ -325,7 +325,7 @@ mod tests {
         }
     }
 
-    /// `ClientUsername` is empty then, where it is `-` of requests that nobody asked for a name.
+    /// `ClientUsername` is then empty, whereas it is `-` on routes without authentication.
     #[tokio::test]
     async fn who_gives_no_name_has_an_empty_one_in_the_access_log() {
         let incoming = request("GET", "/", &[]);
@@ -360,7 +360,7 @@ mod tests {
         }
     }
 
-    /// The router was disabled, and its requests went to another one that asks for no password.
+    /// If the router were skipped, its requests could reach one that requires no password.
     #[tokio::test]
     async fn who_can_let_nobody_in_refuses_everybody() {
         let of = |user: &str| BasicAuth { users: vec![Secret::from(user.to_owned())], ..staff() };

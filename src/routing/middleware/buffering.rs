@@ -1,7 +1,7 @@
-//! `buffering`: takes in whole bodies, up to a limit, before they go on.
+//! `buffering`: reads whole bodies, up to a limit, before forwarding them.
 //!
-//! Traefik v3: HTTP middlewares, `Buffering`. Differs: a request without a body is tried again too, as Traefik's page
-//! says; trailers cross the proxy.
+//! Traefik v3: HTTP middlewares, `Buffering`. Differs: a request without a body is retried too, as Traefik documents; trailers
+//! are forwarded.
 
 mod expression;
 mod spool;
@@ -25,10 +25,10 @@ use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off, status_response,
 };
 
-/// Bytes in memory where the option says nothing.
+/// The default number of bytes kept in memory.
 const MEMORY: usize = 1024 * 1024;
 
-/// How often a request is tried again, whatever the expression says.
+/// The maximum number of retries, regardless of the expression.
 const RETRIES_MAX: u32 = 10;
 
 /// Reads whole requests and responses before forwarding them, and limits their size. What exceeds the memory limit goes to a
@@ -77,7 +77,7 @@ impl Build for Buffering {
 }
 
 impl Buffering {
-    /// Those of requests, and those of responses.
+    /// The limits for requests and for responses.
     fn limits(&self) -> Result<[Limits; 2], BuildError> {
         let max = |option, value| match bytes(option, value)? {
             0 => Ok(None),
@@ -149,7 +149,7 @@ impl Middleware for Buffer {
     }
 }
 
-/// What came of one try.
+/// The result of one attempt.
 struct Attempt {
     result: Result<Response, ProxyError>,
     /// False where another try could not be sent, or would end the same.
@@ -195,7 +195,7 @@ impl Buffer {
     }
 }
 
-/// Tells the service's metrics how much its server has sent: the client does not get what is too long.
+/// Counts the upstream's bytes for the service's metrics, because an oversized response never reaches the client.
 fn counted(body: Body, exchange: &Arc<Exchange>) -> Body {
     if exchange.connection.noted.size {
         return body;

@@ -2,8 +2,8 @@
 //!
 //! Traefik v3: HTTP middlewares, `Chain`.
 //!
-//! Differs: a request passes at most 64 middlewares that do more than edit heads or check its address, those of
-//! services and of routers above included; one more is answered 500.
+//! Differs: a request passes at most 64 middlewares that do more than edit heads or check its address, including those of
+//! services and parent routers. Beyond that, it gets 500.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -89,14 +89,14 @@ impl Handler for Chain {
     }
 }
 
-/// What comes behind a middleware. It is `Copy`: a retry runs it several times.
+/// The rest of the chain after a middleware. It is `Copy`, because a retry runs it several times.
 #[derive(Clone, Copy)]
 pub struct Next<'a> {
     rest: &'a [Shared],
     last: Last<'a>,
 }
 
-/// What the middlewares end in: the service, or for those of a `chain` what comes behind the `chain`.
+/// The end of a list of middlewares: the service, or the continuation after a `chain`.
 #[derive(Clone, Copy)]
 enum Last<'a> {
     Handler(&'a SharedHandler),

@@ -1,4 +1,4 @@
-//! `circuitBreaker`: stops asking a service that fails, and tries it again by and by.
+//! `circuitBreaker`: stops forwarding to a failing service, and resumes gradually.
 //!
 //! Traefik v3: HTTP middlewares, `CircuitBreaker`.
 
@@ -113,7 +113,7 @@ struct Breaker {
 
 struct Inner {
     state: State,
-    /// Before this, the expression is not looked at again.
+    /// The expression is not evaluated again before this time.
     checked_next: Instant,
     metrics: Metrics,
 }
@@ -182,7 +182,7 @@ impl Breaker {
         passes
     }
 
-    /// Counts a response, and trips where the expression says so.
+    /// Records a response, and trips if the expression is true.
     fn record(&self, started_at: Instant, now: Instant, status: StatusCode) {
         let mut inner = self.inner();
         let since_start = now.saturating_duration_since(self.started);
@@ -230,7 +230,7 @@ mod tests {
         Fuse { breaker, start }
     }
 
-    /// Asks so many milliseconds after the start; true where the request passed, and was answered with `status`.
+    /// Sends a request `at` milliseconds after the start. If it is admitted, records `status` and returns true.
     fn send(Fuse { breaker, start }: &Fuse, at: u64, status: u16) -> bool {
         let now = *start + Time::from_millis(at);
         let passes = breaker.lets_pass(now);
@@ -284,7 +284,7 @@ mod tests {
         }
     }
 
-    /// As in Traefik. Tripped for no time at all, it protected nothing.
+    /// As in Traefik. A breaker that opens for no time would protect nothing.
     #[test]
     fn durations_of_zero_are_the_defaults() {
         let json = r#"{"expression": "NetworkErrorRatio() > 0.5", "checkPeriod": 0, "fallbackDuration": 0,

@@ -1,5 +1,7 @@
-//! Fields of requests that a middleware has the say about. Nothing that a client says in them reaches a server: not under
-//! an alias, which CGI-like servers take for the same name, and not in a trailer, which many add to the headers.
+//! Request fields that a middleware controls.
+//!
+//! Servers trust these fields, so no value from the client may reach them: neither under an alias, which CGI-like servers treat
+//! as the same name, nor in a trailer, which many merge into the headers.
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ pub trait Fields: Clone + Send + Unpin + 'static {
 #[derive(Clone, Default)]
 pub struct Names {
     names: Arc<[HeaderName]>,
-    /// A bit for each length, modulo 64: most names are none of ours, and this tells it at once.
+    /// One bit per name length, modulo 64, which rules out most names quickly.
     lengths: u64,
 }
 
@@ -61,8 +63,7 @@ fn bit(name: &HeaderName) -> u64 {
     1 << (name.as_str().len() % 64)
 }
 
-/// Takes off `request` what the client says in `fields`, trailers that are still to come included; then `put` may say
-/// something there.
+/// Removes the client's values of `fields` from `request`, including future trailers. Then `put` may set new ones.
 pub fn claim<T>(
     request: &mut Request,
     fields: &impl Fields,
@@ -89,12 +90,12 @@ pub(super) fn withhold(response: &mut Response, fields: &Names) {
     *response.body_mut() = body.without_trailers(move |name| ours.has(name));
 }
 
-/// Takes off what stands in `fields`.
+/// Removes the fields in `ours`.
 pub(super) fn take_off(headers: &mut HeaderMap, ours: &impl Fields) {
     fields::remove(headers, |name| ours.cover(name));
 }
 
-/// Tells who wants to know it that a middleware has edited the headers.
+/// Notifies any observer that a middleware has edited the headers.
 pub fn note(request: &Request) {
     if let Some(edited) = request.extensions().get::<EditedHeaders>() {
         edited.note(request.headers());

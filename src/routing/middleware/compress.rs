@@ -3,9 +3,9 @@
 //! Traefik v3: HTTP middlewares, `Compress`. As there, an `ETag` stays as it is. That of a cached response becomes weak, because
 //! the cache serves ranges of the uncompressed bytes under the strong one.
 //!
-//! Differs: left alone are, besides what Traefik leaves alone, all kinds of `application/grpc+…`, parts (206) with each
-//! encoding, and what must not be changed (`Cache-Control: no-transform`; RFC 9110, 7.7); `*` does not stand for an
-//! encoding that the client refuses by name; a media type that is not told is none of `includedContentTypes`.
+//! Differs: in addition to Traefik's exclusions, it skips all `application/grpc+…` types, partial responses (206) for every
+//! encoding, and `Cache-Control: no-transform` (RFC 9110, 7.7). `*` does not match an encoding that the client rejects by name.
+//! A missing media type matches none of `includedContentTypes`.
 
 mod accept;
 mod body;
@@ -33,7 +33,7 @@ use super::entity_tag::{self, ClientTags};
 use super::guard::Access;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off};
 
-/// Bytes of a body that is worth it, where the option says nothing.
+/// The default minimum size of a body to compress.
 const BYTES_MIN: u64 = 1024;
 
 /// Compresses responses with gzip, Brotli or Zstandard.
@@ -210,13 +210,13 @@ impl Compressor {
     }
 }
 
-/// False where a server has not told the length of its response. That all of a short one may be here already must not
-/// decide: it depends on how the network has cut it.
+/// False if the server did not declare the response's length. Whether a short body has already arrived must not matter, because
+/// that depends on the network.
 fn is_measured(headers: &HeaderMap, exchange: &Exchange) -> bool {
     headers.contains_key(CONTENT_LENGTH) || exchange.record().origin_status == 0
 }
 
-/// Says that the response depends on what the client accepts.
+/// Adds `Accept-Encoding` to `Vary`.
 fn vary(headers: &mut HeaderMap) {
     if !lists(headers, &VARY, ACCEPT_ENCODING.as_str()) && !lists(headers, &VARY, "*") {
         headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));

@@ -1,7 +1,7 @@
-//! Conditions, as `circuitBreaker`, `buffering` and policies have them: terms joined by `&&` and `||` (`&&` binds closer) and
-//! parentheses. What a term is, the middleware says.
+//! The conditions of `circuitBreaker`, `buffering` and policies: terms joined by `&&` and `||` (`&&` binds tighter) and
+//! parentheses. Each middleware defines its own terms.
 
-/// Deeper nesting of parentheses is refused.
+/// Deeper nesting of parentheses is rejected.
 const DEPTH_MAX: u32 = 50;
 
 /// Terms, and how they are joined.
@@ -13,7 +13,7 @@ pub enum Condition<T> {
 }
 
 impl<T> Condition<T> {
-    /// True where it holds; `is_true` tells of single terms.
+    /// Evaluates the condition, using `is_true` for each term.
     pub fn holds(&self, is_true: &dyn Fn(&T) -> bool) -> bool {
         match self {
             Self::Any(conditions) => conditions.iter().any(|condition| condition.holds(is_true)),
@@ -46,7 +46,7 @@ impl Operator {
     }
 }
 
-/// A literal. As in Go, `0.5` is a float, `50` an integer, and a text stands in `"` or in backquotes.
+/// A literal. As in Go, `0.5` is a float, `50` an integer, and a string is in `"` or backquotes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Literal<'a> {
     Integer(u32),

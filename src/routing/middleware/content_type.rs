@@ -68,7 +68,7 @@ impl Middleware for Detector {
     }
 }
 
-/// True where a body may come that nothing is said of.
+/// Whether the response may have a body of undeclared type.
 fn is_unnamed(response: &Response) -> bool {
     let headers = response.headers();
     let status = response.status();
@@ -79,8 +79,8 @@ fn is_unnamed(response: &Response) -> bool {
         && !response.body().is_end_stream()
 }
 
-/// The first bytes of a body, and the body, with nothing missing. As many as are looked at, or as many as have come:
-/// there is no waiting for more than the first.
+/// Returns the first bytes of a body, and the intact body. It waits only for the first data, so there may be fewer bytes than
+/// sniffing can use.
 async fn begin(mut body: Body) -> Result<(Bytes, Body), BodyError> {
     if let Body::Full(data) = &body {
         return Ok((data.clone(), body));

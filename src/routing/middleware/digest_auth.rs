@@ -1,11 +1,10 @@
-//! `digestAuth`: asks for a name and a password without sending it (RFC 7616, MD5).
+//! `digestAuth`: authenticates a user without transmitting the password (RFC 7616, MD5).
 //!
 //! Traefik v3: HTTP middlewares, `DigestAuth`.
 //!
-//! Differs: a challenge is good for five minutes and at one peer only; requests may overtake each other, but none is
-//! taken twice; `uri` must be the target that the client sent, where Traefik takes any path that begins with it; what a client
-//! says in `headerField` is removed under its aliases (`X_User`, `X.User`) and from trailers, too; a guard that lets nobody
-//! in has a warning in the API.
+//! Differs: a challenge is valid for five minutes, and on one peer only. Requests may be reordered, but not replayed. `uri` must
+//! equal the client's request target, whereas Traefik accepts any path that starts with it. The client's own `headerField` is
+//! also removed under its aliases (`X_User`, `X.User`) and from trailers. A guard that admits no user has a warning in the API.
 
 pub(crate) mod credentials;
 mod nonces;
@@ -93,7 +92,7 @@ impl DigestAuth {
             }
         }
         let header_field = UserField::parse(&self.header_field).unwrap_or_else(|_problem| {
-            // Nobody can be told to the server.
+            // No user name could be passed to the server.
             users.clear();
             None
         });
@@ -112,14 +111,14 @@ impl DigestAuth {
 }
 
 struct User {
-    /// What `headerField` gets.
+    /// The value for `headerField`.
     name: HeaderValue,
     /// MD5 of name, realm and password, in lower-case hex.
     ha1: String,
 }
 
 impl User {
-    /// `None` where nobody can log in by that name. The log shows the name only.
+    /// `None` if the user could never log in. Only the name is logged.
     fn new(name: &str, ha1: &str) -> Option<Self> {
         if ha1.len() != 32 || !ha1.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             tracing::warn!(user = name, "no MD5 digest in hex: this user cannot log in");
@@ -139,7 +138,7 @@ impl User {
 struct Guard {
     name: Arc<str>,
     users: HashMap<String, User>,
-    /// Compared with where the user does not exist: nothing fits it, and the time does not tell.
+    /// A dummy secret for unknown users. It matches nothing, and keeps the timing the same.
     stand_in: String,
     realm: String,
     quoted_realm: String,
@@ -174,7 +173,7 @@ impl Middleware for Guard {
 /// Why a request may not pass.
 #[derive(Debug, PartialEq, Eq)]
 struct Refused {
-    /// Name and password are right: the client may try again with a new nonce, without asking its user.
+    /// The credentials are correct, so the client may retry with a new nonce without prompting its user.
     stale: bool,
 }
 

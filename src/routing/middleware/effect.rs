@@ -20,9 +20,9 @@ pub enum Effect {
     Requires(Credential),
     /// Decides by an address. Only plugins declare it; see [`Options::address_use`](super::Options::address_use).
     UsesAddress(AddressUse),
-    /// Replaces the client's address for later middlewares. The text says with what, and from whom.
+    /// Replaces the client's address for later middlewares. The text describes the new value and its senders.
     NamesClient(String),
-    /// Ignores this header from an untrusted sender, although the original plugin accepts it from anybody.
+    /// Ignores this header from an untrusted sender, although the original plugin accepts it from any.
     DistrustsHeader(HeaderName),
     SetsHeader(HeaderName),
     RemovesHeader(HeaderName),

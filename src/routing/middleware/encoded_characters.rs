@@ -1,4 +1,4 @@
-//! `encodedCharacters`: refuses paths that hold certain characters in percent-encoding.
+//! `encodedCharacters`: rejects paths that hold certain characters in percent-encoding.
 //!
 //! Traefik v3: HTTP middlewares, `EncodedCharacters`.
 

@@ -1,9 +1,9 @@
-//! `errors`: shows the page of a service in the place of an error.
+//! `errors`: replaces an error response with a page from a service.
 //!
 //! Traefik v3: HTTP middlewares, `Errors`.
 //!
-//! Differs: `{url}` and `Host` of the page are what the client has asked for, whatever middlewares behind have made of it. The page
-//! keeps the headers that tell a client how to proceed, such as `Retry-After` and `WWW-Authenticate`.
+//! Differs: the page's `{url}` and `Host` are those that the client requested, even if later middlewares rewrite them. The page
+//! keeps the headers that a client needs to proceed, such as `Retry-After` and `WWW-Authenticate`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use super::guard::Access;
 use super::statuses::{LoginRequired, Statuses};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_text};
 
-/// What cannot stand in a request target.
+/// The characters to escape in a request target.
 const NOT_IN_TARGET: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'\\').add(b'^').add(b'`').add(b'|');
 /// Headers that complete a status, beside those of rate limits.
@@ -115,14 +115,14 @@ fn page_headers(headers: &BTreeMap<String, String>) -> Result<Option<Box<HeaderM
     Ok((!page_headers.is_empty()).then(|| Box::new(page_headers)))
 }
 
-/// Where the page of an error is.
+/// The template for the request target of an error page.
 struct Target(String);
 
 impl Target {
     fn new(query: &str) -> Result<Self, BuildError> {
         let query = query.strip_prefix('/').unwrap_or(query);
         let target = Self(format!("/{}", utf8_percent_encode(query, NOT_IN_TARGET)));
-        // What is filled in are digits and escapes: if one can be parsed, all can.
+        // Placeholders expand to digits and escapes, so if one expansion parses, all do.
         match target.of(StatusCode::OK, StatusCode::OK, "") {
             Some(_) => Ok(target),
             None => Err(BuildError::option("query", "is not a path and query")),
@@ -159,7 +159,7 @@ struct Pages {
 impl Middleware for Pages {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut original = request.with_body(Body::Empty);
-        // Whoever stands in front of this one asks the same.
+        // An outer `errors` middleware needs the same information.
         let edited = request.extensions().get::<EditedHeaders>().cloned().unwrap_or_default();
         request.extensions_mut().insert(edited.clone());
         let outcome = next.run(request).await;
@@ -176,7 +176,7 @@ impl Middleware for Pages {
         };
         // The connection that the caught response came over is free for the page.
         let caught = outcome.ok().map(|response| response.into_parts().0);
-        // What a middleware has taken off, such as a password, is no more for the page than for the service.
+        // A header that a middleware removed, such as a password, must not reach the page's service either.
         if let Some(headers) = edited.latest() {
             let sent = std::mem::replace(original.headers_mut(), headers);
             if let Some(host) = sent.get(HOST) {
@@ -194,7 +194,7 @@ impl Middleware for Pages {
                 page.extensions_mut().insert(mark);
             }
         }
-        // The page stands for what was caught, whatever became of the page itself.
+        // The page represents the caught failure, even if fetching the page failed too.
         match failure {
             Some(failure) => drop(page.extensions_mut().insert(failure)),
             None => drop(page.extensions_mut().insert(FromService)),
@@ -204,7 +204,7 @@ impl Middleware for Pages {
 }
 
 impl Pages {
-    /// The answer in the place of one with `original` as its status.
+    /// The response that replaces one with the status `original`.
     async fn page(&self, mut request: Request, original: StatusCode) -> Response {
         let rewritten = self.rewrites.iter().find(|(from, _)| from.contains(original));
         let status = rewritten.map_or(original, |(_, to)| *to);
@@ -240,8 +240,7 @@ impl Pages {
         response
     }
 
-    /// Leaves what goes to the service of the pages. That the request had a body, or asked for another protocol, is
-    /// not for the page.
+    /// Keeps the headers for the page's service. Those that describe a body or a protocol upgrade do not apply to it.
     fn select(&self, headers: &mut HeaderMap) {
         if let Some(names) = &self.headers {
             let mut all = std::mem::take(headers);
@@ -295,7 +294,7 @@ fn keep_headers(caught: &HeaderMap, page: &mut HeaderMap) {
     }
 }
 
-/// What the page of an error is told of `request`: the status that it has got, what it accepts, and where it went.
+/// The headers that describe `request` to the page's service: its status, accepted formats and destination.
 fn describe_request(page_headers: &HeaderMap, request: &Request, status: StatusCode) -> HeaderMap {
     let mut page_headers = page_headers.clone();
     let accepted = request.headers().get(ACCEPT).cloned();
@@ -308,7 +307,7 @@ fn describe_request(page_headers: &HeaderMap, request: &Request, status: StatusC
     page_headers
 }
 
-/// What the client has asked for, as far as we know it.
+/// The URL that the client requested, as far as it is known.
 fn url(request: &Request) -> String {
     let target = request.uri().path_and_query().map_or("", PathAndQuery::as_str);
     format!("{}://{}{target}", request.scheme(), request.host().unwrap_or_default())

@@ -1,6 +1,6 @@
-//! `fixedStatus`: answers each request itself, where there is nobody else who could.
+//! `fixedStatus`: responds to every request itself, for routes without a usable backend.
 //!
-//! Gateway API v1: a backend that cannot be resolved answers 500. Traefik has the same, unnamed, in `weighted`.
+//! Gateway API v1: an unresolved backend responds with 500. Traefik has the same, unnamed, in `weighted`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `geoIP`: allows or rejects clients by country and autonomous system, and tells servers both.
+//! `geoIP`: allows or rejects clients by country and autonomous system, and passes both to servers.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -2,8 +2,7 @@
 //!
 //! Traefik v3: HTTP middlewares, `GrpcWeb`. Both kinds, `application/grpc-web` and `application/grpc-web-text`.
 //!
-//! Differs: an answer that is no gRPC keeps its body, and one that has its trailers in its head gets no empty message
-//! for them.
+//! Differs: a non-gRPC response keeps its body, and a trailers-only response gets no empty trailer message.
 
 pub(crate) mod body;
 
@@ -31,7 +30,7 @@ const GRPC: &str = "application/grpc";
 const WEB: &str = "application/grpc-web";
 const WEB_TEXT: &str = "application/grpc-web-text";
 
-/// Seconds for which a browser may remember what it is allowed.
+/// How long a browser may cache a preflight response, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
 /// Converts gRPC-Web requests from browsers to gRPC.
@@ -68,7 +67,7 @@ impl Middleware for Translator {
         let Some(text) = kind(&request) else { return next.run(request).await };
         let origin = self.allowed_origin(request.headers());
         to_grpc(&mut request, text);
-        // What a browser may not read, it cannot tell of: errors are answers, too.
+        // Errors need CORS headers too, or the browser could not read them.
         let exchange = request.exchange().clone();
         let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
         record_response(&mut response, exchange);
@@ -79,7 +78,7 @@ impl Middleware for Translator {
     }
 }
 
-/// A browser asks whether it may call.
+/// Whether the request is a CORS preflight.
 fn is_preflight(request: &Request) -> bool {
     let names = request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS);
     request.method() == Method::OPTIONS
@@ -118,7 +117,7 @@ fn to_grpc(request: &mut Request, text: bool) {
     }
 }
 
-/// Tells metrics what the service has answered, for which the call was one of gRPC.
+/// Records the service's response for metrics, as that of a gRPC call.
 fn record_response(response: &mut Response, exchange: Arc<Exchange>) {
     let status = grpc_status(response.headers());
     exchange.record().translated = Some(GrpcWebResponse { status, bytes: 0 });
@@ -158,7 +157,7 @@ impl Translator {
         allowed.then(|| origin.clone())
     }
 
-    /// Answers a browser that asks whether it may call.
+    /// Responds to a CORS preflight.
     fn preflight(&self, incoming: &HeaderMap) -> Response {
         let mut response = Response::new(Body::Empty);
         let headers = response.headers_mut();

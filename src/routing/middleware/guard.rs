@@ -6,7 +6,7 @@ use super::Options;
 use super::plugin::Registry;
 use super::source::{AddressKind, IpStrategy, SourceCriterion};
 
-/// What a guard knows a client by. Whether that is sound depends on whom the entry point trusts.
+/// How a guard identifies a client. Whether that is sound depends on the senders that the entry point trusts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reliance {
     /// The connection's address, since no other is selected.
@@ -48,7 +48,7 @@ impl AddressUse {
         })
     }
 
-    /// Of a limit that counts by address unless `criterion` names something else.
+    /// For a limit that counts by address, unless `criterion` names something else.
     pub fn of_limit(criterion: Option<&SourceCriterion>) -> Option<Self> {
         let is_other = |it: &SourceCriterion| it.request_host || !it.request_header_name.is_empty();
         let strategy = criterion.and_then(|it| it.ip_strategy.clone()).unwrap_or_default();
@@ -70,7 +70,7 @@ impl AddressUse {
     }
 }
 
-/// Whom a middleware admits, from the least strict. Each type declares it in [`Build::access`](super::Build::access).
+/// The clients that a middleware admits, least strict first. Each type declares it in [`Build::access`](super::Build::access).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// Every request: it only changes requests and responses.
@@ -79,7 +79,7 @@ pub enum Access {
     Limited,
     /// Some requests, by their address or content.
     Restricted,
-    /// Users whom it has identified. A cache shares only public responses among them.
+    /// Authenticated users. A cache shares only public responses among them.
     Identified,
 }
 

@@ -84,9 +84,9 @@ struct Changes {
     set: Vec<(HeaderName, HeaderValue)>,
     add: Vec<(HeaderName, HeaderValue)>,
     remove: Vec<HeaderName>,
-    /// What is set or removed.
+    /// The headers that are set or removed.
     claimed: Names,
-    /// What is removed.
+    /// The headers that are removed.
     withheld: Names,
 }
 

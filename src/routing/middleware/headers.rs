@@ -2,8 +2,8 @@
 //!
 //! Traefik v3: HTTP middlewares, `Headers`.
 //!
-//! Differs: responses that switch protocols (101) are edited, too; what a client says in a custom request header is removed
-//! under its aliases (`X_Name`, `X.Name`) and from trailers, too; a response header that is deleted goes from trailers, too.
+//! Differs: responses that switch protocols (101) are edited too. The client's value of a custom request header is also removed
+//! under its aliases (`X_Name`, `X.Name`) and from trailers. A deleted response header is also removed from trailers.
 
 pub(crate) mod caching;
 mod cors;
@@ -116,7 +116,7 @@ pub struct Headers {
     pub(crate) is_development: bool,
 }
 
-/// Of nginx and of Caddy.
+/// Variables of nginx and Caddy.
 const FOREIGN_VARIABLES: [&str; 12] = [
     "$remote_addr",
     "$proxy_add_x_forwarded_for",

@@ -1,4 +1,4 @@
-//! A middleware with its name, which failure reasons need, and with whom it admits, which caches need.
+//! A middleware with its name, which failure reasons need, and its access level, which caches need.
 
 use std::any::Any;
 use std::sync::Arc;

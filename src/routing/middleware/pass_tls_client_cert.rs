@@ -1,4 +1,4 @@
-//! `passTLSClientCert`: tells the server about the client's certificate.
+//! `passTLSClientCert`: passes the client's certificate to the server.
 //!
 //! Traefik v3: HTTP middlewares, `PassTLSClientCert`.
 //!
@@ -144,9 +144,9 @@ struct Passer {
     claimed: Names,
 }
 
-/// What `Ssl-Client-Verify` says of a certificate.
+/// The value of `Ssl-Client-Verify` for a certificate.
 enum Verify {
-    /// Nothing, and the other headers are left out, too.
+    /// This header and the related ones are omitted.
     Silent,
     /// Whether these TLS options have checked it.
     By(Box<str>),
@@ -182,7 +182,7 @@ impl Middleware for Passer {
     }
 }
 
-/// Puts what `describe` says of the chain.
+/// Sets a header to the result of `describe` for the chain.
 fn put(
     headers: &mut HeaderMap,
     name: HeaderName,

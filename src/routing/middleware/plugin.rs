@@ -1,7 +1,7 @@
-//! `plugin`: a middleware by its name in the registry. What the names stand for is registered at startup.
+//! `plugin`: a middleware that is looked up by name in the registry, which is filled at startup.
 //!
-//! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) run only if they are built in. A plugin that cannot be loaded costs only the routers
-//! that use it, and they answer 503.
+//! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) run only if they are built in. A plugin that cannot be loaded
+//! affects only the routers that use it, which respond with 503.
 
 pub mod config;
 pub mod distributed_rate_limit;
@@ -54,7 +54,7 @@ pub trait Builder: Send + Sync {
         None
     }
 
-    /// Whom the middlewares of one of its names admit.
+    /// The clients that the plugin with this name admits.
     fn access(&self, _name: &str) -> Access {
         Access::Identified
     }
@@ -69,7 +69,7 @@ pub trait Builder: Send + Sync {
     fn catch_up(&self) {}
 }
 
-/// What `plugin` can name. The control plane fills it; compiling only reads it.
+/// The available plugins. The control plane fills it; compilation only reads it.
 #[derive(Default)]
 pub struct Registry {
     builders: Vec<Arc<dyn Builder>>,
@@ -140,7 +140,7 @@ impl Registry {
         self.builders.iter().for_each(|builder| builder.catch_up());
     }
 
-    /// Has all `plugin` middlewares built anew: something was loaded, or cannot be.
+    /// Forces a rebuild of all `plugin` middlewares, after a load has succeeded or failed.
     pub fn note_change(&self) {
         self.generation.send_modify(|generation| *generation += 1);
     }
@@ -187,7 +187,7 @@ impl Build for Plugin {
     }
 }
 
-/// Stands where a plugin or a rule set is not there, or is switched off.
+/// Replaces a plugin or rule set that is missing or disabled.
 pub struct Absent(OnFailure);
 
 impl Absent {
@@ -206,12 +206,12 @@ impl Middleware for Absent {
     }
 }
 
-/// What a client can quote, and an operator look up.
+/// An ID that a client can quote and an operator can look up.
 pub fn new_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
-/// An answer that says no more than its status and its id.
+/// A response that reveals only its status and ID.
 pub fn answer_with_id(status: StatusCode, id: &str) -> Response {
     let mut response = plain_text(status, format!("{}\nid: {id}\n", status_text(status)));
     if let Ok(id) = id.parse() {

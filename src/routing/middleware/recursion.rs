@@ -1,7 +1,7 @@
-//! Keeps requests from going round between the proxy and itself.
+//! Prevents request loops from the proxy to itself.
 //!
 //! A proxy that serves its own container by a default rule would forward each request for that host to itself. As Traefik
-//! does, the router notes its name in the request, and refuses one that it has seen.
+//! does, the router notes its name in the request, and rejects one that it has seen.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ const PRIME: u64 = 0x0100_0000_01b3;
 
 /// A router's handler, behind the check.
 pub struct Guarded {
-    /// What stands for the router.
+    /// Identifies the router.
     mark: HeaderValue,
     inner: SharedHandler,
 }

@@ -1,4 +1,4 @@
-//! What `redirectRegex` and `redirectScheme` share: the URL that the client asked for, and the answer.
+//! Shared by `redirectRegex` and `redirectScheme`: the requested URL, and the redirect response.
 
 use ::http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
@@ -8,7 +8,7 @@ use super::{Next, status_response};
 
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
-/// What Go escapes in front of a URL's query. Control characters are no part of a URL.
+/// The characters that Go escapes before a URL's query. Control characters are invalid in a URL.
 const NOT_IN_URL: &AsciiSet = &AsciiSet::EMPTY
     .add(b' ')
     .add(b'"')
@@ -21,7 +21,7 @@ const NOT_IN_URL: &AsciiSet = &AsciiSet::EMPTY
     .add(b'|')
     .add(b'}');
 
-/// How a URL was asked for.
+/// The parts of the requested URL.
 pub(super) struct RequestedUrl<'a> {
     /// The entry point removed the header of a client that is not trusted, and set it from the connection.
     pub(super) forwarded_proto: Option<&'a str>,
@@ -48,7 +48,7 @@ impl<'a> RequestedUrl<'a> {
     }
 }
 
-/// Answers with a redirect to `new`, or lets the request go on where it is the URL that was asked for already.
+/// Redirects to `new`, or passes the request on if that is already its URL.
 pub(super) async fn to(
     new: String,
     old: &str,

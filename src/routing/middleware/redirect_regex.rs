@@ -61,8 +61,8 @@ impl Middleware for Redirecter {
     }
 }
 
-/// The URL that was asked for, with the port only where `Host` has one. Its scheme is that of the connection to us:
-/// as in Traefik, expressions see `http` behind a proxy that ends TLS, whatever `X-Forwarded-Proto` says.
+/// The requested URL, with a port only if `Host` has one. The scheme is the connection's: as in Traefik, expressions see `http`
+/// behind a TLS-terminating proxy, regardless of `X-Forwarded-Proto`.
 fn url(requested: &RequestedUrl<'_>) -> String {
     let scheme = if requested.over_tls { "https" } else { "http" };
     format!("{scheme}://{}{}", requested.host, requested.target)

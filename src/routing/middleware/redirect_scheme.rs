@@ -55,7 +55,7 @@ impl Build for RedirectScheme {
 
 struct Redirecter {
     scheme: String,
-    /// With its colon; empty for the scheme's own.
+    /// Includes the colon; empty for the scheme's default port.
     port: String,
     status: redirect::Status,
 }
@@ -76,8 +76,7 @@ impl Middleware for Redirecter {
     }
 }
 
-/// The scheme that the client used. The header tells of a WebSocket by its own schemes; what is none of these, such as
-/// `https,http`, does not count.
+/// The scheme that the client used. The header may hold a WebSocket scheme; unknown values, such as `https,http`, are ignored.
 fn scheme(requested: &RequestedUrl<'_>) -> &'static str {
     let forwarded = requested.forwarded_proto.unwrap_or_default();
     let is_one_of =

@@ -1,4 +1,4 @@
-//! `replacePath`: puts another path in the place of the request's.
+//! `replacePath`: replaces the request path.
 //!
 //! Traefik v3: HTTP middlewares, `ReplacePath`.
 
@@ -22,7 +22,7 @@ pub struct ReplacePath {
     pub path: String,
 }
 
-/// Tells the server which path the client had asked for.
+/// Passes the original path to the server.
 pub(super) const REPLACED_PATH: HeaderName = HeaderName::from_static("x-replaced-path");
 
 impl Build for ReplacePath {

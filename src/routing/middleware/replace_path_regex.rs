@@ -2,8 +2,8 @@
 //!
 //! Traefik v3: HTTP middlewares, `ReplacePathRegex`.
 //!
-//! Differs: slashes that come together where a replacement meets the rest of a path count as one. Whoever looks at the path
-//! from here on (routers below, authenticators, the server) sees the same folders.
+//! Differs: adjacent slashes between a replacement and the rest of the path are merged, so that child routers, authenticators
+//! and the server all see the same segments.
 
 use std::borrow::Cow;
 
@@ -55,7 +55,7 @@ impl Build for ReplacePathRegex {
     }
 }
 
-/// What the server is told of a rewrite.
+/// The header that reports a rewrite to the server.
 enum RewriteHeader {
     OldPath,
     Prefix(Rewrite),
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(header(seen.headers(), "x-replaced-path"), "");
     }
 
-    /// `^/api` to `/` was refused for all below `/api`.
+    /// Replacing `^/api` with `/` must work for the paths below `/api`.
     #[tokio::test]
     async fn slashes_that_come_together_are_one() {
         for (regex, replacement, incoming, wanted) in [

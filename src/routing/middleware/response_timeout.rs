@@ -1,4 +1,4 @@
-//! `responseTimeout`: gives up on an answer that is not all here within a time.
+//! `responseTimeout`: aborts a response that is not complete in time.
 //!
 //! Gateway API v1: `HTTPRouteTimeouts`, "backendRequest". Behind `retry` it counts for each try. Connections that switch protocols
 //! have no limit.

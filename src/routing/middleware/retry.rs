@@ -1,6 +1,6 @@
 //! `retry`: sends a request again when it failed.
 //!
-//! Traefik v3: HTTP middlewares, `Retry`. The timeout counts until an answer comes, not until the next try begins.
+//! Traefik v3: HTTP middlewares, `Retry`. The timeout is checked when a response arrives, not when the next attempt starts.
 //!
 //! Differs: a retry goes to another server, and `attempts` also bounds automatic repeats and nested retries.
 //!
@@ -164,7 +164,7 @@ impl Retrier {
         reserve.replace_error(next.run(request).await)
     }
 
-    /// A span of the so many-th try, where the request is recorded in detail.
+    /// The span for attempt `number`, if the request is traced in detail.
     fn span(&self, request: &mut Request, number: u32) -> Option<Box<Span>> {
         let mut span = Box::new(request.span()?.inner("Retry")?);
         span.text("traefik.middleware.name", &*self.name);
@@ -175,13 +175,13 @@ impl Retrier {
         Some(span)
     }
 
-    /// The pause after the so many-th try.
+    /// The backoff after attempt `number`.
     fn pause_after(&self, number: u32) -> Duration {
         let factor = self.growth.powf(f64::from(number.saturating_sub(1)));
         Duration::try_from_secs_f64(self.pause.as_secs_f64() * factor).unwrap_or(Duration::MAX)
     }
 
-    /// A method that changes things may have done so, whatever the status says.
+    /// A non-idempotent request may have taken effect, regardless of the status.
     fn is_tried_for_its_status(&self, method: &Method) -> bool {
         let changes = matches!(method.as_str(), "POST" | "PATCH" | "LOCK");
         !self.statuses.is_empty() && (self.any_method || !changes)

@@ -8,10 +8,10 @@ use pontoon_http::pattern::{one_line, translate};
 
 use super::BuildError;
 
-/// Replacements of one text are made up to here, about: a path cannot be so long, so that none is cut in silence.
+/// The approximate limit of one text's replacements. It exceeds any valid path, so none is truncated silently.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
-/// A regular expression and what its matches become.
+/// A regular expression and its replacement.
 pub struct Rewrite {
     regex: Regex,
     parts: Vec<Part>,
@@ -66,7 +66,7 @@ pub fn compile(option: &'static str, pattern: &str) -> Result<Regex, BuildError>
         .map_err(|error| BuildError::option(option, format!("`{pattern}`: {}", one_line(&error))))
 }
 
-/// Cuts a replacement into texts and groups. Groups that do not exist are left out.
+/// Parses a replacement into literals and groups. Unknown groups are omitted.
 pub(super) fn parts(regex: &Regex, replacement: &str) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut text = String::new();
@@ -98,7 +98,7 @@ pub(super) fn parts(regex: &Regex, replacement: &str) -> Vec<Part> {
     parts
 }
 
-/// The name behind a dollar sign, in braces or not, and what comes after it.
+/// Parses the name after a dollar sign, with or without braces, and returns the remaining input too.
 fn name(text: &str) -> Option<(&str, &str)> {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
     if let Some(braced) = text.strip_prefix('{') {
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(Rewrite::new("a", "b").unwrap().apply("xyz"), None);
     }
 
-    /// A long path made gigabytes of a replacement that was some kilobytes long.
+    /// A long path could expand a replacement of a few kilobytes to gigabytes.
     #[test]
     fn replacements_do_not_grow_without_end() {
         for (pattern, replacement) in [(".", "x".repeat(10_000)), (".+", "${0}".repeat(10_000))] {

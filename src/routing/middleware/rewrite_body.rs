@@ -135,7 +135,7 @@ impl Rewriter {
 #[async_methods]
 impl Middleware for Rewriter {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        // The client side then asks for gzip by itself, and unpacks it.
+        // The upstream client then requests gzip itself, and decompresses it.
         request.headers_mut().remove(ACCEPT_ENCODING);
         ReadsBody::mark(&mut request);
         let tags = ClientTags::of(&request);

@@ -1,7 +1,7 @@
-//! `serverName`: sends requests back with 421 whose connection was made for another server name.
+//! `serverName`: responds with 421 if a request's connection was opened for another server name.
 //!
-//! RFC 9110 §15.5.20; Gateway API v1: `Gateway`, "listeners". Browsers send requests for all names of a certificate on one
-//! connection; what one listener asks of clients must not count for another.
+//! RFC 9110 §15.5.20; Gateway API v1: `Gateway`, "listeners". Browsers reuse one connection for all names of a certificate, but
+//! a handshake with one listener must not satisfy the requirements of another.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ fn is_among(name: &str, names: &[String]) -> bool {
 }
 
 impl Guard {
-    /// Whoever sends no name cannot have meant another one.
+    /// A connection without a server name cannot be misdirected.
     fn is_right(&self, server_name: Option<&str>) -> bool {
         let Some(name) = server_name else { return true };
         (self.names.is_empty() || is_among(name, &self.names)) && !is_among(name, &self.except)

@@ -1,4 +1,4 @@
-//! Where a request comes from: what rate limits and allow lists count by.
+//! The source of a request, which is the key of rate limits and allow lists.
 //!
 //! Traefik v3: `sourceCriterion` and `ipStrategy`.
 //!
@@ -108,7 +108,7 @@ impl SourceCriterion {
     }
 }
 
-/// What a request is counted under.
+/// The key that a request is counted under.
 pub enum Source {
     Address(Address),
     Header(HeaderName),
@@ -156,7 +156,7 @@ impl Source {
     }
 }
 
-/// In lower case, without port and trailing dot: what leads to one router cannot be many sources.
+/// Lowercases the host and removes its port and trailing dot, so that spellings of one host count as one source.
 pub fn plain_host(host: &str) -> String {
     let name = match host.rsplit_once(':') {
         // A colon inside brackets belongs to an address.

@@ -31,7 +31,7 @@ impl Statuses {
 fn range(option: &'static str, text: &str) -> Result<RangeInclusive<u16>, BuildError> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
-        // One whose end is before its start has no status in it.
+        // A reversed range is empty.
         (Ok(first), Ok(last)) => Ok(first..=last),
         _ => Err(BuildError::option(
             option,

@@ -1,4 +1,4 @@
-//! `stripPrefix`: takes a prefix off the request path.
+//! `stripPrefix`: removes a prefix from the request path.
 //!
 //! Traefik v3: HTTP middlewares, `StripPrefix`.
 //!
@@ -48,7 +48,7 @@ impl Build for StripPrefix {
     }
 }
 
-/// Tells the server what was taken off.
+/// Passes the removed prefix to the server.
 pub(super) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 struct Prefix {
@@ -66,7 +66,7 @@ impl Prefix {
 
 struct Stripper {
     prefixes: Vec<Prefix>,
-    /// Of the slashes that the result begins with, one counts.
+    /// Merges the result's leading slashes into one.
     one_slash: bool,
 }
 
@@ -85,7 +85,7 @@ impl Middleware for Stripper {
     }
 }
 
-/// Makes `rest` the path. One that is not clean is refused: `/api../x` must not become a way out of `/api`.
+/// Makes `rest` the path. One that is not clean is rejected: `/api../x` must not become a way out of `/api`.
 pub(super) fn put(
     request: &mut Request,
     rest: &str,

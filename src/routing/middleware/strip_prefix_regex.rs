@@ -1,4 +1,4 @@
-//! `stripPrefixRegex`: takes off what a regular expression matches at the start of the request path.
+//! `stripPrefixRegex`: removes a prefix that matches a regular expression from the request path.
 //!
 //! Traefik v3: HTTP middlewares, `StripPrefixRegex`.
 
@@ -53,7 +53,7 @@ impl Middleware for Stripper {
 }
 
 impl Stripper {
-    /// What stays of an escaped path, and what the first expression that matches at its start took off.
+    /// The rest of an escaped path, and the prefix that the first matching expression removed.
     fn stripped(&self, escaped: &str) -> Option<(String, HeaderValue)> {
         let decoded = path::decode(escaped)?;
         let decoded = std::str::from_utf8(&decoded).ok()?;

@@ -1,10 +1,10 @@
-//! `tap`: tells other services of the requests and the responses that pass here, each in a record of its own.
+//! `tap`: sends a record of each request and each response to other services.
 //!
 //! Traefik v3.8: HTTP middlewares, `Tap`.
 //!
-//! Differs: of a body at most 32 MiB are recorded, where `maxRecordBodySize` is -1, too. A response's record is sent
-//! beside what the client still gets, unless `rejectOnRecordError` holds the response back; where more than 64 MiB of
-//! them wait for slow services, further ones are lost, with a line in the log.
+//! Differs: at most 32 MiB of a body are recorded, even if `maxRecordBodySize` is -1. A response's record is sent in the
+//! background, unless `rejectOnRecordError` holds the response back. Once 64 MiB of records wait for slow services, further ones
+//! are dropped, which is logged.
 
 mod destination;
 mod record;
@@ -91,7 +91,7 @@ fn ten_seconds() -> Duration {
 }
 
 impl TapResponse {
-    /// What both kinds of records have.
+    /// The options that both kinds of records share.
     fn common(&self) -> TapRequest {
         TapRequest {
             service: self.service.clone(),
@@ -157,7 +157,7 @@ impl Side {
         })
     }
 
-    /// What is recorded of `body`. Without memory that is nothing, unless the record is a condition.
+    /// The recorded prefix of `body`. It is empty if memory is exhausted, unless the record is mandatory.
     async fn peek(&self, body: &mut Body, exchange: &Exchange) -> Result<Prefix, held::Error> {
         let Some(max) = self.body_bytes_max else { return Ok(Prefix::default()) };
         let purpose = if self.rejects { Purpose::Required } else { Purpose::Optional };
@@ -199,7 +199,7 @@ impl Middleware for Recorder {
         // Errors become responses here already, since they are recorded, too.
         let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
         let response_head = record::ResponseHead::new(head, described, &response);
-        // Who has left HTTP cannot be held back.
+        // An upgraded connection cannot be held back.
         if !side.rejects || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let recorder = side.body_bytes_max.map(|max| {
                 held::Recorder::new(response.body(), max, Lease::new(&exchange, Purpose::Optional))
@@ -226,7 +226,7 @@ fn refusal(what: &str) -> Response {
     because(format!("Unable to record the {what}"), response)
 }
 
-/// A response on its way to the client: what it takes is recorded, and told when it has ended.
+/// Records a response while it streams to the client, and sends the record when it ends.
 struct Following {
     destination: Arc<Destination>,
     recorder: Option<held::Recorder>,

@@ -1,4 +1,4 @@
-//! Helpers for unit tests of single middlewares: requests, a service that answers as told, and what it was asked.
+//! Helpers for unit tests of single middlewares: requests, and a mock service.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -73,7 +73,7 @@ fn built_of(
     })
 }
 
-/// What a middleware says that is built in spite of its options.
+/// The warnings from building a middleware.
 pub(crate) fn warnings(options: &impl Build) -> Vec<String> {
     let (name, user, limits) = ("test@file", "router@file", &Limits::alone());
     let warnings = &RefCell::default();
@@ -147,7 +147,7 @@ fn over_tls(
     request_of(method, uri, headers, Some(session))
 }
 
-/// A service that answers by a function.
+/// A service that responds by calling a function.
 pub(crate) struct Service<F>(F);
 
 #[async_methods]
@@ -160,7 +160,7 @@ where
     }
 }
 
-/// Shares a service that answers by a function.
+/// Wraps a function as a shared service.
 pub(crate) fn service<F>(respond: F) -> SharedHandler
 where
     F: Fn(Request) -> Result<Response, ProxyError> + Send + Sync + 'static,
@@ -168,7 +168,7 @@ where
     Arc::new(Service(respond))
 }
 
-/// What `options` make of a request in front of a service that answers by a function.
+/// Runs a request through `options` to a service that calls `respond`.
 pub(crate) async fn run_with<F>(
     options: &impl Build,
     request: Request,
@@ -187,13 +187,13 @@ impl From<BuildError> for ProxyError {
     }
 }
 
-/// An answer of 200 with an empty body.
+/// A 200 response with an empty body.
 #[expect(clippy::unnecessary_wraps, reason = "it stands for a service, which may fail")]
 pub(crate) fn fine(_: Request) -> Result<Response, ProxyError> {
     Ok(Response::new(Body::Empty))
 }
 
-/// What the service gets of a request; panics when it gets nothing.
+/// The request as the service receives it. Panics if it does not arrive.
 pub(crate) async fn passed(options: &impl Build, request: Request) -> Request {
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
@@ -206,12 +206,12 @@ pub(crate) async fn passed(options: &impl Build, request: Request) -> Request {
     seen.unwrap_or_else(|| panic!("not forwarded: {outcome:?}"))
 }
 
-/// What the service gets of a GET for `uri` from `example.com`.
+/// A GET for `uri` on `example.com`, as the service receives it.
 pub(crate) async fn forwarded(options: &impl Build, uri: &str) -> Request {
     passed(options, request("GET", uri, &[("host", "example.com")])).await
 }
 
-/// What the client gets where the service answers 200.
+/// The client's response if the service returns 200.
 pub(crate) async fn response(options: &impl Build, request: Request) -> Response {
     run_with(options, request, fine).await.unwrap_or_else(ProxyError::into_response)
 }

@@ -18,7 +18,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// What runs in a chain.
+    /// The instance that runs in a chain.
     pub fn shared(&self) -> Shared {
         match self.span.as_deref() {
             Some((name, kind)) => {

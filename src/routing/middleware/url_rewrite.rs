@@ -89,7 +89,7 @@ impl Build for RequestRedirect {
     }
 }
 
-/// What becomes of a path.
+/// A rewrite of the path.
 struct NewPath {
     path: Option<String>,
     /// Without a slash at its end; `None`: the whole path is replaced.

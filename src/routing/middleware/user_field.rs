@@ -1,4 +1,4 @@
-//! The header that tells a server who has logged in: option `headerField` of `basicAuth` and `digestAuth`.
+//! The header that passes the authenticated user to the server: the option `headerField` of `basicAuth` and `digestAuth`.
 
 use ::http::{HeaderName, HeaderValue};
 use pontoon_http::fields::canonical;
@@ -10,12 +10,12 @@ use super::claimed::{Names, claim};
 pub struct UserField {
     name: HeaderName,
     claimed: Names,
-    /// As the options write it, where that is not how Go writes it: servers of HTTP/1 get it so.
+    /// The configured spelling, if it is not Go's canonical one. HTTP/1 servers receive it unchanged.
     spelled: Option<HeaderCase>,
 }
 
 impl UserField {
-    /// `None` for an empty name; an error for what is no name of a header.
+    /// Returns `None` for an empty name, and an error for an invalid one.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         if text.is_empty() {
             return Ok(None);
@@ -26,7 +26,7 @@ impl UserField {
         Ok(Some(Self { claimed: name.clone().into(), name, spelled }))
     }
 
-    /// Puts `user` there, in the place of whatever the client says.
+    /// Sets the header to `user`, replacing any value from the client.
     pub fn put(&self, request: &mut Request, user: HeaderValue) {
         claim(request, &self.claimed, |headers| headers.insert(&self.name, user));
         if let Some(spelled) = &self.spelled {

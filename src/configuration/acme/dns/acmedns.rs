@@ -11,7 +11,7 @@ use super::api::{Api, escaped};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
-/// As the server gives it out, and as lego keeps it.
+/// An account in the format of the server and of lego's storage.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Account {

@@ -19,7 +19,7 @@ use super::{Records, Txt};
 const SERVER: &str = "https://kasapi.kasserver.com/soap";
 /// How long a session lasts.
 const SESSION: Duration = Duration::from_mins(10);
-/// Longest pause between two calls that the API may ask for.
+/// The longest delay between two calls that the API may demand.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const TRIES: u32 = 3;
 

@@ -23,7 +23,7 @@ const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').
 const JSON: &str = "application/json";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
-/// One server, with what each request to it says.
+/// An API server, and the headers for all requests to it.
 pub(super) struct Api {
     base: String,
     timeout: Duration,
@@ -54,7 +54,7 @@ impl Api {
         &self.base
     }
 
-    /// Calls for JSON; no answer counts as an empty object. `body` is sent unless it is null.
+    /// Makes a JSON call. An empty response counts as an empty object. `body` is sent unless it is null.
     pub(super) async fn json(
         &self,
         method: Method,
@@ -157,7 +157,7 @@ impl Refused {
         matches!(self, Self::Status { status: 404, .. })
     }
 
-    /// Whether the provider's answer has this text.
+    /// Whether the provider's response contains `text`.
     pub(super) fn contains(&self, text: &str) -> bool {
         matches!(self, Self::Status { body, .. } if body.contains(text))
     }
@@ -175,11 +175,11 @@ impl From<Refused> for String {
     }
 }
 
-/// The answer of an authority that gives tokens out (RFC 6749 §5.1).
+/// Parses the response of a token endpoint (RFC 6749 §5.1).
 pub(super) fn granted(response: &Value) -> Result<(String, Duration), String> {
     let token = response.get("access_token").and_then(Value::as_str);
     let token = token.ok_or("no token was given")?.to_owned();
-    // Some tell a number as a text.
+    // Some servers send the number as a string.
     let lifetime = response.get("expires_in").map(ToString::to_string).unwrap_or_default();
     let lifetime = lifetime.trim_matches('"').parse().unwrap_or(300);
     Ok((token, Duration::from_secs(lifetime)))
@@ -192,12 +192,12 @@ pub(super) fn within<'a>(name: &'a str, zone: &str) -> &'a str {
     name.strip_suffix(zone).map_or(name, |rest| rest.trim_end_matches('.'))
 }
 
-/// A text in an answer (RFC 6901); empty where there is none.
+/// The string at a JSON pointer (RFC 6901); empty if there is none.
 pub(super) fn text_at<'a>(response: &'a Value, place: &str) -> &'a str {
     response.pointer(place).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The elements of a list in an answer.
+/// The elements of a list in a response.
 pub(super) fn list_at<'a>(response: &'a Value, place: &str) -> impl Iterator<Item = &'a Value> {
     response.pointer(place).and_then(Value::as_array).into_iter().flatten()
 }

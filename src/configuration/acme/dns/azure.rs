@@ -19,7 +19,7 @@ use super::api::{Api, FORM, escaped, form, granted, list_at, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
-/// What begins the names of environments, who gives tokens there, and where resources are managed.
+/// For each Azure environment: the prefix of its name, its token endpoint and its resource manager.
 const ENVIRONMENTS: [(&str, &str, &str); 3] = [
     ("public", "https://login.microsoftonline.com", "https://management.azure.com"),
     ("china", "https://login.chinacloudapi.cn", "https://management.chinacloudapi.cn"),
@@ -27,11 +27,11 @@ const ENVIRONMENTS: [(&str, &str, &str); 3] = [
 ];
 const MACHINE: &str =
     "http://169.254.169.254/metadata/identity/oauth2/token?api-version=2018-02-01";
-/// Where there is no such machine, nobody answers.
+/// Outside Azure, the metadata service never responds.
 const MACHINE_MAX: Duration = Duration::from_secs(3);
 const ASSERTION: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
-/// How an application shows who it is.
+/// The credential of an application.
 enum Proof {
     Secret(String),
     /// Certificate and key in PEM.
@@ -47,7 +47,7 @@ enum Auth {
         client: String,
         proof: Proof,
     },
-    /// Its URL with a question mark, and a header that it wants.
+    /// A managed identity: the endpoint's URL, including the `?`, and the header that it requires.
     Machine {
         url: String,
         header: (&'static str, String),
@@ -87,7 +87,7 @@ impl Auth {
             _ => {}
         }
         let client = v.public("AZURE_CLIENT_ID");
-        // As functions and containers are told.
+        // Azure sets these variables for functions and containers.
         let given = v.public("IDENTITY_ENDPOINT").zip(v.optional("IDENTITY_HEADER"));
         Ok(if let Some((url, secret)) = given {
             let url = format!("{url}?api-version=2019-08-01");

@@ -9,7 +9,7 @@ use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
 const SERVER: &str = "https://api.cloudflare.com/client/v4";
-/// The record is there already.
+/// The error codes for a record that already exists.
 const KNOWN: [&str; 2] = ["81057", "81058"];
 
 struct Cloudflare {
@@ -40,7 +40,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Box<dyn Records> {
 }
 
 impl Cloudflare {
-    /// Where the records of the zone are.
+    /// The API path of the zone's records.
     async fn place(&self, zone: &str) -> Result<String, String> {
         let mut name = zone.trim_end_matches('.');
         // A part of a zone may be delegated within it.

@@ -13,11 +13,11 @@ use super::sets::{Change, Sets};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
-/// A token is asked for again after this time; by default they last longer.
+/// A token is renewed after this time, which is below the default lifetime.
 const TOKEN: Duration = Duration::from_mins(20);
 
 struct Designate {
-    /// Who gives out tokens, and what is sent there.
+    /// The identity service, which issues tokens.
     identity: String,
     auth: Value,
     region: Option<String>,
@@ -47,7 +47,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
     }))
 }
 
-/// What the identity service is told (Identity API v3).
+/// The authentication request (Identity API v3).
 fn auth(v: &Variables) -> Value {
     let domain = |kind: &str| {
         let id = v.any(&[&format!("OS_{kind}_DOMAIN_ID"), "OS_DOMAIN_ID"]);
@@ -162,7 +162,7 @@ mod tests {
     use super::super::testing::{Provider, change, records};
     use super::*;
 
-    /// As the Identity API v3 and the DNS API v2 have it.
+    /// The mock follows the Identity API v3 and the DNS API v2.
     #[tokio::test]
     async fn a_user_signs_in_once_and_keeps_other_values() {
         let url = std::sync::Arc::new(std::sync::OnceLock::<String>::new());

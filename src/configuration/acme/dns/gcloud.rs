@@ -1,4 +1,4 @@
-//! `gcloud`: Google Cloud DNS, in the zone with the very name, and in a public one.
+//! `gcloud`: Google Cloud DNS. It uses the public zone whose name matches exactly.
 
 use http::Method;
 use pontoon_async_methods::async_methods;
@@ -11,7 +11,7 @@ use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
 const SERVER: &str = "https://dns.googleapis.com";
-/// Pages of zones that are looked through.
+/// The maximum number of pages of zones to search.
 const PAGES_MAX: usize = 100;
 
 struct GoogleCloud {
@@ -24,7 +24,7 @@ struct GoogleCloud {
 }
 
 pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, String> {
-    // As Google's command line has it, for a private way to the API.
+    // The `gcloud` command reads this variable for private API endpoints.
     let server = v.public("CLOUDSDK_API_ENDPOINT_OVERRIDES_DNS");
     let server = server.unwrap_or_else(|| SERVER.to_owned());
     let variable =
@@ -141,7 +141,7 @@ mod tests {
         .await
     }
 
-    /// Where a private zone had the same name, chance decided, and a second page was never read.
+    /// The public zone must be chosen over a private one with the same name, and later pages must be read.
     #[tokio::test]
     async fn the_machines_identity_changes_the_public_zone() {
         let provider = provider().await;

@@ -1,4 +1,4 @@
-//! Records by the library's clients, and what all clients have alike.
+//! Adapts the clients of `dns-update`, and provides the wrappers that all clients share.
 
 use std::future::Future;
 
@@ -8,7 +8,7 @@ use pontoon_async_methods::async_methods;
 use super::variables::Secrets;
 use super::{Records, Txt};
 
-/// Takes credentials out of what a client tells: some stand in addresses.
+/// Redacts credentials from a client's errors, which may quote URLs that contain them.
 pub(super) struct Redacting {
     pub(super) records: Box<dyn Records>,
     pub(super) secrets: Secrets,
@@ -25,7 +25,7 @@ impl Records for Redacting {
     }
 }
 
-/// Makes a client for each change, where it needs what does not last or has to be asked for.
+/// Creates a client for each change, for providers whose settings expire or must be fetched.
 pub(super) struct ClientPerChange<F> {
     pub(super) make: F,
     pub(super) ttl: u32,
@@ -70,7 +70,7 @@ impl Updates {
 
 fn message(error: &dns_update::Error) -> String {
     let text = error.to_string();
-    // How the client calls a refusal that nothing signs.
+    // This is how the client reports an unsigned rejection.
     if text.contains("truncated HMACs") {
         return "the server rejected the TSIG key: it must know DNSUPDATE_TSIG_KEY with the same secret and algorithm"
                 .to_owned();
@@ -85,7 +85,7 @@ impl Records for Updates {
         let (name, zone, kind) = (&txt.name, &txt.zone, DnsRecordType::TXT);
         let added = Box::pin(self.updater.add_to_rrset(name, kind, self.ttl, values(), zone)).await;
         let done = match added {
-            // Some keep one value only, and cannot tell which.
+            // Some providers store a single value, and support only replacing the whole set.
             Err(dns_update::Error::Unsupported(_)) => {
                 Box::pin(self.updater.set_rrset(name, kind, self.ttl, values(), zone)).await
             }

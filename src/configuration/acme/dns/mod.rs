@@ -4,8 +4,9 @@
 //! the steps are lego's, which Traefik uses. Aliases of `_acme-challenge.NAME` are followed, unless
 //! `LEGO_DISABLE_CNAME_SUPPORT` is `true`; the zone is the one with an SOA record.
 //!
-//! Differs: several values at one name stay beside each other where a provider can do that (lego's `rfc2136` replaces them),
-//! `delayBeforeChecks` is waited for once and not before each look, and what a provider's client cannot do is refused by name.
+//! Differs: several values of one name coexist if the provider supports that (lego's `rfc2136` replaces them),
+//! `delayBeforeChecks` applies once instead of before each check, and anything that a provider's client does not support is
+//! rejected by name.
 
 mod acmedns;
 mod allinkl;
@@ -77,45 +78,45 @@ pub(crate) enum Error {
     Resolvers(String),
 }
 
-/// A TXT record that is to come or to go.
+/// A TXT record to add or remove.
 struct Txt<'a> {
-    /// With a dot at its end.
+    /// Ends with a dot.
     name: String,
-    /// Its zone, with a dot at its end; empty where nobody needs it.
+    /// Its zone, with a trailing dot; empty if it is not needed.
     zone: String,
     value: String,
     /// For programs that make the value themselves.
     challenge: &'a Challenge,
 }
 
-/// Who changes records.
+/// A client that adds and removes TXT records.
 #[async_methods]
 trait Records: Send + Sync {
-    /// Adds a value beside those that are there. One that is there already is no mistake.
+    /// Adds a value to the existing ones. A duplicate is not an error.
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String>;
 
     /// Takes a value away, and no other.
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String>;
 }
 
-/// Answers DNS-01 challenges through one provider.
+/// Solves DNS-01 challenges through one provider.
 pub(crate) struct Dns {
     code: String,
     records: Box<dyn Records>,
-    /// Many providers take a whole set of records: two changes at once would lose one.
+    /// Many providers replace the whole record set, so one of two concurrent changes would be lost.
     turn: Mutex<()>,
-    /// Where the provider keeps one value only.
+    /// Set if the provider stores only one value.
     places: Option<Places>,
-    /// Who is asked for aliases and zones.
+    /// The name servers that resolve aliases and zones.
     names: NameServers,
-    /// Who knows the zones, where that is not `names`.
+    /// The name servers for zones, if they differ from `names`.
     zones: Option<NameServers>,
     follows_aliases: bool,
     checker: PropagationCheck,
 }
 
 impl Dns {
-    /// Reads what the provider needs from the environment. Reads files: for the start.
+    /// Reads the provider's settings from the environment. It reads files, so call it at startup.
     pub(crate) fn new(options: &DnsChallenge) -> Result<Self, Error> {
         Self::with(options, &Variables::of_process())
     }
@@ -152,7 +153,7 @@ impl Dns {
                 SolveError(format!("dns-01: looking up the CNAME of `{name}`: {reason}"))
             })?;
         }
-        // Some name servers know no SOA records: who needs none does not ask.
+        // Some name servers return no SOA records, so the zone is queried only if it is needed.
         let own = matches!(&*self.code, "exec" | "httpreq");
         let zone = if own && !self.checker.need_zone() {
             String::new()
@@ -208,7 +209,7 @@ impl Solver for Dns {
         self.add(&txt).await?;
         let servers = self.zones.as_ref().unwrap_or(&self.names);
         if let Err(reason) = self.checker.until_visible(&self.names, servers, &txt).await {
-            // Whoever asked does not look at it now.
+            // The CA will not check this record.
             if let Err(error) = self.remove(&txt).await {
                 warn!(%error, "a TXT record was not removed");
             }
@@ -234,7 +235,7 @@ impl Drop for Freed<'_> {
     }
 }
 
-/// What has one value, for a record of a provider that keeps no more: the record, or the whole domain of a customer.
+/// The scope of the only value that a single-value provider stores: the record, or the customer's whole domain.
 fn place<'a>(code: &str, name: &'a str) -> &'a str {
     let of_domain = matches!(code, "duckdns" | "freemyip" | "ddnss");
     let dots = name.rmatch_indices('.').skip(1);

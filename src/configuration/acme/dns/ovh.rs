@@ -16,7 +16,7 @@ use super::api::{Api, FORM, Refused, escaped, form, granted, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
 
-/// Names of APIs, where they are, and who gives out tokens for them.
+/// The name, URL and token endpoint of each API.
 const ENDPOINTS: &[(&str, &str, &str)] = &[
     ("ovh-eu", "https://eu.api.ovh.com/1.0", "https://www.ovh.com/auth/oauth2/token"),
     ("ovh-ca", "https://ca.api.ovh.com/1.0", "https://ca.ovh.com/auth/oauth2/token"),
@@ -197,7 +197,7 @@ mod tests {
         .await
     }
 
-    /// Whoever had followed lego's page got "zone not found": reading was tried, which such keys may not.
+    /// Keys that follow lego's instructions have no permission to read.
     #[tokio::test]
     async fn keys_may_add_and_delete_and_nothing_else() {
         let provider = provider().await;

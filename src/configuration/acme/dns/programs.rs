@@ -15,7 +15,7 @@ use super::api::Api;
 use super::variables::Variables;
 use super::{Records, Txt};
 
-/// `EXEC_MODE` and `HTTPREQ_MODE`: whoever is asked makes name and value of the record himself.
+/// The value of `EXEC_MODE` and `HTTPREQ_MODE` with which the program or server derives the record's name and value itself.
 const RAW: &str = "RAW";
 
 /// `exec`.
@@ -30,7 +30,7 @@ impl Program {
         Self { path: variables.need("EXEC_PATH"), raw }
     }
 
-    /// Its errors go where ours go; what it prints else is dropped.
+    /// The program inherits standard error; its other output is discarded.
     async fn run(&self, action: &str, txt: &Txt<'_>) -> Result<(), String> {
         let mut command = Command::new(&self.path);
         command.arg(action).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);

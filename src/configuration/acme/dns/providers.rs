@@ -16,7 +16,7 @@ use super::{
     loopia, ovh, rest, rfc2136, route53, special,
 };
 
-/// Time limit of one call to a provider, unless `PREFIX_HTTP_TIMEOUT` says otherwise.
+/// The timeout of one call to a provider, unless `PREFIX_HTTP_TIMEOUT` is set.
 const CALL_MAX: Duration = Duration::from_secs(30);
 /// Longest that any time of a variable may be.
 const TIME_MAX: Duration = Duration::from_hours(2);
@@ -30,11 +30,11 @@ const WRAP_LIBRARY: [&str; 4] = ["dnsimple", "joker", "lightsail", "namecheap"];
 /// One provider, as configured.
 pub(super) struct Provider {
     pub(super) records: Box<dyn Records>,
-    /// Who is asked for its zones, where only its own server knows them.
+    /// The name servers for its zones, if only its own server knows them.
     pub(super) zones: Option<NameServers>,
     /// Until a record must be visible.
     pub(super) propagation_timeout: Duration,
-    /// Between two looks.
+    /// The interval between propagation checks.
     pub(super) interval: Duration,
     /// Between two values, where only one can be there.
     pub(super) pause: Option<Duration>,
@@ -44,7 +44,7 @@ pub(super) struct Provider {
 type Library = fn(&Variables, Option<Duration>) -> dns_update::Result<DnsUpdater>;
 /// Makes one of ours.
 type Own = fn(&Variables, &Terms) -> Box<dyn Records>;
-/// Makes a provider; the error says what is wrong with the variables.
+/// Builds a provider. The error describes the invalid variables.
 type Checked = fn(&Variables, &Terms) -> Result<Box<dyn Records>, String>;
 
 enum Client {
@@ -56,10 +56,9 @@ enum Client {
 /// One of lego's providers.
 struct Known {
     code: &'static str,
-    /// What its variables begin with.
+    /// The prefixes of its variables.
     prefixes: &'static [&'static str],
-    /// In seconds, unless variables say otherwise: until a record must be visible (as long as lego waits, and two minutes at
-    /// least), between two looks, and how long others may remember it.
+    /// Defaults in seconds: the propagation timeout (lego's, but at least two minutes), the polling interval, and the TTL.
     times: [u32; 3],
     client: Client,
 }
@@ -267,10 +266,10 @@ const ALIASES: &[(&str, &str)] = &[
     ("linodev4", "linode"),
 ];
 
-/// Those that keep one TXT value for a name.
+/// The providers that store one TXT value per name.
 const ONE_VALUE: &[&str] =
     &["ddnss", "dode", "duckdns", "exec", "freemyip", "hurricane", "rcodezero", "servercow"];
-/// How long others may remember the value before, unless `PREFIX_SEQUENCE_INTERVAL` says otherwise.
+/// How long resolvers may cache the previous value, unless `PREFIX_SEQUENCE_INTERVAL` is set.
 const PAUSE: Duration = Duration::from_mins(1);
 
 /// lego's other providers.
@@ -295,7 +294,7 @@ const NOT_BUILT: &[&str] = &[
     "zilore", "zoneedit", "zonomi",
 ];
 
-/// Who has taken their place.
+/// Providers that have been replaced, and their successors.
 const INSTEAD: &[(&str, &str)] = &[
     ("bluecat", "bluecatv2"),
     ("dnspod", "tencentcloud"),
@@ -308,7 +307,7 @@ fn codes() -> String {
     KNOWN.iter().map(|known| known.code).collect::<Vec<_>>().join(", ")
 }
 
-/// What to use instead of a provider that is not here.
+/// The error for an unsupported provider, which names an alternative.
 fn unknown(code: &str) -> Error {
     let code = code.to_owned();
     if !NOT_BUILT.contains(&&*code) {
@@ -410,10 +409,10 @@ mod tests {
         assert!(error.contains("rfc2136, route53"), "{error}");
     }
 
-    /// Who can work without any variable: the machine tells them who they are.
+    /// The providers that can use the machine's identity, and so need no variables.
     const OF_MACHINE: [&str; 4] = ["azuredns", "gcloud", "lightsail", "route53"];
 
-    /// What a provider needs, as its error says it.
+    /// The required variables, parsed from the provider's error.
     fn needs(code: &str) -> Option<Vec<String>> {
         match provider(code, &environment(&[])) {
             Err(Error::Missing { names, .. }) => Some(names),
@@ -438,7 +437,7 @@ mod tests {
         );
     }
 
-    /// With the variables that its line of the table names, a provider is there.
+    /// The variables in a provider's row of the table suffice to build it.
     #[test]
     fn the_variables_that_are_named_are_all_that_is_needed() {
         for known in KNOWN {
@@ -449,7 +448,7 @@ mod tests {
                     .map(|name| (name.to_owned(), "https://a.test/".to_owned()))
             };
             let mut variables: Vec<(String, String)> = names.iter().filter_map(first).collect();
-            // One leads to the next where there is a choice.
+            // Where there are alternatives, setting one variable can require another.
             for _ in 0..3 {
                 let set: Vec<(&str, &str)> =
                     variables.iter().map(|(name, value)| (&**name, &**value)).collect();
@@ -469,7 +468,7 @@ mod tests {
         }
     }
 
-    /// The table of the page, from what the program does.
+    /// Generates the manual's table from the providers' behavior.
     fn table() -> String {
         use std::fmt::Write as _;
 
@@ -501,7 +500,7 @@ mod tests {
         table
     }
 
-    /// With `UPDATE=1` the page is made anew.
+    /// `UPDATE=1` regenerates the page.
     #[test]
     fn the_page_has_the_table_that_the_program_makes() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/DNS01.md");

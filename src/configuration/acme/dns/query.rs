@@ -1,6 +1,6 @@
-//! Questions to name servers: aliases, zones, addresses and TXT records.
+//! DNS queries for aliases, zones, addresses and TXT records.
 //!
-//! Plain DNS over UDP, over TCP where an answer is cut off. Nothing is remembered: the point is to see what changes.
+//! Queries use UDP, and TCP after a truncated response. Nothing is cached, because callers poll for changes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Longest wait for one answer, as lego's.
+/// The timeout of one query, as in lego.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Aliases of aliases that are followed.
 const ALIASES_MAX: usize = 10;
 const DNS_PORT: u16 = 53;
 
-/// Name servers that are asked in turn until one answers.
+/// Name servers that are queried in order until one responds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NameServers(Vec<String>);
 
@@ -28,7 +28,7 @@ impl NameServers {
         Ok(Self(servers.collect::<Result<_, _>>()?))
     }
 
-    /// Those of `/etc/resolv.conf`.
+    /// The name servers in `/etc/resolv.conf`.
     pub(super) fn of_system() -> Result<Self, String> {
         let (system, _) = hickory_resolver::system_conf::read_system_conf()
             .map_err(|error| format!("not set, and the system has none: {error}"))?;
@@ -47,7 +47,7 @@ impl NameServers {
         &self.0
     }
 
-    /// The first answer; an error where none of them has one.
+    /// Returns the first conclusive response, or an error if no server gives one.
     async fn lookup(&self, name: &str, kind: RecordType) -> Result<Message, String> {
         let mut last = "there is no name server".to_owned();
         for server in &self.0 {
@@ -114,7 +114,7 @@ impl NameServers {
         Ok(servers)
     }
 
-    /// Those of both kinds: this host may reach one only.
+    /// Returns IPv4 and IPv6 addresses, because this host may reach only one family.
     async fn addresses(&self, name: &str) -> Result<Vec<String>, String> {
         let mut addresses = Vec::new();
         for kind in [RecordType::A, RecordType::AAAA] {
@@ -126,7 +126,7 @@ impl NameServers {
     }
 }
 
-/// The values of the TXT records that one server has at `name`; it is asked at one address after the other.
+/// The TXT values of `name` on one server, whose addresses are tried in order.
 pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String>, String> {
     let mut last = Err("it has no address".to_owned());
     for address in addresses {
@@ -147,7 +147,7 @@ pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String
     Ok(texts.collect())
 }
 
-/// No such name is an answer, too.
+/// NXDOMAIN is conclusive too.
 fn is_conclusive(response: &Message) -> bool {
     matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
@@ -167,7 +167,7 @@ fn with_port(server: &str) -> Result<String, String> {
     Ok(format!("{host}:{port}"))
 }
 
-/// Tells a server something, and gives its answer.
+/// Sends a message to a server, and returns its response.
 pub(super) async fn send(server: &str, message: &Message) -> Result<Message, String> {
     let response = timeout(QUERY_TIMEOUT, exchange(server, message)).await;
     response
@@ -184,7 +184,7 @@ async fn lookup(server: &str, name: &str, kind: RecordType) -> Result<Message, S
     send(server, &request).await
 }
 
-/// Asks a server at the first of its addresses that can be reached.
+/// Queries a server at its first reachable address.
 async fn exchange(server: &str, request: &Message) -> std::io::Result<Message> {
     let mut last = std::io::Error::other("it has no address");
     for address in pontoon_upstream::resolver::lookup_address(server).await? {
@@ -209,7 +209,7 @@ async fn exchange_with(address: SocketAddr, request: &Message) -> std::io::Resul
         match response {
             Ok(response) if response.metadata.truncation && belongs(&response, request) => break,
             Ok(response) if belongs(&response, request) => return Ok(response),
-            // Of an earlier question, or of nobody who was asked.
+            // A late response to an earlier query, or an unsolicited one.
             _ => {}
         }
     }
@@ -227,7 +227,7 @@ async fn exchange_with(address: SocketAddr, request: &Message) -> std::io::Resul
 }
 
 fn belongs(response: &Message, request: &Message) -> bool {
-    // The answer to an update need not repeat its zone (RFC 2136 §3.8).
+    // The response to an update need not repeat its zone (RFC 2136 §3.8).
     response.metadata.id == request.metadata.id
         && (response.queries == request.queries || request.metadata.op_code == OpCode::Update)
 }
@@ -248,7 +248,7 @@ mod tests {
             response.metadata.response_code = ResponseCode::NXDomain;
             server.send_to(&response.to_vec().unwrap(), client).await.unwrap();
         };
-        // Nobody is there: a socket on loopback hears it at once.
+        // On loopback, a query to a closed port fails immediately.
         let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let addresses = [closed.to_string(), there];
         let (texts, ()) = tokio::join!(texts(&addresses, "a.test."), response);

@@ -1,8 +1,9 @@
-//! Providers whose API has a record as an object that is made, found and deleted: what differs is in a description of each.
+//! A generic client for APIs that create, list and delete records as objects. A description holds the specifics of each
+//! provider.
 //!
-//! In the texts of a description, `<name>` is the record's name, `<fqdn>` the same with a dot at its end, `<sub>` its name in
-//! the zone `<zone>`, `<zone-id>` how the provider calls that, `<value>` and `<ttl>` what the record holds, `<id>` how the
-//! provider calls the record. Names in capitals are environment variables.
+//! Descriptions contain placeholders: `<name>` is the record's name, `<fqdn>` that name with a trailing dot, `<sub>` the name
+//! relative to `<zone>`, and `<value>` and `<ttl>` its content. `<zone-id>` and `<id>` are the provider's IDs of the zone and
+//! the record. Upper-case names are environment variables.
 
 use std::collections::HashMap;
 
@@ -20,12 +21,12 @@ use super::{Records, Txt};
 /// Method, path and body. A body in JSON begins with a bracket; another one with `=` in it is a form.
 pub(super) struct Call(pub(super) Method, pub(super) &'static str, pub(super) &'static str);
 
-/// Looks something up in a list.
+/// A search for one element of a list.
 pub(super) struct Search {
     pub(super) call: Call,
-    /// Where the list stands in the answer (RFC 6901), as below.
+    /// The JSON pointer (RFC 6901) to the list in the response.
     pub(super) list: &'static str,
-    /// What the right one has: where, and which text.
+    /// The JSON pointers and values that identify the element.
     pub(super) has: &'static [(&'static str, &'static str)],
     pub(super) id: &'static str,
 }
@@ -38,12 +39,12 @@ pub(super) struct Description {
     /// How a zone gets its `<zone-id>`.
     pub(super) zone: Option<Search>,
     pub(super) add: Call,
-    /// Where the answer to `add` has the record's `<id>`; empty: nowhere.
+    /// The JSON pointer to the record's `<id>` in the response to `add`; empty if there is none.
     pub(super) id: &'static str,
     /// How a record is found that another leader has added.
     pub(super) record: Option<Search>,
     pub(super) remove: Call,
-    /// What an answer that says yes has, where its status is not enough.
+    /// The values that mark a successful response, if its status is not enough.
     pub(super) good: &'static [(&'static str, &'static str)],
 }
 
@@ -80,7 +81,7 @@ fn variables_of(template: &str) -> impl Iterator<Item = &str> {
     names.filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))
 }
 
-/// Variables that may be left out.
+/// The defaults of optional variables.
 fn defaults(name: &str) -> Option<&'static str> {
     match name {
         "DNSIMPLE_BASE_URL" => Some("https://api.dnsimple.com"),
@@ -176,7 +177,7 @@ impl Rest {
         Ok(serde_json::from_str(&response).unwrap_or(Value::String(response)))
     }
 
-    /// What the provider calls the thing that is searched for.
+    /// Returns the provider's ID of the matching element.
     async fn find(
         &self,
         search: &Search,
@@ -203,11 +204,11 @@ impl Rest {
         found.ok_or_else(|| format!("the provider has no zone `{}`", txt.zone))
     }
 
-    /// Some refuse with a status that says yes.
+    /// Some providers report errors with a success status.
     fn checked(&self, response: Value) -> Result<Value, String> {
         let is = |(at, text): &(&str, &str)| {
             let is = response.pointer(at).map(text_of).unwrap_or_default();
-            // A whole answer that is a text says more behind it.
+            // A plain-text response may continue after the expected text.
             is.eq_ignore_ascii_case(text) || (at.is_empty() && is.starts_with(text))
         };
         if self.description.good.iter().all(is) {
@@ -229,7 +230,7 @@ impl Records for Rest {
         let response = self.checked(response)?;
         let id = Some(self.description.id).filter(|id| !id.is_empty());
         if let Some(id) = id.and_then(|id| response.pointer(id)) {
-            // One of them tells a path that ends with it.
+            // One provider returns a path that ends with the ID.
             let id = text_of(id).rsplit('/').next().unwrap_or_default().to_owned();
             self.ids.lock().insert(txt.value.clone(), id);
         }
@@ -266,7 +267,7 @@ mod tests {
     use super::super::variables::testing::environment;
     use super::*;
 
-    /// The provider at a server for tests. Its variables are set, and those that are servers name that one.
+    /// Builds the provider with all its variables set, and its endpoints pointing to a mock.
     fn at(url: &str, description: &'static Description) -> Rest {
         let url = url.to_owned();
         let v = Variables::new(move |name| match name {
@@ -283,7 +284,7 @@ mod tests {
         serde_json::from_str(&received.body).unwrap()
     }
 
-    /// As Civo's and IONOS's references have it; another leader finds what was added.
+    /// The mocks follow the references of Civo and IONOS. Another leader must find the added record.
     #[tokio::test]
     async fn records_are_objects_in_zones() {
         let provider = Provider::start(|received| {
@@ -331,7 +332,7 @@ mod tests {
         }
     }
 
-    /// Forms, and refusals with a status that says yes.
+    /// Covers form bodies, and errors with a success status.
     #[tokio::test]
     async fn forms_are_encoded_and_refusals_are_told() {
         let provider = Provider::start(|received| {
@@ -419,13 +420,13 @@ mod tests {
         assert_eq!((received.len(), &*received[1].call), (4, "DELETE /dns-records/77"));
     }
 
-    /// A mistake in a description would be told by the first user only.
+    /// Otherwise only a user would notice an error in a description.
     #[tokio::test]
     async fn every_description_makes_whole_requests() {
         use super::super::described::ALL;
 
         let provider = Provider::start(|received| {
-            // Whatever is looked for is there.
+            // This element matches every search.
             let one = json!({
                 "id": "1", "recordId": "1", "record_id": "1", "name": "zone.test", "domain": "zone.test",
                 "unicode_fqdn": "zone.test", "properties": {"zoneName": "zone.test"},

@@ -24,7 +24,7 @@ fn variable(variables: &Variables, name: &str) -> Option<String> {
     names(name).iter().find_map(|name| variables.public(name))
 }
 
-/// Who is told of changes, and knows the zones: they need not be delegated to it.
+/// The server that receives updates. It is also queried for zones, which need not be delegated to it.
 pub(super) fn name_server(variables: &Variables) -> Option<String> {
     variable(variables, "NAMESERVER")
 }
@@ -100,7 +100,7 @@ fn of_file(text: &str) -> Option<Key> {
     Some(Key { name: unquoted(name), secret: value("secret ")?, algorithm: value("algorithm ")? })
 }
 
-/// For servers that take changes by the address of who sends them.
+/// For servers that authorize updates by the sender's address.
 struct Unsigned {
     server: String,
     ttl: u32,

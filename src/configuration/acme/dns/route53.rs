@@ -19,9 +19,9 @@ use super::xml::Element;
 use super::{Records, Txt};
 
 const VERSION: &str = "/2013-04-01";
-/// Pages of zones that are looked through.
+/// The maximum number of pages of zones to search.
 const PAGES_MAX: usize = 100;
-/// Where nothing names a region.
+/// The default region.
 const REGION: &str = "us-east-1";
 
 struct Route53 {
@@ -34,7 +34,7 @@ struct Route53 {
     ttl: u32,
 }
 
-/// Those of variables or their files, else those that are found when they are needed.
+/// The credentials from variables or their files; otherwise they are discovered on demand.
 fn credentials(v: &Variables) -> Credentials {
     let own = v.optional("AWS_ACCESS_KEY_ID").zip(v.optional("AWS_SECRET_ACCESS_KEY"));
     let own = own.map(|(id, secret)| {
@@ -89,7 +89,7 @@ impl Route53 {
         Err(format!("AWS returned {}: {} {}", response.status(), part("Code"), part("Message")))
     }
 
-    /// The zone with the very name, a public one unless a private one is asked for.
+    /// The zone whose name matches exactly. It is public unless a private one is configured.
     async fn zone(&self, txt: &Txt<'_>) -> Result<String, String> {
         if let Some(zone) = &self.zone {
             return Ok(zone.clone());
@@ -163,7 +163,7 @@ impl Sets for Route53 {
             return Ok(());
         }
         let known = set.and_then(|set| set.child("TTL")).map(|ttl| ttl.text.clone());
-        // What is deleted must be named as it is.
+        // A deletion must match the existing record exactly.
         let (action, values, ttl) = match known {
             Some(ttl) if wanted.is_empty() => ("DELETE", &there, ttl),
             _ => ("UPSERT", &wanted, self.ttl.to_string()),
@@ -213,7 +213,7 @@ mod tests {
     use super::super::variables::testing::environment;
     use super::*;
 
-    /// As the API's reference has it: the private zone of the same name comes first.
+    /// The mock follows the API reference, and lists the private zone of the same name first.
     async fn provider() -> Provider {
         Provider::start(|received| {
             let zone = |id: &str, name: &str, private: bool| {
@@ -252,7 +252,7 @@ mod tests {
         Route53::new(service, REGION.to_owned(), &v, &TERMS)
     }
 
-    /// With a public and a private zone of one name, chance decided.
+    /// The choice between a public and a private zone of one name must be deterministic.
     #[tokio::test]
     async fn the_record_goes_into_the_public_zone_unless_the_private_one_is_asked_for() {
         let provider = provider().await;

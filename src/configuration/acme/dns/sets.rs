@@ -1,15 +1,15 @@
-//! Providers that take all texts of a name at once.
+//! Providers that replace all TXT values of a name in one call.
 
 use pontoon_async_methods::async_methods;
 
 use super::{Records, Txt};
 
-/// What becomes of the texts that are there.
+/// Maps the current values to the new ones.
 pub(super) type Change<'a> = &'a (dyn Fn(Vec<String>) -> Vec<String> + Send + Sync);
 
 #[async_methods]
 pub(super) trait Sets: Send + Sync {
-    /// Replaces the texts of a name, in quotes, by those that `change` makes of them.
+    /// Applies `change` to the quoted TXT values of a name.
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String>;
 }
 

@@ -1,5 +1,7 @@
-//! Where a provider keeps one TXT value, the next has to wait: until the one before has been proved and taken away, and until
-//! nobody remembers it.
+//! Serializes challenges for providers that store a single TXT value.
+//!
+//! The next value waits until the previous one has been removed, and then for a pause in which caches expire. Otherwise the CA
+//! could read the wrong one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ pub(super) struct Places {
     /// Between two values at one place.
     pause: Duration,
     all: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Last>>>>,
-    /// By the value that is there.
+    /// The held locks, by published value.
     taken: Mutex<HashMap<String, OwnedMutexGuard<Last>>>,
 }
 
@@ -30,15 +32,15 @@ impl Places {
         self.taken.lock()
     }
 
-    /// Waits until `value` may stand at `place`, and keeps others away from it.
+    /// Waits until `value` may be published at `place`, and locks that place.
     pub(super) async fn take(&self, place: &str, value: &str) {
         if self.taken().contains_key(value) {
-            // The authority has given one token to a name and its wildcard.
+            // The CA has given one token to a name and its wildcard.
             return;
         }
         let turn = {
             let mut all = self.all.lock();
-            // Those that nobody waits for and nobody remembers.
+            // Drops the locks that have no waiters and whose value has expired from caches.
             all.retain(|_, last| {
                 let unused = last.try_lock().is_ok_and(|last| self.until(*last) <= Instant::now());
                 Arc::strong_count(last) > 1 || !unused

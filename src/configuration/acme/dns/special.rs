@@ -1,4 +1,4 @@
-//! Providers that want more than a key: their variables, put into what the client takes.
+//! Providers that need more than a key: maps their variables to the client's settings.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ pub(super) fn dnsimple(v: &Variables, terms: &Terms) -> Built {
     Ok(Box::new(Updates::new(updater, terms.ttl)))
 }
 
-/// Without `NAMECHEAP_CLIENT_IP`, Namecheap tells by which address it knows us: its API wants to hear that.
+/// The API requires the client's address. Without `NAMECHEAP_CLIENT_IP`, it is fetched from Namecheap.
 pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Built {
     const IP_SERVICE_URL: &str = "https://dynamicdns.park-your-domain.com";
     if v.is_true("NAMECHEAP_SANDBOX") {
@@ -178,7 +178,7 @@ pub(super) fn is_joker_svc(v: &Variables) -> bool {
     v.public("JOKER_API_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("SVC"))
 }
 
-/// lego's present names, and those before.
+/// Accepts lego's current and former variable names.
 pub(super) fn oraclecloud(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
     let key = v.content("OCI_PRIVATE_KEY_PATH");
     let key = key.unwrap_or_else(|| v.first(&["OCI_PRIVKEY", "OCI_PRIVATE_KEY_PATH"]));

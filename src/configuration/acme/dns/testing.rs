@@ -1,4 +1,4 @@
-//! A provider for tests: a server on loopback that answers as the provider's documentation says.
+//! A mock DNS provider on loopback, which responds as the provider documents.
 
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their test")]
 
@@ -15,12 +15,12 @@ use super::variables::testing::environment;
 use super::{Records, Txt};
 use crate::challenge::Challenge;
 
-/// What a provider was asked.
+/// A request that the mock received.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Received {
     /// Method and target.
     pub(super) call: String,
-    /// As they came, in lower case up to the colon.
+    /// The header lines, with lower-case names.
     pub(super) headers: Vec<String>,
     pub(super) body: String,
 }
@@ -49,7 +49,7 @@ impl Drop for Provider {
 }
 
 impl Provider {
-    /// Answers as `respond` says; what that does not know, with 404.
+    /// Responds with the result of `respond`, or with 404 if that is `None`.
     pub(super) async fn start(
         respond: impl Fn(&Received) -> Option<Response> + Send + Sync + 'static,
     ) -> Self {
@@ -79,7 +79,7 @@ impl Provider {
         Self { url, received, task }
     }
 
-    /// All that it was asked since the last question.
+    /// The requests received since the previous call.
     pub(super) fn received(&self) -> Vec<Received> {
         std::mem::take(&mut self.received.lock())
     }

@@ -1,4 +1,7 @@
-//! Environment variables of DNS providers, as lego reads them.
+//! Reads the environment variables of DNS providers, as lego does.
+//!
+//! Missing variables are collected, so that one error names them all. Values that may be credentials are recorded, so that they
+//! can be redacted from the provider's errors.
 
 use std::cell::RefCell;
 use std::str::FromStr as _;
@@ -9,27 +12,27 @@ use pontoon_config::value;
 use super::Error;
 use super::api::escaped;
 
-/// What replaces a secret in texts.
+/// The replacement for a secret in messages.
 const REDACTED: &str = "***";
-/// A shorter value is no secret, and would tear texts apart.
+/// Shorter values are not secrets, and redacting them would garble messages.
 const SECRET_BYTES_MIN: usize = 8;
 
 type Read = Box<dyn Fn(&str) -> Option<String>>;
 
-/// What a provider's constructor gets beside its variables.
+/// The settings that every provider's constructor receives.
 pub(super) struct Terms {
-    /// Time limit of a call.
+    /// The timeout of one call.
     pub(super) limit: Duration,
-    /// How long others may remember a record, in seconds.
+    /// The record's TTL, in seconds.
     pub(super) ttl: u32,
 }
 
-/// Reads variables, and keeps what was missing until all have been asked for.
+/// Reads variables, and defers errors until [`Variables::complete`].
 pub(super) struct Variables {
     read: Read,
     missing: RefCell<Vec<String>>,
     file_error: RefCell<Option<Error>>,
-    /// What was read: credentials for the most part.
+    /// The values to redact, most of which are credentials.
     values: RefCell<Vec<String>>,
 }
 
@@ -84,7 +87,7 @@ impl Variables {
         names.iter().find_map(|name| self.optional(name))
     }
 
-    /// The first of these that is set. Where none is, an empty text: [`Variables::complete`] then says so.
+    /// The first of `names` that is set. If none is, returns an empty string, and [`Variables::complete`] fails.
     pub(super) fn first(&self, names: &[&str]) -> String {
         self.any(names).unwrap_or_else(|| {
             self.record_missing(&names.join(" or "));
@@ -92,12 +95,12 @@ impl Variables {
         })
     }
 
-    /// Notes that there is no provider without these.
+    /// Records required variables as missing.
     pub(super) fn record_missing(&self, names: &str) {
         self.missing.borrow_mut().push(names.to_owned());
     }
 
-    /// A variable without which there is no provider.
+    /// A required variable.
     pub(super) fn need(&self, name: &str) -> String {
         self.first(&[name])
     }
@@ -116,7 +119,7 @@ impl Variables {
         self.public(name).is_some_and(|value| matches!(value.as_str(), "true" | "True" | "1"))
     }
 
-    /// Tells what was missing of all that was asked for.
+    /// Fails if a file was unreadable or a required variable is missing.
     pub(super) fn complete(&self, code: &str) -> Result<(), Error> {
         if let Some(error) = self.file_error.take() {
             return Err(error);
@@ -125,16 +128,16 @@ impl Variables {
         if names.is_empty() { Ok(()) } else { Err(Error::Missing { code: code.to_owned(), names }) }
     }
 
-    /// Values that must not stand in a text.
+    /// The values that must not appear in messages.
     pub(super) fn secrets(&self) -> Secrets {
         let values = self.values.borrow();
         let secrets = values.iter().filter(|value| value.len() >= SECRET_BYTES_MIN);
-        // As they are, and as they stand in an address.
+        // Both the literal and the percent-encoded form.
         Secrets(secrets.flat_map(|secret| [secret.clone(), escaped(secret)]).collect())
     }
 }
 
-/// Credentials, to be taken out of what a provider says: some stand in addresses.
+/// Credentials to redact from a provider's errors, which may quote URLs that contain them.
 pub(super) struct Secrets(Vec<String>);
 
 impl Secrets {

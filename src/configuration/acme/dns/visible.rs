@@ -1,4 +1,4 @@
-//! When a TXT record counts as visible: `propagation` of a `dnsChallenge`.
+//! Propagation checks for TXT records: the option `dnsChallenge.propagation`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::options::DnsChallenge;
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PropagationCheck {
     delay: Duration,
-    /// Whether anybody is asked at all.
+    /// Whether any check is enabled.
     any: bool,
     /// All name servers of the zone.
     authorities: bool,
@@ -42,12 +42,12 @@ impl PropagationCheck {
         }
     }
 
-    /// Whether the name servers of the zone are asked.
+    /// Whether the zone's authoritative servers are checked.
     pub(super) fn need_zone(&self) -> bool {
         self.any && self.authorities
     }
 
-    /// Returns when the record is to be seen where the options say; an error tells who did not have it in the end.
+    /// Waits until the record is visible on the configured servers. The error names a server that still lacks it.
     pub(super) async fn until_visible(
         &self,
         names: &NameServers,

@@ -1,4 +1,4 @@
-//! Answers in XML, for providers that speak XML-RPC or SOAP.
+//! Parses the XML responses of XML-RPC and SOAP providers.
 
 use quick_xml::Reader;
 use quick_xml::escape::unescape;
@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 64;
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Element {
     pub(super) name: String,
-    /// What stands directly in it.
+    /// Its own text, without that of its children.
     pub(super) text: String,
     pub(super) children: Vec<Element>,
 }
@@ -98,7 +98,7 @@ impl Element {
             .unwrap_or_default()
     }
 
-    /// The value that stands with `key`, as `<x><KEY>key</KEY><value>…</value></x>`.
+    /// The value for `key` in `<x><KEY>key</KEY><value>…</value></x>`.
     pub(super) fn value(&self, label: &str, key: &str) -> Option<&Self> {
         let has = |one: &&Self| one.child(label).is_some_and(|child| child.text == key);
         self.all().into_iter().find(has)?.child("value")

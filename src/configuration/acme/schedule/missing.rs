@@ -37,7 +37,7 @@ pub(super) fn orders(
         let failures = coverage.record(place).failures;
         orders.index(names, &Planned { resolver: place.0.clone(), failures, is_active: true });
     }
-    // Those that may spare other orders come first.
+    // Groups that may make other orders unnecessary come first.
     let mut groups: Vec<_> = facts.uncovered.iter().collect();
     groups.sort_by_cached_key(|(resolver, names)| {
         let is_staging = coverage.policies.get(resolver).is_some_and(Policy::is_staging);

@@ -14,7 +14,7 @@ const CA: &str = "https://ca.test/directory";
 const OTHER_CA: &str = "https://other.test/directory";
 const STAGING_CA: &str = "https://staging.ca.test/directory";
 
-/// What there is in a test; resolver `le` unless said otherwise.
+/// The state of a test. The default resolver is `le`.
 #[derive(Default)]
 struct World {
     wanted: BTreeSet<(String, Vec<String>)>,
@@ -23,7 +23,7 @@ struct World {
     state: State,
     renewal_infos: BTreeMap<Place, RenewalInfo>,
     is_on_demand: bool,
-    /// Of all certificates.
+    /// The issuer of all certificates.
     issuer: &'static str,
     is_revoked: bool,
     running: BTreeMap<Place, Vec<String>>,
@@ -362,12 +362,12 @@ fn what_nobody_asks_for_is_renewed_for_thirty_days_and_goes_when_it_ends() {
     assert_eq!(over.records, BTreeMap::from([(place(&["a.test"]), None)]));
 }
 
-/// Of a certificate that was ordered here yesterday.
+/// The record of a certificate that was ordered here yesterday.
 fn issued_by(directory: &str) -> Record {
     Record { directory: directory.to_owned(), issued_at: NOW - DAY, ..Record::default() }
 }
 
-/// Of an order that is in its backoff.
+/// The record of an order that is in backoff.
 fn failed_for(name: &str, failures: u32) -> Record {
     Record { failures, next_try: NOW + 60, failed_names: names(&[name]), ..Record::default() }
 }

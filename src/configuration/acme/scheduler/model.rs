@@ -56,7 +56,7 @@ struct Model {
     faults: BTreeMap<&'static str, Fault>,
     /// Names that cannot be validated.
     broken: BTreeSet<&'static str>,
-    /// When orders were placed or `onDemand` refused them, by certificate and CA.
+    /// When orders were placed or `onDemand` rejected them, by certificate and CA.
     placed: BTreeMap<(Place, String), Vec<u64>>,
     issued: usize,
     decisions: usize,

@@ -210,7 +210,7 @@ fn a_deep_chain_ends_at_the_limit_and_a_long_one_does_not_overflow() {
     assert_eq!(report.routers["r0@file"].status, Status::Disabled);
 }
 
-/// What a change of a child costs is its family, and what stays is the same object.
+/// Changing a child recompiles only its family, and unchanged routers keep their identity.
 #[test]
 fn a_child_that_changes_leaves_its_siblings_as_they_are() {
     let all: &[(&str, &[&str], &str)] =

@@ -1,4 +1,6 @@
-//! What has been built, of what, and for whom.
+//! The built services and middlewares, with their dependencies and users.
+//!
+//! An object is reused until its options or a dependency change, so that unrelated changes do not reset its state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -17,8 +19,7 @@ use super::super::routers::all::{All, Outcome};
 use super::super::routers::compiled::Kept;
 use super::super::source::qualify;
 
-/// Traefik's words for objects that lead back to themselves. Where a circle is entered makes no difference: it is told
-/// from the first of its names on.
+/// Traefik's message for a reference cycle. It starts at the first name, so it does not depend on where the cycle was entered.
 pub(super) fn circle<'a>(kind: &str, names: impl Iterator<Item = &'a str>) -> Reason {
     let mut names: Vec<&str> = names.collect();
     let first = names.iter().enumerate().min_by_key(|(_, name)| **name).map_or(0, |(at, _)| at);
@@ -31,7 +32,7 @@ pub(super) fn circle<'a>(kind: &str, names: impl Iterator<Item = &'a str>) -> Re
     Reason::new(text, About::Circle)
 }
 
-/// What came of building an object, and of what: it stands while neither the options nor one of these changes.
+/// The result of building an object, and its dependencies. It is valid until the options or a dependency change.
 pub(super) struct Record<T> {
     pub(super) needs: Arc<[Key]>,
     pub(super) result: Result<T, Reason>,
@@ -50,14 +51,14 @@ pub(super) type Own = BTreeMap<Arc<str>, Result<Shared, Reason>>;
 #[derive(Default, Clone)]
 pub(crate) struct Built {
     pub(super) services: Map<Arc<str>, Record<Arc<dyn Service>>>,
-    /// `None` for a chain, which is passed as its parts, and for what each user has its own of.
+    /// `None` for a chain, which is flattened, and for a middleware that is instantiated per user.
     pub(super) middlewares: Map<Arc<str>, Record<Option<Shared>>>,
     pub(super) transports: Map<Arc<str>, Record<Arc<Transport>>>,
-    /// What is wrong with middlewares that work all the same.
+    /// The warnings of middlewares that still work.
     pub(super) warnings: Map<Arc<str>, Arc<[String]>>,
-    /// What middlewares have declared, if anything.
+    /// The effects that middlewares have declared, if any.
     pub(crate) effects: Map<Arc<str>, Arc<[Effect]>>,
-    /// What each user has its own of, by user.
+    /// The instances that are not shared, by user.
     pub(super) own: Map<Arc<str>, Arc<Own>>,
     /// Routers that name an object, whether it exists or not.
     users: Map<Key, Users>,
@@ -71,7 +72,7 @@ impl Built {
         self.middlewares.get(name)?.result.clone().ok()?
     }
 
-    /// What must be built anew: what has changed, and what holds it.
+    /// The objects to rebuild: the changed ones and their dependents.
     pub(crate) fn dirty(&self, changes: &Changes) -> BTreeSet<Key> {
         let mut dirty = changes.objects.clone();
         if dirty.is_empty() {
@@ -139,7 +140,7 @@ impl Built {
         self.users.get(key)
     }
 
-    /// Notes who uses what after routers have changed; says whose users these are.
+    /// Updates the index of users after routers have changed. Returns the objects whose users changed.
     pub(crate) fn note_users(&mut self, routers: &Outcome) -> Vec<Key> {
         let mut edits: BTreeMap<Key, Edit<'_>> = BTreeMap::new();
         for router in &routers.removed {
@@ -168,8 +169,7 @@ impl Built {
         touched
     }
 
-    /// Garbage collection, by marking from the routers: lets go of what nothing uses any more, if one of `touched` is such; says
-    /// what.
+    /// Mark-and-sweep from the routers, which runs if one of `touched` is unused. Returns the removed objects.
     pub(crate) fn sweep(&mut self, touched: &BTreeSet<Key>, routers: &All) -> Vec<Key> {
         let is_referenced = |key: &Key| {
             let users = self.users.get(key).into_iter().flat_map(Map::keys);
@@ -199,7 +199,7 @@ impl Built {
         dead
     }
 
-    /// A service, where a router has made it, and what is wrong with it.
+    /// A service, if it was built for a router, and its error.
     pub(crate) fn service(&self, name: &str) -> (Option<Arc<dyn Service>>, Option<&Reason>) {
         match self.services.get(name).map(|record| &record.result) {
             Some(Ok(service)) => (Some(service.clone()), None),
@@ -208,12 +208,12 @@ impl Built {
         }
     }
 
-    /// What is wrong with a middleware. A chain has the error of the first of its parts that has one.
+    /// A middleware's error. For a chain, it is that of the first failing member.
     pub(crate) fn middleware_error(&self, name: &str) -> Option<Reason> {
         self.first_error(name, &mut Vec::new(), &mut HashSet::new())
     }
 
-    /// `open` are the chains around `name`, outermost first; `seen` are chains that need no second look.
+    /// `open` are the chains around `name`, outermost first; `seen` are those already checked.
     fn first_error<'a>(
         &'a self,
         name: &'a str,
@@ -239,12 +239,12 @@ impl Built {
         error
     }
 
-    /// True if a router has asked for it.
+    /// Whether a router has referenced it.
     pub(crate) fn has_middleware(&self, name: &str) -> bool {
         self.middlewares.contains_key(name)
     }
 
-    /// What is wrong with a middleware that works all the same.
+    /// The warnings of a middleware that still works.
     pub(crate) fn middleware_warnings(&self, name: &str) -> &[String] {
         self.warnings.get(name).map_or(&[], |warnings| warnings)
     }
@@ -271,7 +271,7 @@ pub(super) fn service_user(name: &str) -> String {
 }
 
 impl Kept {
-    /// What it names.
+    /// The objects that it references.
     pub(crate) fn uses(&self) -> impl Iterator<Item = Key> {
         let options = &self.report.options;
         let service = Some(&options.service).filter(|service| !service.is_empty());

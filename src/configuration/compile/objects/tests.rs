@@ -1,4 +1,4 @@
-//! What is wrong with services and middlewares, and what that does to the routers that use them.
+//! Tests of errors in services and middlewares, and their effect on routers.
 
 use serde_json::json;
 
@@ -64,7 +64,7 @@ fn chains_are_expanded_and_circles_refused() {
     assert_eq!((parts("c@file"), parts("unused@file")), (vec!["m@file".into()], vec!["m".into()]));
 }
 
-/// Without its router, `/admin` was answered by the one that asks for no password.
+/// Without its router, `/admin` would reach the one that requires no password.
 #[test]
 fn a_guard_that_lets_nobody_in_keeps_its_router() {
     let mut configuration = example();

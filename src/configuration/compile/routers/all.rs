@@ -1,4 +1,4 @@
-//! The compiled routers by name, and what tells whether a change of one may change others.
+//! The compiled routers by name, and the indexes that show whether a change to one can affect others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use super::compiled::{Kept, parents};
 pub(crate) struct All {
     /// By their names. Of two with the same name, one.
     names: Map<Arc<str>, Arc<Kept>>,
-    /// Names of what one written router became, where that is not one router of the same name.
+    /// The routers derived from each configured one, unless that is a single router of the same name.
     several: Map<Arc<str>, Arc<[Arc<str>]>>,
-    /// Names of those that stand below others.
+    /// The names of child routers.
     layered: BTreeSet<Arc<str>>,
-    /// Those, and the routers that they name as their parents, as written: a change of one may change any other.
+    /// The configured names of all children and their parents. A change to one may affect any other.
     pub(super) family: Arc<BTreeSet<Arc<str>>>,
-    /// Routers that ask for other TLS options than the default.
+    /// The number of routers with non-default TLS options.
     pub(super) custom_tls_count: usize,
     /// All of them, where two have the same name, or TLS options are in conflict: then a change of one router may
     /// change any other.
@@ -30,7 +30,7 @@ impl All {
         self.names.get(name)
     }
 
-    /// Of two with the same name, one.
+    /// Contains only one of several routers with the same name.
     pub(crate) fn names(&self) -> &Map<Arc<str>, Arc<Kept>> {
         &self.names
     }
@@ -41,7 +41,7 @@ impl All {
         all.chain(self.names.values().filter(|_| self.irregular.is_none()))
     }
 
-    /// What one written router became.
+    /// The routers derived from one configured router.
     pub(crate) fn of(&self, origin: &str) -> Vec<&Arc<Kept>> {
         if self.irregular.is_some() {
             return self.iter().filter(|router| **router.origin() == *origin).collect();
@@ -86,7 +86,7 @@ impl All {
         self.family = Arc::new(family);
     }
 
-    /// With some routers changed; `None` if that makes two have the same name.
+    /// Returns a copy with these changes; `None` if two routers would have the same name.
     pub(super) fn with(&self, removed: &[Arc<Kept>], added: &[Arc<Kept>]) -> Option<Self> {
         let mut next = self.clone();
         for router in removed {
@@ -118,12 +118,12 @@ impl All {
     }
 }
 
-/// What came of a compilation.
+/// The result of compiling the routers.
 pub(crate) struct Outcome {
     pub all: All,
     /// Routers that are no longer there as they were.
     pub(crate) removed: Vec<Arc<Kept>>,
     pub(crate) added: Vec<Arc<Kept>>,
-    /// Names do not tell routers apart, now or before.
+    /// This compilation or the previous one has duplicate names or TLS conflicts, so the report cannot be updated by name.
     pub is_irregular: bool,
 }

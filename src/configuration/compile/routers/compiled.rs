@@ -13,7 +13,7 @@ use crate::object_report::RouterReport;
 use crate::source::{qualify, split};
 use crate::tls::DEFAULT;
 
-/// A router, compiled, and what it was compiled from. There may be a hundred thousand: what is rare is boxed.
+/// A compiled router and its inputs. There may be 100,000, so rare fields are boxed.
 pub(crate) struct Kept {
     /// Qualified, with the prefix of the entry point where the model made a copy.
     pub name: Arc<str>,
@@ -25,7 +25,7 @@ pub(crate) struct Kept {
     pub rule: Option<Arc<Rule>>,
     /// Absent where the router is disabled and not withheld.
     pub entry: Option<Arc<Entry<Route>>>,
-    /// What the route was built with, where that is more than a service.
+    /// The parts of the route, unless it consists only of a service.
     pub(super) parts: Option<Box<Parts>>,
     /// Disabled whatever its middlewares and its service are.
     pub(super) idle: bool,
@@ -56,7 +56,7 @@ impl Kept {
         self.tls().is_some_and(|options| *options != DEFAULT)
     }
 
-    /// True if its route is made of these middlewares and this service, or there is no route, as there are no parts.
+    /// Whether its route consists of `parts`. `None` matches a router without a route.
     pub(super) fn is_made_of(&self, parts: Option<&Parts>) -> bool {
         match (&self.entry, parts) {
             (Some(entry), Some(new)) => match &self.parts {
@@ -74,7 +74,7 @@ impl Kept {
         self.idle
     }
 
-    /// True if it stands below others.
+    /// Whether it is a child router.
     pub(super) fn is_layered(&self) -> bool {
         !self.original.parent_refs.is_empty()
     }

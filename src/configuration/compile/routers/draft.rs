@@ -14,7 +14,7 @@ use crate::settings::Settings;
 use crate::source::Sources;
 use crate::tls::Tls;
 
-/// What routers are compiled from.
+/// The inputs for compiling routers.
 pub(crate) struct Context<'a> {
     pub sources: &'a Sources,
     pub settings: &'a Settings,
@@ -44,12 +44,12 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// True if it stands below others.
+    /// Whether it is a child router.
     pub(crate) fn is_layered(&self) -> bool {
         !self.original.parent_refs.is_empty()
     }
 
-    /// Qualified names of the routers that it is written to stand below.
+    /// The qualified names of its configured parents.
     pub(crate) fn parents(&self) -> Vec<String> {
         parents(&self.original, &self.provider).collect()
     }

@@ -1,4 +1,4 @@
-//! From a draft to the route that requests take: its middlewares, and its service or the routers below it.
+//! Builds a draft's route: its middlewares, then its service or child routers.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::object_report::{Applied, RouterReport, Status};
 use crate::source::{qualify, split};
 use crate::{intern, withheld};
 
-/// Routers as the plan has them, those below before those above.
+/// Builds the plan's routers, children before parents.
 pub(super) fn finish_all(
     context: &Context<'_>,
     mut drafts: Vec<Draft>,
@@ -55,16 +55,16 @@ fn finish(
     context.objects.begin(&draft.name);
     let layered = draft.is_layered();
     let idle = draft.status == Status::Disabled;
-    // Traefik finds the priority of what it begins to build.
+    // Traefik computes a priority only for routers that it starts to build.
     let begun = if layered { draft.errors.is_empty() } else { !draft.using.is_empty() };
     let priority = if begun { draft.options.effective_priority() } else { draft.options.priority };
     let parts = if idle { None } else { parts(context, &mut draft, below, previous) };
-    // Of a working router, only a parent needs to know.
+    // For a working router, only its parent needs this.
     let guarded = draft.withheld
         || (parts.is_none() || layered) && withheld::has_guard(context, &draft, below, !idle);
     draft.withheld = guarded && parts.is_none();
     let has_tls = draft.options.tls.is_some() && !layered;
-    // Without a host, a router goes by what the hosts of its requests have.
+    // A router without a host uses the TLS options of each request's host.
     let proving =
         context.tls.proving(&draft.tls_options).filter(|_| has_tls && !draft.hosts.is_empty());
     let report = RouterReport {
@@ -135,7 +135,7 @@ fn route(traced: bool, parts: &Parts, name: &str, report: &RouterReport) -> Rout
         Some(_) => format!("{name}-muxer").into(),
         None => shared(&qualify(&report.options.service, provider)),
     };
-    // Those below others are asked within the trace of the router above, whose verbosity counts.
+    // Child routers are matched within their parent's trace, whose verbosity applies.
     let layered = report.applied.is_none();
     let detailed = traced && (traces == Traces::Detailed || layered);
     let handler: SharedHandler = if parts.middlewares.is_empty() {
@@ -190,10 +190,10 @@ fn parts(
     let provider = draft.provider.clone();
     let options = draft.options.clone();
     let names = options.middlewares.iter();
-    // All are tried, so that what has been tried does not depend on what was wrong before.
+    // Builds all of them, so that the set of built objects does not depend on earlier errors.
     let chains: Vec<_> =
         names.map(|name| context.objects.chain(&qualify(name, &provider), &draft.name)).collect();
-    // Among them those of the entry point.
+    // This includes the entry point's middlewares.
     let failed = options.middlewares.iter().zip(&chains).filter(|(_, chain)| chain.is_err());
     let failed = failed.map(|(name, _)| Key::middleware(qualify(name, &provider))).collect();
     let chains: Result<Vec<Vec<Link>>, Reason> = chains.into_iter().collect();
@@ -229,7 +229,7 @@ fn parts(
     }
 }
 
-/// The routers below `name`: those without errors, as in Traefik.
+/// The children of `name` that have no errors, as in Traefik.
 fn layer(
     name: &Arc<str>,
     below: &[Arc<Kept>],

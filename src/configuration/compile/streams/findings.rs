@@ -1,4 +1,4 @@
-//! What compiling TCP and UDP share: their input, and the reports of routers and objects.
+//! The inputs and reports that TCP and UDP compilation share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::source::{Objects, Source, Sources, no_entry_point};
 use crate::tls::Tls;
 
-/// What they are compiled from.
+/// The inputs for compiling TCP and UDP objects.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) sources: &'a Sources,
@@ -18,7 +18,7 @@ pub(super) struct Context<'a> {
     pub(super) tls: &'a Tls,
 }
 
-/// What is being found out about a router.
+/// The findings about a router that is being compiled.
 pub(super) struct Findings {
     pub(super) status: Status,
     pub(super) using: Vec<String>,
@@ -72,7 +72,7 @@ impl Findings {
     }
 }
 
-/// Reports of objects by qualified name, from what went wrong with those that were asked for.
+/// Builds the reports of objects, by qualified name, from the errors of the referenced ones.
 pub(super) fn reports<O>(
     sources: &Sources,
     objects: impl for<'a> Fn(&'a Source) -> &'a Objects<O>,

@@ -40,7 +40,7 @@ impl Router {
         self.rule.as_ref().map(|rule| rule.server_names()).unwrap_or_default()
     }
 
-    /// What its entry points have of it, and whether that is for connections with TLS.
+    /// Its entry in the routing tables, and whether it applies to TLS connections.
     pub fn entry(&self, name: &Arc<str>) -> Option<(Entry<Arc<Route>>, bool)> {
         let (rule, route) = (self.rule.clone()?, self.route.clone()?);
         let secure = !matches!(route.ending, Ending::Plain);
@@ -58,7 +58,7 @@ impl Router {
 /// Middlewares by qualified name, with the router behind a zero byte where each router has its own.
 type Made = HashMap<String, (Arc<MiddlewareOptions>, Result<Arc<dyn Middleware>, Reason>)>;
 
-/// What came of all TCP objects, by qualified name.
+/// The compiled TCP objects, by qualified name.
 #[derive(Default)]
 pub struct Tcp {
     pub routers: BTreeMap<Arc<str>, Arc<Router>>,
@@ -122,7 +122,7 @@ fn has_guard(options: &Options, ending: &Ending) -> bool {
         || matches!(ending, Ending::Ended(one) if one.config.is_none() || *one.options != *DEFAULT)
 }
 
-/// What a route is made of.
+/// The parts of a route.
 struct Parts {
     middlewares: Box<[Arc<dyn Middleware>]>,
     service: Arc<dyn Service>,
@@ -255,7 +255,7 @@ impl Work<'_> {
         Ending::Ended(acceptance.unwrap_or_else(unusable))
     }
 
-    /// What connections pass, and where they go.
+    /// Builds a router's middlewares and service.
     fn parts(&self, name: &str, options: &Options, findings: &mut Findings) -> Option<Parts> {
         let middlewares: Result<_, _> =
             options.middlewares.iter().map(|one| self.middleware(one, name)).collect();

@@ -14,7 +14,7 @@ use super::super::source::{qualify, split};
 use super::findings::{Context, Findings, reports};
 use super::services::{Built, OverUdp, Services, Transports};
 
-/// What came of all UDP objects, by qualified name.
+/// The compiled UDP objects, by qualified name.
 #[derive(Default)]
 pub struct Udp {
     pub routers: BTreeMap<Arc<str>, Arc<RouterReport<Options>>>,
@@ -25,7 +25,7 @@ pub struct Udp {
 }
 
 impl Udp {
-    /// A service, where a router has made it.
+    /// A service, if it was built for a router.
     pub fn service(&self, name: &str) -> Option<&Arc<dyn Service>> {
         self.built.get(name)
     }
@@ -43,7 +43,7 @@ impl Udp {
                 routers.map(|(short, options)| (format!("{short}@{provider}").into(), options)),
             );
         }
-        // Of several routers on an entry point, the last by name has it.
+        // If an entry point has several routers, the last by name wins.
         all.sort_by(|(a, ..), (b, ..)| b.cmp(a));
         let mut routes: HashMap<String, Arc<Route>> = HashMap::new();
         let mut routers = BTreeMap::new();

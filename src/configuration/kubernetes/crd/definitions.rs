@@ -1,4 +1,4 @@
-//! `deploy/kubernetes/crds.yaml`: what the API of Kubernetes is to take for one of our objects, from the types of our options.
+//! Generates the custom resource definitions in `deploy/kubernetes/crds.yaml` from the option types.
 
 use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ const HEADER: &str = "\
 /// Lines are broken where they would be longer.
 const WIDTH: usize = 150;
 
-/// Our types as JSON schemas, and what is made of them.
+/// The JSON schemas of the option types, from which the definitions are derived.
 struct Types(Value);
 
 impl Types {
@@ -65,7 +65,7 @@ impl Types {
         }
     }
 
-    /// What is wanted of the service of an HTTP route, or of another object.
+    /// The schema of a service reference in an HTTP route or another object.
     fn backend(&self) -> Value {
         let balancer = self.of("ServiceLoadBalancer");
         let alike = ["sticky", "strategy", "passHostHeader", "responseForwarding"];
@@ -172,7 +172,7 @@ impl Types {
         needing(&["routes"], &spec)
     }
 
-    /// As in the dynamic configuration, but that secrets and services are those of the cluster.
+    /// As in the dynamic configuration, except that secrets and services are Kubernetes references.
     fn middleware(&self) -> Value {
         let mut spec = self.of("Middleware");
         let options = &mut spec["properties"];

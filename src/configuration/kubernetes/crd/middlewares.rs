@@ -1,4 +1,4 @@
-//! `Middleware` and `MiddlewareTCP`: as in the dynamic configuration, but that secrets and other objects are named.
+//! `Middleware` and `MiddlewareTCP`: as in the dynamic configuration, except that they reference secrets and other objects.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ impl Context<'_> {
         Ok(options)
     }
 
-    /// Puts the name of a service in the place of what `service` describes; one that is made for it is called `name`.
+    /// Replaces the reference in `service` with a service name. A generated service is called `name`.
     fn name_service(
         &self,
         object: &Object<Middleware>,
@@ -132,7 +132,7 @@ impl Context<'_> {
         draft.put(TCP_MIDDLEWARES, name, object.spec.clone());
     }
 
-    /// Puts what secrets hold in the place of their names, in `tls` of a client.
+    /// Replaces the secret names in a client's `tls` with their contents.
     fn client_tls(&self, namespace: &str, options: &mut Map<String, Value>) -> Result<(), String> {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -140,7 +140,7 @@ impl Context<'_> {
             ca_secret: String,
             cert_secret: String,
             insecure_skip_verify: bool,
-            /// Of a client it has no meaning, and old objects have it.
+            /// It has no meaning for a client, but old objects contain it.
             #[serde(rename = "caOptional")]
             _ca_optional: Value,
         }
@@ -161,8 +161,8 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Puts what config maps hold in the place of texts that name them, at any depth. `on_secret` gets each text that
-    /// names an entry of a secret, and that entry.
+    /// Recursively replaces references to config maps with their contents. `on_secret` receives each reference to a secret's
+    /// entry, and that entry.
     pub(super) fn resolve(
         &self,
         namespace: &str,

@@ -1,5 +1,5 @@
-//! The custom resources of `traefik.io/v1alpha1`, as far as they differ from the dynamic configuration. What is the same
-//! there stays a value, and is decoded with the document.
+//! The custom resources of `traefik.io/v1alpha1`, as far as they differ from the dynamic configuration. Identical parts remain
+//! JSON values, and are decoded with the document.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ resources! {
     AiService(BTreeMap<String, Value>) = "AIService", "aiservices";
 }
 
-/// A name, and a namespace where it is not that of who refers to it.
+/// A name, and a namespace if it differs from the referrer's.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Reference {
@@ -55,7 +55,7 @@ pub(crate) struct Reference {
 /// Options that we do not know.
 pub(crate) type Unknown = BTreeMap<String, Value>;
 
-/// What the three kinds of routes have.
+/// The fields that the three route kinds share.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RouteSpec {
@@ -98,7 +98,7 @@ pub(crate) struct RouteTls {
     pub unknown: Unknown,
 }
 
-/// A service that is referred to, and how it is to be used.
+/// A service reference with its options.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Backend {
@@ -122,9 +122,9 @@ pub(crate) struct Backend {
     pub(crate) passive_health_check: Value,
     pub(crate) concurrency: Value,
     pub(crate) slow_start: Value,
-    /// Of mirrors.
+    /// Only for mirrors.
     pub(crate) percent: i64,
-    /// Of TCP services.
+    /// Only for TCP services.
     pub tls: bool,
     pub proxy_protocol: Value,
     pub termination_delay: Option<i64>,
@@ -142,7 +142,7 @@ pub(crate) struct TraefikServiceSpec {
 }
 
 impl TraefikServiceSpec {
-    /// The services that answer requests; mirrors do not.
+    /// The services that respond to requests, which excludes mirrors.
     pub(crate) fn backends(&self) -> impl Iterator<Item = &Backend> {
         let several = self.weighted.iter().chain(&self.highest_random_weight);
         let mirrored = self.mirroring.iter().map(|it| &it.main);

@@ -24,7 +24,7 @@ use crate::references::hashed;
 /// A route of an object.
 #[derive(Clone, Copy)]
 struct Spot<'a> {
-    /// Of the object.
+    /// The object's kind.
     kind: &'static str,
     meta: &'a Meta,
     spec: &'a RouteSpec,
@@ -62,7 +62,7 @@ impl Spot<'_> {
             .collect()
     }
 
-    /// Without an unknown key, a route does less for those who may come; but see [`Self::check_keys`].
+    /// Ignoring an unknown key only removes a feature for admitted clients; but see [`Self::check_keys`].
     fn report_unknown(self, draft: &mut Draft) {
         for key in self.unknown_keys().iter().filter(|key| !is_lost_guard(key)) {
             self.report(format!("`{key}` is unknown and ignored"), draft);
@@ -147,7 +147,7 @@ impl Context<'_> {
                 Err(problem) => unresolved = unresolved.or(Some(problem)),
             }
         }
-        // Without any parent, a refused route would take requests at the top level.
+        // Without any parent, a rejected route would take requests at the top level.
         if parents.is_empty()
             && let Some(problem) = &unresolved
         {
@@ -243,9 +243,9 @@ impl Context<'_> {
         }
     }
 
-    /// `tls` of a router; it is there even where it says nothing.
+    /// A router's `tls`, which is present even if it is empty.
     fn router_tls(&self, meta: &Meta, tls: &RouteTls) -> Result<Value, String> {
-        // It may say who may come.
+        // The unknown key may restrict access.
         if let Some(key) = tls.unknown.keys().next() {
             return Err(format!("`tls.{key}` is unknown"));
         }
@@ -315,8 +315,8 @@ impl Context<'_> {
         }
     }
 
-    /// Adds the services of a route of TCP or UDP, and returns the name of the one for all. One that cannot be made is told and
-    /// left out. Where none is left, the router names a service that does not exist, so that the API shows it with that error.
+    /// Adds the services of a TCP or UDP route, and returns the name of the one that combines them. Invalid ones are reported
+    /// and skipped. If none remains, the router references a missing service, so that the API shows it with that error.
     fn streams(
         &self,
         spot: Spot<'_>,
@@ -382,7 +382,7 @@ impl Context<'_> {
                 self.refer::<ServersTransportTcp>(TCP_TRANSPORTS, own, &to)?
             }
         };
-        // The transport says it where there is one.
+        // A transport takes precedence.
         let delay = backend.termination_delay.filter(|_| transport.is_empty());
         let balancer = object([
             ("servers", servers.collect()),
@@ -427,9 +427,9 @@ impl Context<'_> {
         self.names.object::<T>(self.objects, place, namespace, name)
     }
 
-    /// Our name of TLS options. Those that are called `default` are so for all.
+    /// The generated name of TLS options. The name `default` is global.
     ///
-    /// Differs: who names options `default` that do not count, since others are the default, is not served by those others.
+    /// Differs: a route that references an ignored `default` does not fall back to the effective default options.
     fn tls_options(&self, own: &str, options: &Reference) -> Result<String, String> {
         let about = |problem| format!("TLS options `{}`: {problem}", options.name);
         if options.name != DEFAULT {
@@ -451,7 +451,7 @@ mod tests {
     use crate::objects::of_yaml;
     use crate::testing::pods;
 
-    /// Whether the route has a router, and whether that is refused.
+    /// Whether the route has a router, and whether that is rejected.
     fn router(kind: &str, route: &str, tls: &str) -> Option<bool> {
         let yaml = format!(
             "apiVersion: traefik.io/v1alpha1\nkind: {kind}\nmetadata: {{name: r}}\n\

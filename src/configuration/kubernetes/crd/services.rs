@@ -13,21 +13,21 @@ use crate::draft::{Draft, SERVICES, TRANSPORTS, absent, object};
 use crate::names::Bearer;
 use crate::objects::Object;
 
-/// Who refers to services.
+/// The object that references services.
 #[derive(Clone, Copy)]
 pub(super) struct Parent<'a> {
     pub(super) namespace: &'a str,
     /// Our name of it.
     pub(super) name: &'a str,
-    /// How, in names that nobody else has.
+    /// The kind of reference, as it appears in collision-free names.
     pub(super) kind: &'static str,
 }
 
-/// A service that somebody refers to.
+/// A referenced service.
 pub(super) enum Target {
     /// It has this name, if it exists.
     Known(String),
-    /// It has to be made: the namespace of the Kubernetes service, and what it is.
+    /// A service to generate: the Kubernetes service's namespace, and the definition.
     New(String, Value),
 }
 
@@ -66,7 +66,7 @@ impl Context<'_> {
             ));
         }
         let strategy = match backend.strategy.as_str() {
-            // As it was called once.
+            // The strategy's former name.
             "RoundRobin" => "wrr",
             other => other,
         };
@@ -228,7 +228,7 @@ impl Context<'_> {
     fn traefik_name(&self, namespace: &str, name: &str) -> String {
         match name.rsplit_once('@') {
             None => self.name::<TraefikService>(SERVICES, namespace, name),
-            // Those with a `_` are the ones that nobody else has.
+            // Names with a `_` are the collision-free ones.
             Some((name, "kubernetescrd")) if name.contains('_') => name.to_owned(),
             Some((name, "kubernetescrd")) => normalized(&format!("{namespace}-{name}")),
             Some((name, provider)) => format!("{}@{provider}", normalized(name)),

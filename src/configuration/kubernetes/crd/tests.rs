@@ -584,7 +584,7 @@ fn alike() -> String {
     within("a", "10.0.0.1") + &within("a-b", "10.0.0.2") + ALIKE
 }
 
-/// The last one by its name once took the place of the other, for all who refer to it.
+/// An object must not capture the references to another whose generated name is the same.
 #[test]
 fn the_older_of_two_keeps_a_name_and_nobody_gets_the_others() {
     let made = translated(&KubernetesCrd::default(), &alike());
@@ -680,14 +680,14 @@ spec: {routes: [{match: Path(`/`), services: [{name: web, port: 80}]}], tls: {op
         let served = routers.values().filter(|router| router.mistake.is_none()).count();
         (strict, tls.certificates.len(), served, made.problems.len())
     };
-    // The oldest counts; who names the other by hand is not served by this one.
+    // The oldest wins, and does not serve routes that explicitly reference the other.
     assert_eq!(found("{}"), (Some(false), 1, 0, 2));
     assert_eq!(found(r#"{"defaultTLSResourcesNamespace": "default"}"#), (Some(true), 1, 1, 1));
     assert_eq!(found(r#"{"defaultTLSResourcesNamespace": "edge"}"#), (Some(false), 0, 0, 3));
     assert_eq!(found(r#"{"defaultTLSResourcesNamespace": "none"}"#), (None, 0, 0, 4));
 }
 
-/// An option of a newer release was once left out, and more let through than its author wanted.
+/// Ignoring an option of a newer release could admit more than its author intended.
 #[test]
 fn what_guards_is_not_used_without_an_option_that_is_unknown() {
     let made = translated(
@@ -774,7 +774,7 @@ spec: {{plugin: {{demo: {{deep: [{{text: '{value}'}}]}}}}}}
             ),
         )
     };
-    // Whoever could read the API once read the secret.
+    // Read access to the API must not reveal the secret.
     let secret = "urn:k8s:secret:key:k";
     for (value, expected) in [("urn:k8s:configmap:texts:greeting", "hello"), (secret, secret)] {
         let http = made(value).configuration.http.unwrap();

@@ -1,4 +1,4 @@
-//! `TLSOption`, `TLSStore`, `ServersTransport`, `ServersTransportTCP`: what secrets hold takes the place of their names.
+//! `TLSOption`, `TLSStore`, `ServersTransport` and `ServersTransportTCP`, with secret names replaced by their contents.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -13,13 +13,13 @@ use crate::names::Age;
 use crate::objects::{Object, Resource};
 use crate::secrets;
 
-/// Options and stores of this name are for all who name none.
+/// Options and stores with this name apply to all routers that specify none.
 pub(super) const DEFAULT: &str = "default";
 
 impl Context<'_> {
-    /// Those for all who name none: of the namespace that the provider's options name, or the oldest.
+    /// The effective default object: the one in the configured namespace, or else the oldest.
     ///
-    /// Differs: in Traefik, a second namespace with a `TLSOption` `default` takes the first one's away from everybody.
+    /// Differs: in Traefik, a `TLSOption` `default` in a second namespace disables the first one.
     fn default<T: Resource>(&self) -> Option<&Object<T>> {
         let wanted = self.default_namespace;
         let all = self.objects.all::<T>().filter(|one| one.meta.name == DEFAULT);
@@ -31,7 +31,7 @@ impl Context<'_> {
         self.default::<T>().is_some_and(|default| default.meta == object.meta)
     }
 
-    /// Our name of options or a store: `default` is the same in all namespaces. The error says why an object does not count.
+    /// The generated name of options or a store; `default` is global. The error explains why an object is ignored.
     fn global<T: Resource>(&self, place: Place, object: &Object<T>) -> Result<String, String> {
         let (namespace, name) = (&object.meta.namespace, &object.meta.name);
         if name != DEFAULT {
@@ -78,7 +78,7 @@ impl Context<'_> {
         if let Some(key) = auth.unknown.keys().next() {
             return Err(format!("`clientAuth.{key}` is unknown"));
         }
-        // With an authority less, clients of others would be refused, or all let in: it is all or nothing.
+        // All CAs must load: a missing one would reject valid clients, or admit all.
         let authorities = auth
             .secret_names
             .iter()
@@ -166,7 +166,7 @@ impl Context<'_> {
 
     /// Puts authorities and certificates in the place of the secrets and config maps that hold them.
     ///
-    /// Differs: Traefik goes on without what it does not find, and then refuses all servers, or trusts others.
+    /// Differs: Traefik skips missing secrets, and then rejects all servers or trusts the wrong ones.
     fn client_secrets(
         &self,
         namespace: &str,

@@ -1,4 +1,4 @@
-//! All custom resources to one document.
+//! Translates all custom resources into one document.
 
 use super::KubernetesCrd;
 use super::resources::{
@@ -14,7 +14,7 @@ use crate::objects::{Meta, Objects, Watched};
 use crate::references::References;
 use crate::{CLASS, NOT_OF_HELM};
 
-/// What is needed to understand one object.
+/// The context for translating one object.
 pub(super) struct Context<'a> {
     pub(super) objects: &'a Objects,
     pub(super) names: &'a Names,

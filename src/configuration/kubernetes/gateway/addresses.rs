@@ -1,7 +1,7 @@
-//! Where gateways are reached.
+//! Assigns addresses to gateways.
 //!
-//! Gateway API: `Gateway`, "addresses". Where there is a range of addresses, each gateway has one for itself: those who connect
-//! to it get that gateway's routes first. Elsewhere all gateways share what there is.
+//! Gateway API: `Gateway`, "addresses". With an address range, each gateway gets its own address, on which its routes take
+//! precedence. Otherwise all gateways share the available addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,7 +18,7 @@ use crate::core::Outside;
 use crate::names::Age;
 use crate::objects::{Meta, Object};
 
-/// So many addresses of a range are given to gateways, at most.
+/// The maximum number of addresses assigned from a range.
 const RANGE_MAX: usize = 4096;
 
 /// Addresses of which each gateway gets one.
@@ -29,8 +29,7 @@ pub(super) struct Range {
 }
 
 impl Range {
-    /// What the options say. A machine has all of 127.0.0.0/8, so that an address there stands for those behind it, too. The
-    /// error is a sentence.
+    /// Parses the range from the options. A machine owns all of 127.0.0.0/8, so an address in it also covers the following ones.
     pub(super) fn of(published: &StatusAddress) -> Result<Option<Self>, String> {
         if !published.range.is_empty() {
             let network: IpNet = published.range.trim().parse().map_err(|_error| {
@@ -68,8 +67,8 @@ impl Range {
     }
 }
 
-/// Addresses of the range that gateways have, by their namespace, name and identity. Their statuses say it too, but later: who has
-/// read an address in one must find it in force.
+/// The assigned addresses, by the gateway's namespace, name and UID. Statuses lag behind this map, because an address must be
+/// active before it is published.
 #[derive(Debug, Clone, Default)]
 pub struct Given(Arc<Mutex<BTreeMap<[String; 3], IpAddr>>>);
 
@@ -78,9 +77,9 @@ fn identity(gateway: &Object<Gateway>) -> [String; 3] {
     [namespace.clone(), name.clone(), uid.clone()]
 }
 
-/// Where a gateway is.
+/// A gateway's assigned addresses.
 pub(super) struct Placed {
-    /// For its status, or why it is not where it is to be.
+    /// The addresses for its status, or why the requested ones cannot be assigned.
     pub(super) published: Result<Vec<Value>, Condition>,
     /// Addresses that no other gateway has.
     pub(super) own: Vec<IpAddr>,
@@ -118,8 +117,8 @@ pub(super) fn place(
     placed.collect()
 }
 
-/// Addresses of the range for each gateway: those that it names, else the one that it has by its status, else a free one. With
-/// none left it gets none.
+/// Assigns each gateway its requested addresses, else the one in its status, else a free one. It gets none if the range is
+/// exhausted.
 fn give(gateways: &[&Object<Gateway>], range: Range, last: &Given) -> Vec<Vec<IpAddr>> {
     let mut last = last.0.lock();
     let within = |text: &str| text.parse::<IpAddr>().ok().filter(|one| range.contains(*one));
@@ -151,7 +150,7 @@ fn give(gateways: &[&Object<Gateway>], range: Range, last: &Given) -> Vec<Vec<Ip
     given
 }
 
-/// Where a gateway is that wants to be at `wanted`.
+/// The status addresses of a gateway that requests `wanted`.
 fn addresses(wanted: &[Address], outside: &[Outside]) -> Result<Vec<Value>, Condition> {
     let ours = || {
         outside.iter().map(|one| match one.ip.as_str() {
@@ -237,7 +236,7 @@ mod tests {
         assert_eq!(placed(&two(), "", "192.0.2.8/29"), ["192.0.2.9", "192.0.2.10"]);
         assert_eq!(placed(&two(), "", "2001:db8::/64")[1], "2001:db8::1");
         assert_eq!(placed(&two()[..1], "127.0.0.1", ""), ["(127.0.0.1)"], "one is everywhere");
-        // Those that have one keep it, whoever else there is.
+        // A gateway keeps its address, regardless of the others.
         let known =
             [gateway("a", "", ""), gateway("b", "", "127.0.0.1"), gateway("c", "", "127.0.0.1")];
         assert_eq!(placed(&known, "127.0.0.1", ""), ["127.0.0.2", "127.0.0.1", "127.0.0.3"]);

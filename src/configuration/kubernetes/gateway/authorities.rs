@@ -1,10 +1,10 @@
-//! Authorities that gateways and policies name, and what is wrong with a reference to one.
+//! Resolves the CA references of gateways and policies.
 
 use super::resources::ObjectRef;
 use crate::objects::Objects;
 use crate::secrets;
 
-/// Why there is no authority where one is named: a sentence.
+/// Why a CA reference cannot be resolved, with a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Unusable {
     /// Objects of this kind hold none.

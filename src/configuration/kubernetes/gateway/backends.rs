@@ -1,4 +1,4 @@
-//! Backends of routes: services of the cluster, ours, and answers in the place of those that cannot be found.
+//! Backends of routes: Kubernetes services, Pontoon's services, and fixed responses for unresolved references.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,40 +25,40 @@ use crate::names::Names;
 use crate::objects::{Objects, Resource, key};
 use crate::references::References;
 
-/// What annotations of a service that are for us start with.
+/// The prefix of the service annotations that apply here.
 const OPTIONS: &str = "traefik.io/service.";
 /// The one that lets Kubernetes balance.
 const NATIVE: &str = "traefik.io/service.nativelb";
 
-/// What is needed to find backends.
+/// The context for resolving backends.
 pub(super) struct Finder<'a> {
     pub(super) objects: &'a Objects,
     pub(super) backends: Backends<'a>,
     pub(super) references: References,
-    /// How objects of `kubernetesCRD` are called; `None`: there are none.
+    /// The generated names of `kubernetesCRD`'s objects; `None` if there are none.
     pub(super) custom: Option<&'a Names>,
     pub(super) order: RefCell<Order>,
 }
 
-/// Who refers to backends.
+/// The route that references backends.
 #[derive(Clone, Copy)]
 pub(super) struct Route<'a> {
     /// Such as `HTTPRoute`.
     pub(super) kind: &'static str,
     pub(super) namespace: &'a str,
-    /// What backends with a policy are shown.
+    /// The client certificate for backends that have a TLS policy.
     pub(super) client_certificate: &'a ClientCertificate,
     /// TLS of connections ends here: then backends may be spoken to over TLS again.
     pub(super) ends_tls: bool,
 }
 
 impl Route<'_> {
-    /// It takes connections or datagrams, and not requests.
+    /// Whether it routes connections or datagrams instead of requests.
     pub(super) fn streams(self) -> bool {
         matches!(self.kind, "TLSRoute" | "TCPRoute" | "UDPRoute")
     }
 
-    /// Where its services stand.
+    /// The section of the document for its services.
     pub(super) fn services(self) -> Place {
         match self.kind {
             "UDPRoute" => UDP_SERVICES,
@@ -67,7 +67,7 @@ impl Route<'_> {
         }
     }
 
-    /// What a port of a service must speak.
+    /// The protocol that a service's port must have.
     fn transport(self) -> &'static str {
         if self.kind == "UDPRoute" { "UDP" } else { "TCP" }
     }
@@ -81,7 +81,7 @@ struct Backend<'a> {
     router: &'a str,
     number: usize,
     to: &'a BackendRef,
-    /// That of the backend.
+    /// The backend's namespace.
     namespace: &'a str,
 }
 
@@ -91,7 +91,7 @@ impl<'a> Backend<'a> {
         Self { route, router, number, to, namespace }
     }
 
-    /// Group and kind, with what the API adds where they are not written.
+    /// The group and kind, with the API's defaults.
     fn kind(&self) -> (&'a str, &'a str) {
         let group = if self.to.group.is_empty() { "core" } else { &self.to.group };
         (group, if self.to.kind.is_empty() { "Service" } else { &self.to.kind })
@@ -130,8 +130,8 @@ impl<'a> Backend<'a> {
 }
 
 impl Finder<'_> {
-    /// Adds the service of a rule: its backends by their weights. Returns its name, and what is wrong with a backend;
-    /// requests that such a one would have got are answered 500, and connections are closed.
+    /// Adds a rule's weighted service. Returns its name and any backend's error. An invalid backend's share of requests gets
+    /// 500, and its connections are closed.
     pub(super) fn service(
         &self,
         owner: Owner<'_>,
@@ -146,7 +146,7 @@ impl Finder<'_> {
         {
             return (one.name.clone(), None);
         }
-        // Nobody gets anything.
+        // No backend receives traffic.
         if backends.iter().all(|to| to.weight == Some(0)) {
             return (refusing(route, format!("{router}-nobody"), draft), None);
         }
@@ -167,7 +167,7 @@ impl Finder<'_> {
         (name, problem)
     }
 
-    /// The name of a backend's service, which is added if it is one of Kubernetes, and what is wrong with a lesser part of it.
+    /// Returns the name of a backend's service, and any non-fatal error. Adds the service if it is a Kubernetes one.
     pub(super) fn backend(
         &self,
         owner: Owner<'_>,
@@ -214,7 +214,7 @@ impl Finder<'_> {
         Ok(draft.share(backend.route.services(), name, json!({"loadBalancer": balancer})))
     }
 
-    /// How to speak TLS with a backend, if a policy wants it.
+    /// The TLS transport for a backend, if a policy requires one.
     fn transport(
         &self,
         backend: Backend<'_>,
@@ -333,7 +333,7 @@ impl Finder<'_> {
             let why = "type ExternalName is not supported for Kubernetes Service reference";
             return Err(not_found(why.to_owned()));
         }
-        // One number may be a port of both, and then each has a name.
+        // TCP and UDP ports may share a number, and then each has a name.
         let transport = backend.route.transport();
         let speaks = |one: &&ServicePort| match one.protocol.as_str() {
             "" => transport == "TCP",
@@ -382,7 +382,7 @@ impl Finder<'_> {
     }
 }
 
-/// What the annotations of a service say of who balances. Like Traefik, we serve none with options that we do not know.
+/// Parses the annotation for native load balancing. As in Traefik, a service with unknown options is not served.
 fn native(annotations: &BTreeMap<String, String>) -> Result<Option<bool>, String> {
     let unknown = annotations
         .keys()
@@ -393,7 +393,7 @@ fn native(annotations: &BTreeMap<String, String>) -> Result<Option<bool>, String
     }
 }
 
-/// The scheme of a service's servers; `None`: we do not speak what its port says.
+/// The scheme of a service's servers; `None` if the port's protocol is unsupported.
 fn scheme(kind: &str, found: &Found) -> Option<&'static str> {
     match (found.port.app_protocol.to_ascii_lowercase().as_str(), kind) {
         ("", "GRPCRoute") | ("kubernetes.io/h2c", _) => Some("h2c"),
@@ -408,7 +408,7 @@ fn scheme(kind: &str, found: &Found) -> Option<&'static str> {
     }
 }
 
-/// Adds a service that refuses all: connections are closed, requests get 500, and clients of gRPC 503, which is
+/// Adds a service that rejects all: connections are closed, requests get 500, and clients of gRPC 503, which is
 /// `UNAVAILABLE` to them.
 pub(super) fn refusing(route: Route<'_>, name: String, draft: &mut Draft) -> String {
     if route.streams() {
@@ -417,7 +417,7 @@ pub(super) fn refusing(route: Route<'_>, name: String, draft: &mut Draft) -> Str
     fixed_response(if route.kind == "GRPCRoute" { 503 } else { 500 }, name, draft)
 }
 
-/// Adds a service that answers all requests alike.
+/// Adds a service that responds to every request with `status`.
 pub(super) fn fixed_response(status: u16, name: String, draft: &mut Draft) -> String {
     let responder = format!("answers-{status}");
     draft.put(MIDDLEWARES, responder.clone(), json!({"fixedStatus": {"status": status}}));

@@ -1,4 +1,4 @@
-//! Conditions, by which the status of an object says what has become of it.
+//! The conditions in an object's status.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ impl Condition {
         Self { kind, holds: true, reason, message: String::new() }
     }
 
-    /// What all is well with: type and reason are the same word.
+    /// A true condition whose reason equals its type.
     pub(super) fn satisfied(kind: &'static str, message: &str) -> Self {
         Self::holds(kind, kind).saying(message)
     }
@@ -40,7 +40,7 @@ impl Condition {
     }
 }
 
-/// Conditions as the API has them. `known` are those of the status: a time stays as long as what it is about.
+/// Serializes conditions. `known` are the current ones, whose transition times are kept while they are unchanged.
 pub(super) fn written(conditions: &[Condition], generation: i64, known: &Value) -> Value {
     let known = |kind: &str| known.as_array().into_iter().flatten().find(|one| one["type"] == kind);
     let written = conditions.iter().map(|one| {

@@ -1,4 +1,4 @@
-//! Filters of routes and of their backends: middlewares, and services that get copies.
+//! Translates the filters of routes and backends into middlewares and mirrors.
 
 use pontoon_config::quote::literal;
 use serde_json::{Map, Value, json};
@@ -9,30 +9,30 @@ use super::resources::{Cors, Filter, HeaderFilter, Mirror, Pattern, RewriteFilte
 use crate::crd::resources::Middleware;
 use crate::draft::{Draft, MIDDLEWARES, SERVICES, object};
 
-/// Whom filters and backends belong to.
+/// The owner of filters and backends.
 #[derive(Clone, Copy)]
 pub(super) struct Owner<'a> {
     pub(super) route: Route<'a>,
-    /// What the names of its middlewares and services start with.
+    /// The name prefix of its middlewares and services.
     pub(super) name: &'a str,
-    /// What the match wants of the path.
+    /// The path prefix of the match.
     pub(super) prefix: &'a str,
     pub(super) finder: &'a Finder<'a>,
 }
 
-/// What filters have become.
+/// The result of translating filters.
 #[derive(Default)]
 pub(super) struct Filtered {
     /// Names, in their order.
     pub(super) middlewares: Vec<String>,
     /// Services that get copies, as `mirroring` has them.
     mirrors: Vec<Value>,
-    /// What is wrong with a service that was to get copies: all else goes on without it.
+    /// The error of a mirror, which does not affect the other filters.
     pub(super) problem: Option<Condition>,
 }
 
 impl Filtered {
-    /// The name of a service that does what `service` does, and sends copies.
+    /// The name of a service that wraps `service` and mirrors its requests.
     pub(super) fn mirrored(self, service: String, name: &str, draft: &mut Draft) -> String {
         if self.mirrors.is_empty() {
             return service;
@@ -42,7 +42,7 @@ impl Filtered {
     }
 }
 
-/// What does what `filters` say. What does not exist yet is added. The error is a sentence.
+/// Translates `filters`, and adds the objects that do not exist yet.
 pub(super) fn filtered(
     filters: &[Filter],
     owner: Owner<'_>,
@@ -95,7 +95,7 @@ fn extension(filter: &Filter, owner: Owner<'_>) -> Result<String, String> {
     found.ok_or_else(|| format!("Middleware `{}`: enable `kubernetesCRD`", to.name))
 }
 
-/// How many requests a service gets copies of.
+/// A mirror, with its share of the requests.
 fn mirror(service: &str, filter: &Mirror) -> Result<Value, String> {
     let (percent, of) = match (&filter.percent, &filter.fraction) {
         (_, Some(fraction)) => (fraction.numerator, fraction.denominator.unwrap_or(100)),
@@ -113,7 +113,7 @@ fn mirror(service: &str, filter: &Mirror) -> Result<Value, String> {
 
 fn headers(filter: &HeaderFilter) -> Value {
     let pairs = |list: &[Pattern]| -> Value {
-        // Of headers that are named twice, the first counts.
+        // The first of duplicate headers wins.
         let mut pairs = Map::new();
         for one in list {
             if !pairs.keys().any(|name| name.eq_ignore_ascii_case(&one.name)) {
@@ -125,7 +125,7 @@ fn headers(filter: &HeaderFilter) -> Value {
     json!({"set": pairs(&filter.set), "add": pairs(&filter.add), "remove": filter.remove})
 }
 
-/// Origins with a `*` become regular expressions: it stands for any number of labels.
+/// Origins with a `*` become regular expressions, in which it matches any number of labels.
 fn cors(filter: &Cors) -> Value {
     let is_pattern = |origin: &&String| origin.len() > 1 && origin.contains('*');
     let (patterns, origins): (Vec<&String>, Vec<&String>) =

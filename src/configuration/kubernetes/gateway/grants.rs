@@ -1,4 +1,4 @@
-//! Which objects of other namespaces may be referred to, and where statuses are whose.
+//! Authorizes cross-namespace references, and decides which controller owns a status entry.
 
 use serde_json::Value;
 
@@ -35,18 +35,18 @@ pub(super) fn is_granted(
         )
 }
 
-/// Tells entries of statuses that are ours from those of others, who may go by the same name of a controller: another
-/// installation that serves other gateways, or the program that this one is to take the place of.
+/// Distinguishes our status entries from those of others with the same controller name: an installation that serves other
+/// gateways, or the proxy that Pontoon is replacing.
 pub(super) struct Realm<'a> {
     pub(super) objects: &'a Objects,
     pub(super) provider: &'a Gateways,
 }
 
 impl Realm<'_> {
-    /// True if an entry with our name about `parent` is somebody else's. `written` are the parents that the object names now, of
-    /// the namespace `own`.
+    /// Whether an entry about `parent` with our controller name belongs to another installation. `written` are the object's
+    /// current parents, and `own` is its namespace.
     pub(super) fn is_foreign(&self, parent: &Value, own: &str, written: &[Value]) -> bool {
-        // Whoever wrote it takes it away, too.
+        // The controller that wrote an entry also removes it.
         if !written.is_empty() && !written.contains(parent) {
             return false;
         }
@@ -54,7 +54,7 @@ impl Realm<'_> {
         self.is_elsewhere(&parent, own)
     }
 
-    /// True for a gateway that we do not serve, but somebody may: one that we cannot see, or that is for others.
+    /// Whether another controller may serve the gateway, because it is not visible here or is meant for others.
     fn is_elsewhere(&self, parent: &ParentRef, own: &str) -> bool {
         let within = |one: &ParentRef, own: &str| {
             if one.namespace.is_empty() { own.to_owned() } else { one.namespace.clone() }
@@ -80,7 +80,7 @@ impl Realm<'_> {
     }
 }
 
-/// True for a namespace that is allowed, where `own` is that of who allows it. `from` is said or follows.
+/// Whether a namespace is allowed. `own` is the namespace of the allowing object, and `from` is explicit or the default.
 pub(super) fn is_among(
     allowed: &AllowedNamespaces,
     from: &str,
@@ -99,8 +99,8 @@ pub(super) fn is_among(
     }
 }
 
-/// A certificate with its key that an object refers to, and where it stands. The error says whether the reference is allowed,
-/// and what is wrong.
+/// Resolves a reference to a certificate and key, and returns their location too. The error holds whether the reference is
+/// permitted, and a message.
 pub(super) fn pair(
     objects: &Objects,
     from_kind: &str,

@@ -1,6 +1,6 @@
-//! Host names of listeners and routes: what they have in common, and what another listener has more precisely.
+//! Intersects the host names of listeners and routes, and excludes those of more specific listeners.
 //!
-//! Gateway API: `Listener`, "hostname". `*.a.test` stands for all names below `a.test`, however deep.
+//! Gateway API: `Listener`, "hostname". `*.a.test` matches all names below `a.test`, at any depth.
 
 use super::resources::Listener;
 
@@ -9,7 +9,7 @@ use super::resources::Listener;
 pub(super) struct Hosts {
     /// Empty: all.
     pub(super) names: Vec<String>,
-    /// Of these, the ones that are for other listeners.
+    /// The names among them that belong to other listeners.
     pub(super) except: Vec<String>,
 }
 
@@ -31,7 +31,7 @@ impl Precision {
     }
 }
 
-/// True if `wide` stands for all that `name` stands for.
+/// Whether `wide` matches every host that `name` matches.
 pub(super) fn covers(wide: &str, name: &str) -> bool {
     match wide.strip_prefix('*') {
         _ if wide.is_empty() => true,
@@ -61,7 +61,7 @@ pub(super) fn common(listener: &str, route: &[String]) -> Option<Vec<String>> {
     (!common.is_empty()).then_some(common)
 }
 
-/// Names that other listeners of a gateway have more precisely than `listener`: what is asked of those is not for it.
+/// The more specific names of the gateway's other listeners, whose requests `listener` must not take.
 pub(super) fn more_precise<'a>(
     listener: &Listener,
     others: impl Iterator<Item = &'a Listener>,
@@ -80,7 +80,7 @@ pub(super) fn more_precise<'a>(
 }
 
 impl Hosts {
-    /// Those of `names`, of which `except` are for others; `None`: nothing is left.
+    /// `names` without `except`; `None` if nothing remains.
     pub(super) fn new(names: Vec<String>, except: &[String]) -> Option<Self> {
         let any = names.is_empty();
         let is_left = |name: &String| !except.iter().any(|other| covers(other, name));

@@ -20,7 +20,7 @@ use crate::status::Status;
 
 /// The label with the name of the gateway, by the specification.
 const GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
-/// Our annotation: it says that the object is ours, and what it was made of.
+/// Marks an object as ours, and holds a hash of its desired state.
 const HASH_ANNOTATION: &str = "pontoon/made-of";
 /// Names of services are names of hosts.
 const NAME_MAX: usize = 63;
@@ -32,7 +32,7 @@ fn name_of(gateway: &Object<Gateway>) -> String {
     if fits { name } else { format!("gateway-{}", hash(&[&name])) }
 }
 
-/// Its service and that one's endpoints, where they are not there as they are to be.
+/// The gateway's service and endpoints, if they are missing or outdated.
 pub(super) fn wanted(
     site: &Site<'_>,
     listeners: &[&Open<'_>],
@@ -107,7 +107,7 @@ fn ports(listeners: &[&Open<'_>]) -> Vec<Value> {
     ports.collect()
 }
 
-/// The object, if it was made of something else, or is not there.
+/// Returns the object if it is missing or its hash differs.
 fn update_if_changed(
     kind: Kind,
     namespace: &str,
@@ -123,7 +123,7 @@ fn update_if_changed(
     Some(Status::whole(kind, namespace, name, object))
 }
 
-/// Services of ours whose gateway does not ask for them any more. Where it is gone, the cluster removes them itself.
+/// Our services that their gateway no longer requests. Kubernetes itself removes those of deleted gateways.
 pub(super) fn unwanted(sites: &[Site<'_>], objects: &Objects) -> Vec<Status> {
     let silent = sites.iter().map(|site| site.gateway);
     let silent = silent.filter(|gateway| !gateway.spec.infrastructure.is_given());

@@ -1,4 +1,4 @@
-//! What no route takes: connections and requests for names that a listener has, or that none has.
+//! Handles the connections and requests that match no route, whether or not a listener has their name.
 //!
 //! Gateway API: `Gateway`, "listeners". A connection belongs to the listener whose hostname fits its server name best, and so do
 //! the requests on it.
@@ -29,7 +29,7 @@ impl Open<'_> {
         }
     }
 
-    /// The hosts of a rule. With TLS options of its own a router has to name them, as handshakes go by names.
+    /// The hosts of a rule. A router with its own TLS options must list them, because handshakes select options by name.
     pub(super) fn named(&self, hosts: &Hosts) -> Hosts {
         let mut hosts = hosts.clone();
         if hosts.names.is_empty() && !self.tls_options.is_empty() {
@@ -38,7 +38,7 @@ impl Open<'_> {
         hosts
     }
 
-    /// The middleware that sends back requests of connections that were made for another listener, where there are such.
+    /// The middleware that rejects misdirected requests, if their connection could belong to another listener.
     pub(super) fn guard(&self, draft: &mut Draft) -> Option<String> {
         if !self.is_shared {
             return None;
@@ -51,8 +51,8 @@ impl Open<'_> {
     }
 }
 
-/// Adds what takes the rest: 404 for requests to HTTPS listeners that are not alone or look at certificates of clients, so that
-/// their names are known to handshakes; and an end for connections to TLS listeners.
+/// Adds catch-all routers. HTTPS listeners that are not alone or verify client certificates respond with 404, so that handshakes
+/// know their names. TLS listeners close the connection.
 pub(super) fn add(listeners: &[Open<'_>], draft: &mut Draft) {
     let mut closed = BTreeSet::new();
     for open in listeners.iter().filter(|open| open.routes > 0 && !open.entry_point.is_empty()) {

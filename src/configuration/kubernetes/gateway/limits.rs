@@ -1,11 +1,11 @@
-//! Time limits of a rule, and how often it is tried.
+//! The timeouts and retries of a rule.
 
 use serde_json::{Value, json};
 
 use super::resources::{RouteRule, Timeouts};
 use crate::draft::{Draft, MIDDLEWARES};
 
-/// `respondingTimeouts` of a router: for the request and for all of its answer.
+/// A router's `respondingTimeouts`, which cover the request and the whole response.
 pub(super) fn request(timeouts: &Timeouts) -> Value {
     match timeouts.request.as_str() {
         "" => Value::Null,

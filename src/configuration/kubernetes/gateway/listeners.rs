@@ -1,4 +1,4 @@
-//! Listeners of gateways: which entry point each one is, which routes it takes, and what is wrong with it.
+//! Validates the listeners of gateways, and determines their entry points and allowed routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::objects::{Meta, Object, Objects};
 /// A listener, as routes see it.
 pub(super) struct Open<'a> {
     pub(super) site: &'a Site<'a>,
-    /// Who has added it to the gateway; `None`: it is the gateway's own.
+    /// The set that added it; `None` for the gateway's own listeners.
     pub(super) set: Option<&'a Object<ListenerSet>>,
     pub(super) listener: &'a Listener,
     pub(super) entry_point: String,
@@ -77,7 +77,7 @@ impl Open<'_> {
         self.problems.extend(problems);
     }
 
-    /// Its conditions: what is wrong, and what follows from it.
+    /// Its conditions: the errors and their consequences.
     pub(super) fn conditions(&self) -> Vec<Condition> {
         let reported = |kind: &str| self.problems.iter().find(|one| one.kind == kind).cloned();
         let conflict = reported("Conflicted");
@@ -163,7 +163,7 @@ pub(super) fn open<'a>(
     opened
 }
 
-/// There is no entry point with the port. What else is wrong is told first.
+/// No entry point has the port. Other errors are reported first.
 fn unavailable(open: &mut Open<'_>, objects: &Objects) {
     secure(open, objects, &mut Draft::default());
     let Listener { port, protocol, .. } = open.listener;
@@ -194,7 +194,7 @@ fn secure(open: &mut Open<'_>, objects: &Objects, draft: &mut Draft) {
     open.is_closed |= clients.is_closed;
 }
 
-/// Finds the entry point and the kinds of routes. The error is what the status says, in Traefik's words.
+/// Finds the entry point and the route kinds. The error is Traefik's status message.
 fn check(open: &mut Open<'_>, provider: &Gateways, taken: &[&Listener]) -> Result<(), Condition> {
     let listener = open.listener;
     let (protocol, port) = (listener.protocol.as_str(), listener.port);
@@ -249,7 +249,7 @@ fn opened(provider: &Gateways, port: u16, protocol: &str) -> Option<String> {
     is_allowed.then(|| (provider.opened)(port, udp).ok()).flatten()
 }
 
-/// Why a listener cannot be beside those that come before it: a reason and a sentence.
+/// The reason and message if a listener conflicts with an earlier one.
 fn conflict(listener: &Listener, taken: &[&Listener]) -> Option<(&'static str, String)> {
     let is = |one: &Listener, protocol: &str| one.protocol == protocol;
     let beside = taken
@@ -303,7 +303,7 @@ fn check_tls(listener: &Listener) -> Result<(), Condition> {
     Err(Condition::fails("Accepted", reason, message))
 }
 
-/// Adds the certificates of a listener, or says what is wrong with them: reason and message.
+/// Adds a listener's certificates, or returns a reason and a message.
 fn certificates(
     open: &Open<'_>,
     objects: &Objects,

@@ -1,8 +1,8 @@
-//! Who is served where several routes ask for the same: the older one, and then the first by namespace and name. Within a
-//! route it is the first rule.
+//! The precedence among routes that match the same requests: the oldest wins, then the first by namespace and name. Within a
+//! route, the first rule wins.
 //!
-//! Gateway API: `HTTPRoute`, "hostnames" and "matches". Routes come here in that order. Of two with the very same rule only the
-//! first has a router, as in Traefik. Where Traefik's priorities would say another order, they are raised.
+//! Gateway API: `HTTPRoute`, "hostnames" and "matches". Routes arrive here in that order. Of two identical rules, only the first
+//! gets a router, as in Traefik. Traefik's priorities are raised where they would violate the order.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,14 +11,14 @@ use super::hosts::Precision;
 use super::rules::Rank;
 use crate::draft::{Draft, Place};
 
-/// What has been served so far.
+/// The rules and routers added so far.
 #[derive(Default)]
 pub(super) struct Order {
     taken: BTreeMap<Claim, Owner>,
     ranked: Vec<Ranked>,
 }
 
-/// What only one router can have.
+/// A match that only one router can own.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub(super) entry_point: String,
@@ -42,21 +42,21 @@ pub(super) struct Ranked {
     /// Hosts that it is for, all equally precise. Empty: all.
     pub(super) hosts: Vec<String>,
     pub(super) rank: (Precision, Rank),
-    /// It gets this one, or a higher one where others are in the way.
+    /// Its minimum priority, which is raised if the order requires it.
     pub(super) priority: i64,
 }
 
-/// What becomes of a rule.
+/// The result of claiming a rule.
 pub(super) enum Verdict {
     Served,
-    /// It is there already, by another listener.
+    /// It was already added through another listener.
     Known,
     /// Another rule has it: a sentence.
     Taken(String),
 }
 
 impl Order {
-    /// Takes a rule at an entry point for a protocol, if nobody has it.
+    /// Claims a rule for an entry point and protocol, unless it is taken.
     pub(super) fn take(&mut self, claim: Claim, route: String, number: usize) -> Verdict {
         let own = Owner { route, number };
         match self.taken.entry(claim) {
@@ -76,17 +76,17 @@ impl Order {
         }
     }
 
-    /// Notes a router that has been added. Those that come first win.
+    /// Records an added router. Earlier ones win.
     pub(super) fn rank(&mut self, router: Ranked) {
         self.ranked.push(router);
     }
 
-    /// Gives routers their priorities: of two that may take the same request, the one that asks for more has the higher one.
+    /// Assigns priorities, so that the more specific of two overlapping routers wins.
     pub(super) fn finish(self, draft: &mut Draft) {
         let mut ranked = self.ranked;
         ranked.reverse();
         ranked.sort_by_key(|router| router.rank);
-        // The highest so far, by section, entry point and host: what is less precise has come before.
+        // The highest priority so far, by section, entry point and host. Less specific routers come first.
         let mut highest = BTreeMap::<(&str, String, String), i64>::new();
         for Ranked { place, router, entry_point, hosts, priority, .. } in ranked {
             let hosts = if hosts.is_empty() { vec![String::new()] } else { hosts };
@@ -100,7 +100,7 @@ impl Order {
     }
 }
 
-/// A host and all wildcards that stand for it, with the empty name for all hosts.
+/// A host and all wildcards that match it, including the empty name for all hosts.
 fn above(host: &str) -> impl Iterator<Item = String> {
     let own = Some(host.to_owned()).filter(|host| !host.is_empty());
     let name = host.trim_start_matches("*.");

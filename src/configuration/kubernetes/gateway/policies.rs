@@ -1,4 +1,4 @@
-//! Policies of how to speak TLS with backends, and what their statuses say.
+//! Translates backend TLS policies, and computes their statuses.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ const ANCESTORS_MAX: usize = 16;
 
 type Policy = Object<BackendTlsPolicy>;
 
-/// Options of policies, and what servers transports call them.
+/// Maps the options of policies to those of servers transports.
 const OPTIONS: [(&str, &str); 3] = [
     ("traefik.io/tls-min-version", "minVersion"),
     ("traefik.io/tls-max-version", "maxVersion"),
@@ -34,7 +34,7 @@ pub(super) fn transport(
     draft: &mut Draft,
 ) -> Result<String, String> {
     understood(policy)?;
-    // Without its authorities nobody could be trusted.
+    // Without its CAs, no server could be verified.
     let authorities: Result<Vec<String>, Unusable> = authorities(policy, objects).collect();
     let authorities = authorities.map_err(Unusable::why)?;
     let certificates = match route.client_certificate {
@@ -83,7 +83,7 @@ fn versions(policy: &Policy, transport: &mut Value) {
             _ => text.as_str().into(),
         };
     }
-    // One without the other is refused where servers transports are read.
+    // One without the other is rejected where servers transports are read.
     for (name, other, value) in
         [("maxVersion", "minVersion", "VersionTLS13"), ("minVersion", "maxVersion", "VersionTLS12")]
     {
@@ -144,7 +144,7 @@ fn authorities(
     refs.map(|to| authority(objects, &policy.meta.namespace, to))
 }
 
-/// What has become of a policy, at each listener whose routes use its services; `None` where its status says so already.
+/// A policy's status for each listener whose routes use its services; `None` if it is up to date.
 pub(super) fn status(policy: &Policy, realm: &Realm<'_>, listeners: &[Open<'_>]) -> Option<Status> {
     let known = policy.status["ancestors"].as_array().cloned().unwrap_or_default();
     let own = policy.meta.namespace.as_str();

@@ -70,11 +70,11 @@ pub(crate) struct GatewaySpec {
     pub tls: GatewayTls,
 }
 
-/// An address that a gateway asks for.
+/// An address that a gateway requests.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Address {
-    /// `IPAddress` where nothing stands.
+    /// Defaults to `IPAddress`.
     #[serde(rename = "type")]
     pub kind: String,
     /// Empty: any.
@@ -90,20 +90,20 @@ pub(crate) struct Infrastructure {
 }
 
 impl Infrastructure {
-    /// Something is said of objects that are made for the gateway.
+    /// Whether it configures objects to create for the gateway.
     pub(crate) fn is_given(&self) -> bool {
         !self.labels.is_empty() || !self.annotations.is_empty()
     }
 }
 
-/// Who may add listeners to a gateway. Default: nobody.
+/// The namespaces that may add listeners to a gateway. Default: none.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AllowedListeners {
     pub(crate) namespaces: AllowedNamespaces,
 }
 
-/// What a gateway says of TLS with clients and with backends.
+/// A gateway's TLS settings for clients and backends.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct GatewayTls {
@@ -138,7 +138,7 @@ pub(crate) struct FrontendTls {
 pub(crate) struct ClientValidation {
     #[serde(rename = "caCertificateRefs")]
     pub authorities: Vec<ObjectRef>,
-    /// `AllowValidOnly` where nothing stands, or `AllowInsecureFallback`.
+    /// `AllowValidOnly` (the default) or `AllowInsecureFallback`.
     pub mode: String,
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct Backend {
     pub(crate) client_certificate_ref: Option<ObjectRef>,
 }
 
-/// Listeners that somebody else adds to a gateway.
+/// Listeners that a separate object adds to a gateway.
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ListenerSetSpec {

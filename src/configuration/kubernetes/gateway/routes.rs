@@ -1,4 +1,4 @@
-//! Routes: which listeners take them, the routers that they become, and what their status says.
+//! Attaches routes to listeners, translates them into routers, and computes their statuses.
 
 use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ struct Parent<'a> {
 /// The listeners that a route is being attached to.
 struct Listeners<'a, 'b> {
     all: &'a mut [Open<'b>],
-    /// Indices of those that have the route by now.
+    /// The indices of the listeners that the route is already attached to.
     attached: Vec<usize>,
 }
 
@@ -51,26 +51,26 @@ struct Spot<'a> {
     finder: &'a Finder<'a>,
     open: &'a Open<'a>,
     entry_point: &'a str,
-    /// Where others have a rule already, that is told. Elsewhere the gateway is served at addresses of its own.
+    /// Whether conflicts with other routes' rules are reported. They are not on the gateway's dedicated addresses.
     reports_conflicts: bool,
     hosts: &'a Hosts,
     precision: Precision,
     rule: &'a RouteRule,
     number: usize,
-    /// It is not served: only what is wrong with it is found out.
+    /// The route is only validated, not served.
     is_trial: bool,
 }
 
-/// What the status of a route is to say.
+/// The findings for a route's status.
 #[derive(Default)]
 struct Findings {
-    /// What is wrong with a reference.
+    /// The error of a reference.
     problem: Option<Condition>,
     /// Why a rule is not served though all is well with it. Empty: all are.
     taken: String,
 }
 
-/// Who refers to backends: a route of a namespace at a listener.
+/// The context for the backend references of a route on a listener.
 pub(super) fn route_of<'a>(kind: &'static str, namespace: &'a str, open: &Open<'a>) -> Route<'a> {
     let ends_tls = open.listener.protocol == "TLS" && !open.passes_tls_on();
     Route { kind, namespace, client_certificate: &open.site.certificate, ends_tls }
@@ -81,7 +81,7 @@ impl Any<'_> {
         route_of(self.kind.name, &self.meta.namespace, open)
     }
 
-    /// Adds what the route is at each listener that takes it, and says what to write into its status.
+    /// Attaches the route to each listener that accepts it, and returns its status.
     pub(super) fn attach(
         &self,
         listeners: &mut [Open<'_>],
@@ -109,7 +109,7 @@ impl Any<'_> {
         Status::in_shared_list(subject, list, &parents, is_ours)
     }
 
-    /// True if the gateway, or the set of listeners, is meant; which of the listeners is another question.
+    /// Whether `parent` references the listener's gateway or set, regardless of which listener it selects.
     fn names(&self, parent: &ParentRef, open: &Open<'_>) -> bool {
         let namespace =
             if parent.namespace.is_empty() { &self.meta.namespace } else { &parent.namespace };
@@ -134,7 +134,7 @@ impl Any<'_> {
         common.is_none().then_some(("NoMatchingListenerHostname", why))
     }
 
-    /// Adds what the route is at the listeners that a reference to a parent means.
+    /// Attaches the route to the listeners that one parent reference selects.
     fn attach_to_parent(
         &self,
         parent: &Parent<'_>,
@@ -181,7 +181,7 @@ impl Any<'_> {
                 accepted = Condition::holds("Accepted", "Accepted").saying(detail);
             }
         }
-        // What is wrong with references is told whether or not somebody takes the route.
+        // Invalid references are reported even if no listener accepts the route.
         if !is_tried
             && let Some(open) = ours.first().and_then(|place| listeners.get(*place))
             && let Some(problem) = self.serve(open, true, finder, draft).problem
@@ -213,7 +213,7 @@ impl Any<'_> {
         let mut unused = Draft::default();
         let draft = if is_trial { &mut unused } else { draft };
         let names = common(&open.listener.hostname, &self.spec.hostnames).unwrap_or_default();
-        // What a more precise listener has is not for this one; its references count nevertheless.
+        // The hosts of more specific listeners are excluded, but the references are still checked.
         let hosts = Hosts::new(names, &open.except);
         let (is_trial, hosts) = (is_trial || hosts.is_none(), hosts.unwrap_or_default());
         let (groups, places) = (hosts.groups(), open.places());
@@ -244,7 +244,7 @@ impl Any<'_> {
         findings
     }
 
-    /// The name of a router. No two come to the same, however their parts are spelled.
+    /// A router's name, which is unique however its parts are spelled.
     fn router(&self, at: Spot<'_>, text: &str) -> String {
         let (kind, gateway) = (self.kind.name.to_ascii_lowercase(), &at.open.site.gateway.meta);
         let (namespace, name, number) =
@@ -268,7 +268,7 @@ impl Any<'_> {
         format!("{start}-{}", hash(&parts))
     }
 
-    /// Whether a rule gets a router here. If not, why is told, unless it has one already.
+    /// Whether a rule gets a router here. If not, the reason is reported, unless it already has one.
     fn claim(&self, at: Spot<'_>, text: &str, draft: &mut Draft, findings: &mut Findings) -> bool {
         if at.is_trial {
             return false;
@@ -348,7 +348,7 @@ impl Any<'_> {
                 middlewares.extend(limits::tries(rule, router, draft));
                 (filtered.mirrored(service, router, draft), middlewares)
             }
-            // What a filter was to do must not be left out.
+            // An invalid filter must not be skipped.
             Err(why) => {
                 findings.problem = Some(Condition::fails("ResolvedRefs", "InvalidFilter", why));
                 (self.without_filter(route, router, draft), Vec::new())

@@ -1,4 +1,4 @@
-//! Matches of routes as rules, with what puts them into the order of the Gateway API.
+//! Translates route matches into rules, ranked by the Gateway API's precedence.
 //!
 //! Differs: Traefik gives rules of a `GRPCRoute` no priority, so that `a.B` comes before `a.B/C`, and does not anchor them.
 
@@ -11,12 +11,12 @@ use super::resources::{Match, Pattern};
 /// A match, as a router has it.
 pub(super) struct Rule {
     pub(super) text: String,
-    /// Traefik's priority: where no other rule is in the way, it is in force.
+    /// Traefik's priority, which applies unless the order requires a higher one.
     pub(super) priority: i64,
     pub(super) rank: Rank,
 }
 
-/// What a match asks for. Of two that take a request for the same host, the greater one gets it.
+/// The specificity of a match. Of two that match a request for the same host, the greater wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     whole_path: bool,
@@ -33,7 +33,7 @@ fn matcher(name: &str, arguments: &[&str]) -> String {
     format!("{name}({})", arguments.join(","))
 }
 
-/// What asks for hosts, by `name`. Nothing for all of them. A wildcard stands for any number of labels.
+/// The host conditions, using the matcher `name`; empty for all hosts. A wildcard matches any number of labels.
 fn hosts(name: &str, hosts: &Hosts) -> Vec<String> {
     let one = |host: &String| match host.strip_prefix('*') {
         Some(rest) if !rest.is_empty() => matcher(name, &[&format!("**{rest}")]),
@@ -128,7 +128,7 @@ fn path(path: Option<&Pattern>) -> (String, i64, Rank) {
     }
 }
 
-/// Of those with the same name only the first counts.
+/// Keeps only the first pattern of each name.
 fn first_of_each(patterns: &[Pattern], same: fn(&str, &str) -> bool) -> Vec<&Pattern> {
     let mut kept: Vec<&Pattern> = Vec::new();
     for one in patterns {
@@ -151,7 +151,7 @@ pub(super) fn listener(names: &Hosts) -> String {
     hosts("Host", names).join(" && ")
 }
 
-/// The rule and the priority of names that clients ask for over TLS.
+/// The rule and priority for TLS server names.
 pub(super) fn sni(names: &Hosts) -> Rule {
     let longest = names.names.iter().map(|name| name.trim_start_matches('*').len()).max();
     let any = names.names.is_empty().then(|| matcher("HostSNI", &["*"]));

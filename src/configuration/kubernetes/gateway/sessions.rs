@@ -1,6 +1,6 @@
 //! `sessionPersistence` of a rule: a cookie that names the backend, and the server of it.
 //!
-//! Gateway API: GEP-1619. Header sessions, where the answer names a header for the client to send back, are not built.
+//! Gateway API: GEP-1619. Header sessions, where the response names a header for the client to send back, are not built.
 
 use pontoon_config::value::Duration;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::resources::SessionPersistence;
 use crate::draft::{Draft, SERVICES};
 
-/// Makes the service of a rule, and those that it spreads requests over, sticky. The error is a sentence.
+/// Makes a rule's service and its child services sticky.
 pub(super) fn keep(
     requested: &SessionPersistence,
     service: &str,

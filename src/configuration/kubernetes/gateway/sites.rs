@@ -1,4 +1,7 @@
-//! Gateways that are served: who may add listeners, what they show to backends, and where they are reached.
+//! Resolves each served gateway's listener sets, addresses, and client certificate for backends.
+//!
+//! A listener set attaches only if it references the gateway and the gateway allows its namespace, so that neither side can add
+//! listeners alone.
 
 use std::net::IpAddr;
 
@@ -16,22 +19,22 @@ pub(super) struct Site<'a> {
     pub(super) gateway: &'a Object<Gateway>,
     /// Why it is not accepted.
     pub(super) refused: Option<Condition>,
-    /// Those that may add listeners, the oldest first.
+    /// The attached listener sets, oldest first.
     pub(super) sets: Vec<&'a Object<ListenerSet>>,
-    /// What backends that a policy is for are shown.
+    /// The client certificate for backends that have a TLS policy.
     pub(super) certificate: ClientCertificate,
-    /// Where it is, or why it is not where it is to be.
+    /// The addresses for its status, or why the requested ones cannot be assigned.
     pub(super) addresses: Result<Vec<Value>, Condition>,
-    /// Addresses that are its alone.
+    /// The addresses that are dedicated to it.
     pub(super) own: Vec<IpAddr>,
 }
 
-/// The certificate that a gateway shows to backends.
+/// The certificate that a gateway presents to backends.
 pub(super) enum ClientCertificate {
     Absent,
     /// Certificate and key.
     Pair(String, String),
-    /// It cannot be used.
+    /// The reference is invalid or not permitted.
     Invalid(Condition),
 }
 
@@ -68,7 +71,7 @@ fn client_certificate(gateway: &Object<Gateway>, objects: &Objects) -> ClientCer
     }
 }
 
-/// True if the set is meant for the gateway.
+/// Whether the set references the gateway as its parent.
 pub(super) fn names(set: &Object<ListenerSet>, gateway: &Object<Gateway>) -> bool {
     let parent = &set.spec.parent_ref;
     let namespace =
@@ -78,7 +81,7 @@ pub(super) fn names(set: &Object<ListenerSet>, gateway: &Object<Gateway>) -> boo
         && (namespace, &parent.name) == (&gateway.meta.namespace, &gateway.meta.name)
 }
 
-/// Who adds listeners to a gateway that lets him.
+/// The listener sets that reference the gateway and that it allows, oldest first.
 fn sets<'a>(gateway: &Object<Gateway>, objects: &'a Objects) -> Vec<&'a Object<ListenerSet>> {
     let allowed = &gateway.spec.allowed_listeners.namespaces;
     let is_allowed = |set: &&Object<ListenerSet>| {

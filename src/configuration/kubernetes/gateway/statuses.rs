@@ -1,4 +1,4 @@
-//! What the statuses of gateways and of sets of listeners say.
+//! Computes the statuses of gateways and listener sets.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::objects::{Objects, Resource as _};
 use crate::status::Status;
 
 impl Site<'_> {
-    /// Its status, if it says something else now.
+    /// Its new status; `None` if it is up to date.
     pub(super) fn status(&self, listeners: &[&Open<'_>], accepted_sets: usize) -> Option<Status> {
         let gateway = self.gateway;
         let own: Vec<&Open<'_>> =
@@ -53,7 +53,7 @@ impl Site<'_> {
     }
 }
 
-/// What is said of listeners as a whole: those that are well serve, whatever the others are.
+/// The conditions that summarize all listeners. Valid listeners serve even if others are invalid.
 fn summary(listeners: &[&Open<'_>], message: &str) -> Vec<Condition> {
     let invalid = "ListenersNotValid";
     if listeners.iter().all(|open| open.problems.is_empty()) {
@@ -90,8 +90,7 @@ fn listener_statuses(listeners: &[&Open<'_>], generation: i64, known: &Value) ->
     listener_statuses.collect()
 }
 
-/// What has become of the sets of listeners, for those whose status says something else; and how many of each gateway, by
-/// its place, are accepted.
+/// The changed statuses of listener sets, and the number of accepted sets by gateway index.
 pub(super) fn set_statuses(
     sites: &[Site<'_>],
     listeners: &[Open<'_>],

@@ -52,7 +52,7 @@ fn translated(yaml: &str) -> Translation {
     gateways.translate(&of_yaml(&gateways.watched(), yaml))
 }
 
-/// The status of an object, as it is to be written.
+/// The desired status of an object.
 fn status<'a>(made: &'a Translation, kind: &str, name: &str) -> &'a Value {
     let mut found = made.statuses.iter().filter(|one| one.kind.name == kind && one.name == name);
     &found.next().unwrap_or_else(|| panic!("no status of {kind} {name}")).value
@@ -272,7 +272,7 @@ spec: {parentRefs: [{name: edge, sectionName: http}], rules: [{}]}
     assert_eq!(routers("{from: None}"), 0);
 }
 
-/// What becomes of a route with these rules.
+/// Translates a route with these rules.
 fn routed(rules: &str) -> Translation {
     let cluster = GATEWAY.to_owned()
         + &pods("web", 80, &["10.0.0.1"])
@@ -763,7 +763,7 @@ spec: {{{spec}}}
     )
 }
 
-/// A secret with a certificate that nobody looks into.
+/// A secret whose certificate is never parsed.
 const SECRET: &str = "
 apiVersion: v1
 kind: Secret
@@ -1215,7 +1215,7 @@ fn a_gateway_with_labels_for_its_infrastructure_gets_a_service() {
     assert_eq!(service["metadata"]["labels"]["gateway.networking.k8s.io/gateway-name"], "edge");
     assert_eq!(service["metadata"]["annotations"]["dns"], "x.test");
     assert_eq!(service["spec"]["ports"][0]["port"], 80);
-    // Once it is there, there is nothing to write, until nobody asks for it any more.
+    // Once it exists, nothing is written until it is no longer requested.
     let there = |annotations: &Value| {
         format!(
             "\napiVersion: v1\nkind: Service\nmetadata: {{name: edge-pontoon, annotations: {annotations}}}\nspec: {{}}\n---\n"

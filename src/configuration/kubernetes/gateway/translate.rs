@@ -1,4 +1,4 @@
-//! Gateways and routes to a document and their statuses.
+//! Translates gateways and routes into a document and statuses.
 
 use std::cell::RefCell;
 
@@ -29,7 +29,7 @@ use crate::references::References;
 use crate::status::{Pace, Status};
 use crate::{NOT_OF_HELM, published};
 
-/// What we do beyond the core of the Gateway API, by its names.
+/// The supported extended features of the Gateway API.
 const FEATURES: [&str; 48] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
@@ -86,7 +86,7 @@ const FEATURES: [&str; 48] = [
 pub struct Gateways {
     pub options: KubernetesGateway,
     pub entry_points: Vec<EntryPoint>,
-    /// Where `kubernetesCRD` is on, its options: routes may refer to its middlewares and services.
+    /// The options of `kubernetesCRD`, if it is enabled. Routes may reference its middlewares and services.
     pub custom_resources: Option<KubernetesCrd>,
     pub given: Given,
     /// The name of an entry point that is no more than a port, for datagrams or not; or why it cannot be had.
@@ -121,7 +121,7 @@ impl Translate for Gateways {
             Watched::all::<EndpointSlice>(),
             Watched::all::<Secret>().selected(NOT_OF_HELM),
             Watched::all::<ConfigMap>().optional(),
-            // Who does not use them may have no right to see them.
+            // Installations that do not use them may lack permission to list them.
             Watched::all::<ListenerSet>().optional(),
             Watched::all::<TcpRoute>().optional(),
             Watched::all::<OldTcpRoute>().optional(),
@@ -142,7 +142,7 @@ impl Translate for Gateways {
     fn translate(&self, objects: &Objects) -> Translation {
         let custom = self.custom_resources.as_ref();
         let names = Names::safe(custom.is_some_and(|custom| custom.safe_naming));
-        // The provider of these objects tells whose names are others'.
+        // The provider of these objects reports their name collisions.
         let ((draft, statuses), _collisions) = names.settled(|names| {
             for one in objects.all::<Middleware>() {
                 names.object::<Middleware>(
@@ -225,7 +225,7 @@ impl Gateways {
         for (site, accepted) in sites.iter().zip(accepted) {
             let own = listeners.iter().filter(|open| std::ptr::eq(open.site, site));
             let own: Vec<_> = own.collect();
-            // Who reads that the gateway is ready finds its service.
+            // The service must exist before the gateway is reported as ready.
             statuses.extend(infrastructure::wanted(site, &own, objects, &mut draft));
             statuses.extend(site.status(&own, accepted));
         }
@@ -241,7 +241,7 @@ impl Gateways {
         })
     }
 
-    /// Where gateways are reached, as their status is to say.
+    /// The addresses to publish in the status of gateways.
     fn outside(&self, objects: &Objects, draft: &mut Draft) -> Vec<Outside> {
         let Some(configured) = &self.options.status_address else { return Vec::new() };
         if !configured.ip.is_empty() || !configured.hostname.is_empty() {
@@ -267,7 +267,7 @@ impl Gateways {
     }
 }
 
-/// All routes, those first that come first where they want the same: by age, and then by namespace and name.
+/// All routes in order of precedence: by age, then by namespace and name.
 fn routes(objects: &Objects) -> Vec<Any<'_>> {
     macro_rules! of {
         ($($kind:ty),*) => {{
@@ -296,7 +296,7 @@ fn routes(objects: &Objects) -> Vec<Any<'_>> {
     routes
 }
 
-/// Says that a class is ours, and what we can do.
+/// The status that accepts a class and lists the supported features.
 fn class_status(class: &Object<GatewayClass>) -> Option<Status> {
     let accepted =
         [Condition::holds("Accepted", "Handled").saying("Handled by Traefik controller")];

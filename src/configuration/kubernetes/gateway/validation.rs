@@ -1,4 +1,4 @@
-//! Certificates of clients: which authorities a gateway trusts at a port.
+//! Client certificate validation: the CAs that a gateway trusts on each port.
 //!
 //! Gateway API: `Gateway`, "tls.frontend" (GEP-91).
 
@@ -15,26 +15,26 @@ use crate::objects::{Object, Objects};
 /// Clients may come without a certificate, or with any.
 const INSECURE: &str = "AllowInsecureFallback";
 
-/// What a gateway wants of the clients of a port.
+/// A gateway's client validation for a port.
 fn wanted(gateway: &Gateway, port: u16) -> Option<&ClientValidation> {
     let frontend = &gateway.spec.tls.frontend;
     let own = frontend.per_port.iter().find(|one| one.port == port);
     own.map_or(&frontend.all, |own| &own.tls).validation.as_ref()
 }
 
-/// True where clients without a good certificate are let in at one of the ports.
+/// Whether any port admits clients without a valid certificate.
 pub(super) fn is_insecure(gateway: &Gateway) -> bool {
     let listeners = gateway.spec.listeners.iter().filter(|one| one.protocol == "HTTPS");
     let mut validations = listeners.filter_map(|one| wanted(gateway, one.port));
     validations.any(|validation| validation.mode == INSECURE)
 }
 
-/// What clients of a listener are asked for.
+/// A listener's requirements for client certificates.
 pub(super) struct Clients {
     /// Name of the options that they shake hands by.
     pub(super) options: String,
     pub(super) problems: Vec<Condition>,
-    /// Nobody is let in, as no authority can be used.
+    /// All clients are rejected, because no CA is usable.
     pub(super) is_closed: bool,
 }
 
@@ -68,7 +68,7 @@ pub(super) fn clients(
     Some(Clients { options: draft.share(TLS_OPTIONS, name, options), problems, is_closed })
 }
 
-/// An authority, or a reason and a sentence.
+/// Returns a CA, or a reason and a message.
 fn trusted(objects: &Objects, own: &str, to: &ObjectRef) -> Result<String, (&'static str, String)> {
     let namespace = if to.namespace.is_empty() { own } else { &to.namespace };
     let kind = if to.kind.is_empty() { "ConfigMap" } else { &to.kind };

@@ -1,5 +1,5 @@
-//! What annotations say: `traefik.ingress.kubernetes.io/router.…` of an ingress, `…/service.…` of a service. They are
-//! options of the dynamic configuration, and are decoded as such.
+//! Parses the annotations `traefik.ingress.kubernetes.io/router.…` of an ingress and `…/service.…` of a service. They are
+//! decoded as options of the dynamic configuration.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const PREFIX: &str = "traefik.ingress.kubernetes.io/";
 /// The object that annotations are about while they are decoded.
 const IT: &str = "it";
 
-/// What an ingress says of its routers.
+/// The router options in an ingress's annotations.
 #[derive(Debug, PartialEq, Default)]
 pub(crate) struct OfRouter {
     /// A router without rule and service.
@@ -25,7 +25,7 @@ pub(crate) struct OfRouter {
     pub(super) path_matcher: String,
 }
 
-/// What a service says of itself.
+/// The options in a service's annotations.
 #[derive(Debug, PartialEq, Default)]
 pub(crate) struct OfService {
     /// A load balancer without servers.

@@ -107,7 +107,7 @@ impl Resource for IngressClass {
         Kind::of("networking.k8s.io", "v1", "IngressClass", "ingressclasses").cluster_wide();
 }
 
-/// The status of an ingress that is reached at `wanted`, if it says something else now.
+/// The status of an ingress with the addresses `wanted`; `None` if it is up to date.
 pub(crate) fn status(ingress: &Object<Ingress>, wanted: &[Outside]) -> Option<Status> {
     let sorted = |list: &[Outside]| {
         let mut list = list.to_vec();

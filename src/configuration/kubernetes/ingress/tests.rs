@@ -150,7 +150,7 @@ fn the_type_of_a_path_chooses_its_matcher() {
     for (ingresses, path, matcher, expected) in [
         (&usual, open, "", r#"PathPrefix("/a")"#),
         (&usual, open, "PathRegexp", r#"PathRegexp("/a")"#),
-        // Its router is disabled, and says why.
+        // Its router is disabled, and reports the reason.
         (&usual, open, "PathPrefixStrip", r#"PathPrefixStrip("/a")"#),
         (&usual, prefix, "PathPrefixStrip", r#"PathPrefix("/a")"#),
         // This would be a rule for all hosts.
@@ -369,7 +369,7 @@ spec: {{type: NodePort, clusterIP: 10.96.0.8, ports: [{{port: 80, nodePort: 3008
     assert_eq!(found(r#"{"allowExternalNameServices": true}"#).0, "abcef");
     assert_eq!(found(r#"{"allowEmptyServices": true}"#).0, "abdef");
     assert_eq!(found(r#"{"disableClusterScopeResources": true}"#).0, "abf");
-    // It counts for what a service says of itself, too.
+    // It also applies to the annotations of services.
     assert_eq!(found(r#"{"crossProviderNamespaces": ["other"]}"#).0, "ae");
     assert!(found(r#"{"nativeLBByDefault": true}"#).1.contains("http://10.96.0.1:80"));
 }

@@ -1,4 +1,4 @@
-//! Ingresses to a document.
+//! Translates ingresses into a document.
 
 use std::collections::BTreeMap;
 
@@ -224,7 +224,7 @@ impl Context<'_> {
         Some((text, router))
     }
 
-    /// What an ingress says of its routers, if it may say so.
+    /// The router annotations of an ingress, if they are permitted.
     fn annotations(
         &self,
         namespace: &str,
@@ -243,7 +243,7 @@ impl Context<'_> {
 
     /// The rule of a path; it is empty, and no rule, where neither host nor path is named.
     ///
-    /// Differs: a path matcher that is more than a name is refused, since it could be a rule for the hosts of others.
+    /// Differs: a path matcher that is more than a name is rejected, since it could be a rule for the hosts of others.
     fn rule(&self, host: &str, path: &HttpPath, annotated: &OfRouter) -> Result<String, String> {
         let syntax = annotated.router["ruleSyntax"].as_str().unwrap_or(self.rule_syntax);
         let host = match host.strip_prefix("*.") {
@@ -351,7 +351,7 @@ impl Context<'_> {
         Ok((name, json!({"loadBalancer": balancer, "middlewares": annotated.middlewares})))
     }
 
-    /// Where ingresses are reached, as their status is to say; `None` where that is not to be told or not known yet.
+    /// The addresses to publish in the status of ingresses; `None` if publishing is disabled or they are not known yet.
     fn outside(&self, draft: &mut Draft) -> Option<Vec<Outside>> {
         if self.options.report_node_internal_ips {
             return published::nodes(self.objects);
@@ -375,7 +375,7 @@ impl Context<'_> {
     }
 }
 
-/// What a router tells of where it comes from.
+/// The metadata that identifies a router's origin.
 pub(crate) fn metadata(ingress: &Object<Ingress>, backend: &Backend) -> Value {
     let service = backend.service.as_ref();
     json!({"ingress": {

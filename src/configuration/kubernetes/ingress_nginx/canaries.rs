@@ -125,7 +125,7 @@ impl Context<'_> {
                 let pattern = format!(r"(^|;\s*){cookie}={value}(;|$)");
                 format!("HeaderRegexp(\"Cookie\", {})", quoted(&pattern))
             };
-            // The header is asked first.
+            // The header takes precedence.
             always.push(match never.first() {
                 Some(never) => format!("({} && !{never})", is("always")),
                 None => is("always"),

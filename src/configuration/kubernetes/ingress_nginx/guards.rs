@@ -1,4 +1,4 @@
-//! Who may pass: address lists, passwords, `auth-url`, and how `satisfy` combines them.
+//! Access control: address lists, passwords, `auth-url`, and how `satisfy` combines them.
 
 use serde_json::{Value, json};
 

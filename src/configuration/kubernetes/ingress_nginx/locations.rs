@@ -105,7 +105,7 @@ pub(super) struct Entry<'a> {
     pub(super) rank: Rank,
     /// Empty for all requests.
     pub(super) matcher: String,
-    /// What all matching paths begin with, in lower case.
+    /// The common prefix of all matching paths, in lower case.
     pub(super) stem: String,
     pub(super) action: Action,
 }

@@ -1,4 +1,4 @@
-//! What annotations do with requests, as middlewares, in the order in which they run.
+//! Translates annotations into middlewares, in execution order.
 
 use pontoon_config::quote::literal;
 use serde_json::{Value, json};
@@ -183,9 +183,10 @@ fn cors(place: &Place<'_>) -> Vec<Named> {
     vec![("cors", json!({"headers": options}))]
 }
 
-/// What the client has shown, for the server. What a client says of itself does not reach servers that ask for certificates.
+/// Passes the client certificate to the server. If certificates are requested, the client's own values of these headers are
+/// removed.
 ///
-/// Differs: where nobody checks certificates (`optional_no_ca`), the server is told so, and not whether the authority knows them.
+/// Differs: with `optional_no_ca`, the headers report that the certificate was not verified, not whether the CA issued it.
 pub(super) fn certificate(place: &Place<'_>, authorities: &str) -> Vec<Named> {
     let annotations = place.annotations;
     if annotations.text("auth-tls-secret").is_none() {
@@ -194,7 +195,7 @@ pub(super) fn certificate(place: &Place<'_>, authorities: &str) -> Vec<Named> {
     let passes_certificate = annotations.is_true("auth-tls-pass-certificate-to-upstream")
         && annotations.text("auth-tls-verify-client") != Some("off");
     let verify = if passes_certificate {
-        // Another ingress of the same host may ask for more, or for less.
+        // Another ingress of the same host may be more or less strict.
         let kinds = ["RequireAndVerifyClientCert", "VerifyClientCertIfGiven"];
         kinds.map(|kind| format!("{authorities}-{kind}@kubernetesingressnginx")).join(",")
     } else {

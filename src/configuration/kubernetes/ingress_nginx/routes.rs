@@ -119,7 +119,7 @@ impl Context<'_> {
     }
 }
 
-/// Reports the annotations for the whole host that are not in force.
+/// Reports the host-wide annotations that have no effect.
 fn check_host_annotations(place: &Place<'_>) -> Result<(), String> {
     const REASON: &str = "a host has only that of its oldest Ingress with rules";
     let is_overridden = |name| {

@@ -132,7 +132,7 @@ impl Name {
         }
     }
 
-    /// What all matching hosts end with.
+    /// The common suffix of all matching hosts.
     fn ending(&self) -> &str {
         match self {
             Self::Exact(text) | Self::Suffix(text) | Self::Wildcard(text) => text,

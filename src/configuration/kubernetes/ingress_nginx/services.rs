@@ -29,7 +29,7 @@ impl Context<'_> {
         let selection = Selection { native, ..Selection::default() };
         let port = wanted.port.wanted();
         let mut found = self.backends.find(place.namespace, &wanted.name, &port, selection)?;
-        // Names outside of the cluster are asked at the target port, as in nginx.
+        // External names are dialed at the target port, as in nginx.
         if let (true, PortRef::Number(port @ 1..)) = (found.external, &found.port.target_port) {
             for address in &mut found.addresses {
                 let host = address.rsplit_once(':').map_or("", |(host, _port)| host);
@@ -61,7 +61,7 @@ impl Context<'_> {
         draft: &mut Draft,
     ) -> Result<String, String> {
         let scheme = place.annotations.scheme();
-        // As nginx does: without its service, a path answers 503, and not what another path has.
+        // As in nginx, a path without its service responds with 503 instead of falling through to another path.
         let found = self.servers_or_default(place, backend).map(|found| found.servers(scheme));
         let servers = found.unwrap_or_else(|problem| {
             draft.problems.push(format!("`{name}` returns 503: {problem}"));

@@ -96,7 +96,7 @@ fn annotations_become_middlewares() {
         let kinds = names.map(|name| name.strip_prefix(router).unwrap().to_owned());
         kinds.collect::<Vec<_>>()
     };
-    // Whoever comes by a proxy that has ended TLS once passed without a password.
+    // Clients behind a TLS-terminating proxy must need the password too.
     let all =
         ["cors", "limit-rps", "allowed-source-range", "basic-auth", "rewrite-target", "retry"];
     assert_eq!(kinds("default-i-rule-0-path-0-tls"), all.map(|kind| format!("-{kind}")));
@@ -145,7 +145,7 @@ fn a_canary_takes_its_share_and_those_who_choose_it() {
     assert!(http.routers.keys().all(|name| !name.starts_with("default-canary")));
 }
 
-/// Such a canary once took the path down, answered its share with 503, or took what was another namespace's.
+/// Such a canary must not disable the path, respond with 503, or take another namespace's requests.
 #[test]
 fn a_canary_without_servers_or_of_elsewhere_takes_nothing() {
     let annotated = [("canary", "true"), ("canary-weight", "50")];
@@ -190,7 +190,7 @@ fn what_may_keep_somebody_out_closes_the_ingress() {
     }
 }
 
-/// Such a secret holds what one checks a server by. The path was not served.
+/// Such a secret only verifies servers, and must not disable the path.
 #[test]
 fn a_secret_for_servers_may_have_authorities_only() {
     let secret = |data: &str| {
@@ -216,7 +216,7 @@ fn a_secret_for_servers_may_have_authorities_only() {
     assert!(half.problems[0].contains("has no entry `tls.key`"), "{:?}", half.problems);
 }
 
-/// One of them once took the ingress out.
+/// None of these may disable the ingress.
 #[test]
 fn what_keeps_nobody_out_is_passed_over() {
     for (annotation, value) in
@@ -260,7 +260,7 @@ fn authenticators_get_addresses_of_the_request() {
     let plain = [("auth-url", "https://b.test/"), ("auth-signin", "https://b.test/start")];
     let back = "https://b.test/start?rd=$scheme://$best_http_host$escaped_request_uri";
     assert_eq!(only("forward-auth", &plain)["authSigninURL"], back);
-    // Without a host, clients would say who is asked whether they may pass.
+    // Without a host, clients could choose the authentication server.
     let open = ingress("i", "web", "/", &proxy).replace("host: a.test", "host: ''");
     let made = translated(KubernetesIngressNginx::default(), &open);
     assert!(made.problems[0].contains("`auth-url`"), "{:?}", made.problems);
@@ -318,7 +318,7 @@ fn a_name_outside_is_asked_at_the_target_port() {
     assert_eq!(urls(&made.configuration), ["http://b.test:81"]);
 }
 
-/// Paths of one host that named different options of TLS once let everybody in.
+/// Different TLS options on the paths of one host must not disable client authentication.
 #[test]
 fn all_paths_of_a_host_ask_for_the_same_certificates() {
     let client_auth = [("auth-tls-secret", "default/ca")];
@@ -329,7 +329,7 @@ fn all_paths_of_a_host_ask_for_the_same_certificates() {
     assert_eq!(made.configuration.tls.as_ref().unwrap().options.len(), 1);
 }
 
-/// Without a router, requests for the path once went where those for `/` go.
+/// Without a router, requests for the path would fall through to `/`.
 #[test]
 fn a_path_without_its_service_is_served_by_nobody() {
     let cluster = ingress("a", "web", "/", &[]) + &ingress("b", "missing", "/admin", &[]);
@@ -391,7 +391,7 @@ fn tls_can_be_passed_on() {
     let router = &tcp.routers["default-i-a-test"];
     let passthrough = router.tls.as_ref().unwrap().passthrough;
     assert_eq!((&*router.rule, passthrough), (r#"HostSNI("a.test")"#, true));
-    // Who comes without TLS has to pass what the ingress says of access.
+    // Requests without TLS must pass the ingress's guards too.
     let http = made.configuration.http.unwrap();
     let names: Vec<&String> = http.routers.keys().collect();
     assert_eq!(names, ["default-i-rule-0-path-0"]);
@@ -399,7 +399,7 @@ fn tls_can_be_passed_on() {
     assert!(guards.any(|name| name.ends_with("-allowed-source-range")));
 }
 
-/// Servers were told `SUCCESS` whatever the handshake had done, and without the annotation what the client said.
+/// These headers must reflect the handshake, never a constant `SUCCESS` or the client's own values.
 #[test]
 fn servers_hear_of_certificates_from_the_handshake_only() {
     let checked = "default-ca-RequireAndVerifyClientCert@kubernetesingressnginx,default-ca-VerifyClientCertIfGiven@kubernetesingressnginx";
@@ -448,7 +448,7 @@ fn ingresses_whose_names_read_the_same_stay_apart() {
     assert!(made.problems.iter().any(|one| one.starts_with(reported)), "{:?}", made.problems);
 }
 
-/// Another router for the host once led to the servers past the password, for those whom the redirect missed.
+/// A request that missed the redirect could bypass the password through another router of the host.
 #[test]
 fn a_redirect_from_www_answers_all() {
     let annotations =
@@ -465,7 +465,7 @@ fn a_redirect_from_www_answers_all() {
     }
 }
 
-/// It once took the requests for hosts that nobody has.
+/// It must not take the requests for unknown hosts.
 #[test]
 fn a_default_backend_is_for_the_hosts_of_its_rules() {
     let backend = "spec:\n  defaultBackend: {service: {name: new, port: {number: 80}}}\n";

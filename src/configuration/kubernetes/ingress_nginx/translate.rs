@@ -1,4 +1,4 @@
-//! Ingresses with annotations of ingress-nginx to a document.
+//! Translates ingresses with ingress-nginx annotations into a document.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -160,7 +160,7 @@ impl NginxIngresses {
 }
 
 impl Context<'_> {
-    /// Where ingresses are reached, as their status is to say.
+    /// The addresses to publish in the status of ingresses.
     fn outside(&self, draft: &mut Draft) -> Option<Vec<Outside>> {
         if !self.options.publish_status_address.is_empty() {
             let places = self.options.publish_status_address.iter().map(|address| {
@@ -180,7 +180,7 @@ impl Context<'_> {
             .ok()?
     }
 
-    /// Adds the service for what no rule takes.
+    /// Adds the service for requests that match no rule.
     fn default_backend(&self, draft: &mut Draft) {
         let service = self.options.default_backend_service.as_str();
         if service.is_empty() {
@@ -219,7 +219,7 @@ impl Context<'_> {
         }
     }
 
-    /// What the names of all that is made of an ingress start with.
+    /// The name prefix of all objects generated from an ingress.
     pub(super) fn start(&self, ingress: &Object<Ingress>) -> String {
         let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
         let bearer = Bearer::of("Ingress", &ingress.meta);

@@ -1,4 +1,4 @@
-//! How servers are spoken to: protocol, TLS, times, and who stays with which server.
+//! Upstream settings: protocol, TLS, timeouts and session affinity.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ pub(super) fn transport(place: &Place<'_>, scheme: &str) -> Result<Value, String
     if scheme != "https" {
         return Ok(made);
     }
-    // As nginx does: who wants servers to be checked says so.
+    // As in nginx, servers are verified only on request.
     let verified = annotations.text("proxy-ssl-verify") == Some("on");
     made["insecureSkipVerify"] = (!verified).into();
     if let Some(versions) = annotations.text("proxy-ssl-protocols") {
@@ -37,7 +37,7 @@ pub(super) fn transport(place: &Place<'_>, scheme: &str) -> Result<Value, String
     }
     if let Some(secret) = annotations.text("proxy-ssl-secret") {
         let (namespace, name) = place.reference(secret).map_err(about("proxy-ssl-secret"))?;
-        // Often there is nothing but the authority that servers are checked by.
+        // The secret often holds only the CA that verifies servers.
         if secrets::has_pair(place.objects, namespace, name)? {
             let (certificate, key) = secrets::pair(place.objects, namespace, name)?;
             made["certificates"] = json!([{"certFile": certificate, "keyFile": key}]);
@@ -49,7 +49,7 @@ pub(super) fn transport(place: &Place<'_>, scheme: &str) -> Result<Value, String
     Ok(made)
 }
 
-/// How requests are spread, and who stays where: members of a load balancer.
+/// The load balancer's fields for strategy and affinity.
 pub(super) fn balancing(place: &Place<'_>) -> Value {
     let hash = place.annotations.text("upstream-hash-by").map(|text| place.filled(text));
     let strategy = match place.annotations.text("load-balance") {
@@ -57,7 +57,7 @@ pub(super) fn balancing(place: &Place<'_>) -> Value {
         Some("ewma") => "leasttime",
         _ => "",
     };
-    // That is how clients are told apart anyway.
+    // The client's address is already the default key.
     let hash = hash.filter(|hash| !matches!(&**hash, "$remote_addr" | "$binary_remote_addr"));
     object([
         ("strategy", strategy.into()),
@@ -89,10 +89,10 @@ pub(super) fn sticky(place: &Place<'_>, suffix: &str) -> Value {
     json!({"cookie": cookie})
 }
 
-/// What clients must show: the secret with its authorities, how they are asked, and the options of TLS that say so.
+/// Client authentication: the secret with the CAs, the mode, and the resulting TLS options.
 pub(super) type ClientAuth<'a> = ((&'a str, &'a str), &'static str, Value);
 
-/// What clients must show, if anything.
+/// The required client authentication, if any.
 pub(super) fn client_auth<'a>(place: &Place<'a>) -> Result<Option<ClientAuth<'a>>, String> {
     let annotations = place.annotations;
     let Some(secret) = annotations.text("auth-tls-secret") else { return Ok(None) };

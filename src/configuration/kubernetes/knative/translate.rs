@@ -1,4 +1,4 @@
-//! Ingresses of Knative to a document and their statuses.
+//! Translates Knative ingresses into a document and statuses.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ impl Translate for Knative {
 }
 
 fn draft(options: &Knative, objects: &Objects, names: &Names) -> (Draft, Vec<Status>) {
-    // Knative's own services balance, and hold requests while nothing runs. So nobody needs to see their endpoints.
+    // Knative's own services balance, and hold requests while scaled to zero, so their endpoints are not needed.
     let backends = Backends::new(objects, Rules { native: true, ..Rules::default() });
     let mut draft = Draft::default();
     let mut statuses = Vec::new();
@@ -126,7 +126,7 @@ fn draft(options: &Knative, objects: &Objects, names: &Names) -> (Draft, Vec<Sta
         }
         for (number, rule) in ingress.spec.rules.iter().enumerate() {
             let entry_points = match rule.visibility.as_str() {
-                // Without entry points of its own it would be open to everybody.
+                // Without private entry points, it would be public.
                 "ClusterLocal" if options.private_entrypoints.is_empty() => continue,
                 "ClusterLocal" => &options.private_entrypoints,
                 _ => &options.public_entrypoints,
@@ -222,7 +222,7 @@ fn headers(key: &str, headers: &BTreeMap<String, String>, draft: &mut Draft) -> 
     vec![name]
 }
 
-/// Tells Knative that the ingress is served, once for each of its generations.
+/// Reports to Knative that the ingress is served, once per generation.
 fn status(options: &Knative, ingress: &Object<Ingress>) -> Option<Status> {
     let generation = ingress.meta.generation;
     if ingress.status["observedGeneration"] == generation {

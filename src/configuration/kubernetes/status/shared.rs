@@ -1,4 +1,4 @@
-//! Lists in a status to which several controllers write: each has entries of its own, and leaves the others'.
+//! Status lists that several controllers share. Each changes only its own entries.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct List {
     pub name: &'static str,
-    /// The member of an entry that says which place it is about.
+    /// The field that identifies an entry's subject.
     pub place: &'static str,
     /// The `controllerName` of our entries. Another installation may have the same.
     pub(crate) controller: &'static str,
@@ -19,8 +19,8 @@ impl List {
         entry["controllerName"] == self.controller
     }
 
-    /// The entries with what is `desired` in the place of what we said before. Entries of ours about places that are `gone`
-    /// go; all others stay where they are, so that two who write take turns in nothing.
+    /// Replaces our entries with `desired`, and removes ours for the subjects in `gone`. All others keep their positions, so
+    /// that two controllers do not keep overwriting each other.
     pub(super) fn merged(&self, known: &[Value], desired: &[Value], gone: &[Value]) -> Vec<Value> {
         let mut rest: Vec<&Value> = desired.iter().collect();
         let mut merged = Vec::with_capacity(known.len() + desired.len());

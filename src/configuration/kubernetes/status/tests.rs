@@ -1,4 +1,4 @@
-//! What is written into a status, and what of others stays there.
+//! Tests of status writes, and that they preserve other controllers' entries.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn only_what_is_ours_changes_in_a_status() {
     let desired = vec![entry("ours", "a", "new")];
     let subject = Subject { kind: Service::KIND, meta: &Meta::default(), status: &known };
     let status = Status::in_shared_list(subject, LIST, &desired, |_| true).unwrap();
-    // Meanwhile somebody else has written.
+    // Another controller has written in between.
     let mut newest = object(&json!({
         "parents": [entry("theirs", "a", "y"), entry("ours", "a", "old"), entry("ours", "b", "x")],
         "size": 1,
@@ -50,7 +50,7 @@ fn a_status_that_is_not_there_yet_is_made() {
     assert_eq!(bare.data["status"], json!({"a": [1]}));
 }
 
-/// An API with one object, where somebody else writes before our first write comes. It refuses `update` or `patch`.
+/// A mock API with one object, which another controller modifies before our first write. It rejects `update` or `patch`.
 fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
     let object = object.clone();
     Client::mock(move |request| {
@@ -105,7 +105,7 @@ async fn what_others_write_meanwhile_stays() {
     }
 }
 
-/// Such objects waited for five seconds, as if somebody had changed their status back.
+/// A new status must not get the delay of a reverted one.
 #[tokio::test]
 async fn what_is_new_is_told_at_once() {
     let (mut writer, object) = writer(&Method::PATCH);
@@ -115,13 +115,13 @@ async fn what_is_new_is_told_at_once() {
     writer.write(&[reporting("one", "1")], &wanted).await;
     writer.write(&[reporting("two", "1")], &wanted).await;
     assert_eq!(current_reason(), "two");
-    // It is deleted, and made again under its name.
+    // It is deleted, and recreated with the same name.
     let bare = json!({"parents": [entry("theirs", "a", "x")]});
     object.lock()["metadata"]["uid"] = "2".into();
     object.lock()["status"] = bare.clone();
     writer.write(&[reporting("two", "2")], &wanted).await;
     assert_eq!(current_reason(), "two");
-    // Somebody else takes it away: those two take turns, but not at full speed.
+    // Another controller removes it. The two alternate, but at a limited rate.
     object.lock()["status"] = bare;
     let again = writer.write(&[reporting("two", "2")], &wanted).await.unwrap();
     assert_eq!(current_reason(), Value::Null);

@@ -15,7 +15,7 @@ use crate::labels::extras::Extras;
 use crate::labels::{is_ours, normalized};
 use crate::swarm::Swarm;
 
-/// Stands for the port that an image exposes.
+/// A placeholder for the port that an image exposes.
 const ASSUMED_PORT: u16 = 80;
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 18, 0, 2);
 

@@ -29,7 +29,7 @@ pub struct File {
     pub text: String,
 }
 
-/// Tells a Compose file from Traefik's, also from one whose `services` lack their `http`.
+/// Distinguishes a Compose file from Traefik's, also from one whose `services` lack their `http`.
 pub fn is_compose(path: &Path, text: &str) -> bool {
     const KEYS: [&str; 14] = [
         "image",
@@ -344,7 +344,7 @@ impl Reader {
         base
     }
 
-    /// Those of `outer` take precedence over those in files.
+    /// The variables in `outer` take precedence over those in files.
     fn variables(
         &self,
         outer: &BTreeMap<String, String>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::Chars;
 
 const DEPTH_MAX: usize = 16;
-/// Of a value, and of all values of a `.env` file, which can double with each line.
+/// The size limit of a value, and of all values of a `.env` file, which can double with each line.
 const BYTES_MAX: usize = 4 << 20;
 
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -58,7 +58,7 @@ impl Expanded {
         Ok(())
     }
 
-    /// `expression` is what stands between the braces.
+    /// `expression` is the text between the braces.
     fn substitute(
         &mut self,
         expression: &str,
@@ -92,7 +92,7 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
 }
 
-/// What stands before the matching closing brace, unless that is nothing, and what follows it.
+/// Splits at the matching closing brace, unless the braces are empty.
 fn split_braced(text: &str) -> Option<(&str, &str)> {
     let mut open = 1_usize;
     let (inner, rest) = text.split_once(|c: char| {

@@ -1,7 +1,7 @@
-//! Consul Connect: servers that talk only to those whom Consul knows, and are known by it themselves.
+//! Consul Connect: mutual TLS with certificates that Consul issues.
 //!
-//! As in Traefik v3. We are a service without a proxy before it: our certificate is asked of
-//! Consul, servers are verified by Consul's authorities and by the identity of their service.
+//! As in Traefik v3. Pontoon is a service without a sidecar: it fetches its certificate from Consul, and verifies servers
+//! against Consul's CAs and their service identity.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,12 +16,12 @@ use crate::labels::normalized;
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf/";
 
-/// What is asked for again once it has changed.
+/// The endpoints to watch for changes.
 pub(super) fn places(service: &str) -> [Place; 2] {
     [Place::new(ROOTS), Place::new(format!("{LEAF}{service}"))]
 }
 
-/// Who we are in Connect, and whom we trust.
+/// Our Connect certificate, and the trusted CAs.
 pub(super) struct Identity {
     trust_domain: String,
     roots: Vec<FileOrContent>,
@@ -52,7 +52,7 @@ struct Leaf {
 }
 
 impl Identity {
-    /// Asks for the certificate of `service`, which need not be registered.
+    /// Fetches the certificate of `service`, which need not be registered.
     pub(super) async fn fetch(agent: &Agent, service: &str) -> Result<Self, Error> {
         let roots: Roots = agent.get(ROOTS).await?.found.unwrap_or_default();
         let leaf: Leaf = agent.get(&format!("{LEAF}{service}")).await?.found.unwrap_or_default();
@@ -69,7 +69,7 @@ impl Identity {
         !self.certificate.0.is_empty() && !self.key.0.is_empty()
     }
 
-    /// How servers of a service are reached.
+    /// The TLS settings for a service's servers.
     pub(super) fn towards(&self, namespace: &str, datacenter: &str, service: &str) -> Secured {
         Secured {
             name: normalized(&format!("tls-{namespace}-{datacenter}-{service}")),
@@ -85,7 +85,7 @@ impl Identity {
     }
 }
 
-/// Whether our certificate was missing at the last look.
+/// Whether our certificate was missing at the last refresh.
 #[derive(Default)]
 pub(super) struct MissingCertificate(AtomicBool);
 
@@ -111,7 +111,7 @@ impl MissingCertificate {
 pub(crate) struct Secured {
     name: String,
     server_name: String,
-    /// What servers must be.
+    /// The identity that servers must present.
     uri: String,
     roots: Vec<FileOrContent>,
     certificate: FileOrContent,

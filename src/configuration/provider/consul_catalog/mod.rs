@@ -1,6 +1,6 @@
 //! `consulCatalog`: routers and services from the tags of services that are registered in Consul.
 //!
-//! As in Traefik v3. With `watch`, Consul tells of changes; otherwise all is read each `refreshInterval`.
+//! As in Traefik v3. With `watch`, Consul reports changes; otherwise it is polled every `refreshInterval`.
 //!
 //! Differs: with `tls` and without `scheme`, TLS is spoken.
 
@@ -33,7 +33,7 @@ use options::Endpoint;
 
 const SERVICES: &str = "/v1/catalog/services";
 const CHECKS: &str = "/v1/health/state/any";
-/// Services that are asked for at once.
+/// The number of services that are fetched concurrently.
 const BATCH_SIZE: usize = 8;
 
 /// The provider of one namespace.
@@ -121,7 +121,7 @@ impl ConsulCatalogProvider {
         })
     }
 
-    /// Where instances of a service are asked for, which have these tags together; `None`: it is not used.
+    /// The API path for the instances of a service with these combined tags; `None` if it is not used.
     fn wants(
         &self,
         tags: &[String],
@@ -248,7 +248,7 @@ impl Listing for ConsulCatalogProvider {
                 }
             }
         }
-        // Whoever may read services and not the nodes that they are on sees no instance of any.
+        // A token that may read services but not their nodes sees no instances.
         let mut all_are_hidden = !wanted.is_empty();
         for some in wanted.chunks(BATCH_SIZE) {
             let requests = some.iter().map(|(name, path)| self.instances(name, path));
@@ -343,7 +343,7 @@ mod tests {
         assert!(provider(&all).listed("web".to_owned(), odd, None).unwrap().problem.is_some());
     }
 
-    /// One of them once hid the other.
+    /// With equal keys, one instance would hide the other.
     #[test]
     fn instances_have_keys_of_their_own() {
         assert_ne!(key(&["web", "n", "a-b"]), key(&["web", "n-a", "b"]));

@@ -1,7 +1,7 @@
-//! Asks a Docker engine: reads only, so that a proxy before its socket need not allow more.
+//! The Docker API client. It only reads, so a socket proxy need not allow more.
 //!
 //! Paths begin with a negotiated version of the API. A filter may admit only those, or only paths without a version, so a
-//! refused request is repeated in the other form, and the form that works is kept.
+//! rejected request is repeated in the other form, and the form that works is kept.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use super::options::ENDPOINT;
 use crate::environment::Environment;
 use crate::heartbeat;
 
-/// Longest wait for an answer where `httpClientTimeout` is 0.
+/// The response timeout if `httpClientTimeout` is 0.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A list of some ten thousand containers.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -38,7 +38,7 @@ const PING_WAIT: Duration = Duration::from_millis(500);
 /// `NN` in `/v1.NN/`; `None` for paths without a version.
 type Version = Option<u16>;
 
-/// Why the engine did not say what was asked.
+/// Why a request to the engine failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{source}{}", hint(source))]
@@ -69,7 +69,7 @@ fn hint(error: &FetchError) -> &'static str {
 /// Filters of a list or of events, as the engine takes them.
 pub type Filters<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
-/// How an engine is reached.
+/// The client for one engine.
 pub struct Client {
     engine: outbound::Client,
     timeout: Duration,
@@ -133,7 +133,7 @@ impl Client {
         None
     }
 
-    /// Repeats a refused request in the other form. If that fails too, the first error counts.
+    /// Repeats a rejected request in the other form. If that fails too, the first error counts.
     async fn in_either_form<T, F: Future<Output = Result<T, Error>>>(
         &self,
         first: Version,
@@ -153,7 +153,7 @@ impl Client {
         send(other).await.map(|response| (response, other)).map_err(|_second| error)
     }
 
-    /// What the engine has at `path`, as far as `filters` let it pass.
+    /// Fetches `path` with `filters`.
     pub async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -199,7 +199,7 @@ impl Client {
         }
     }
 
-    /// What happens from now on. Each call negotiates again, since the engine may have been replaced.
+    /// Subscribes to events. Each call negotiates again, since the engine may have been replaced.
     pub(crate) async fn events(&self, filters: &Filters<'_>) -> Result<Events, Error> {
         let first = self.negotiate(self.timeout.min(PING_WAIT)).await;
         let send = |version| self.open_events(version, filters);
@@ -243,7 +243,7 @@ fn may_depend_on(version: Version, error: &Error) -> bool {
     }
 }
 
-/// What is not set is as Docker's own clients read it from the environment.
+/// Fills unset options from the environment, as Docker's own clients do.
 fn completed(
     endpoint: &str,
     tls: Option<&ClientTls>,
@@ -271,7 +271,7 @@ fn completed(
     (endpoint, tls)
 }
 
-/// `unix:///PATH`, `tcp://HOST:PORT`, which is TLS where `tls` is there, `http://…`, `https://…`.
+/// Accepts `unix:///PATH`, `tcp://HOST:PORT` (with TLS if `tls` is set), `http://…` and `https://…`.
 fn server(endpoint: &str, tls: Option<&ClientTls>) -> Result<outbound::Client, String> {
     let (scheme, rest) = endpoint.split_once("://").ok_or_else(|| {
         format!("`{endpoint}` has no scheme: write `unix:///PATH` or `tcp://HOST:PORT`")
@@ -307,7 +307,7 @@ fn refused(path: &str, status: StatusCode, body: &[u8]) -> Error {
     Error::Status { path: path.to_owned(), status, message }
 }
 
-/// What has happened to something.
+/// An event from the engine.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Event {
@@ -319,7 +319,7 @@ pub struct Event {
     pub(crate) actor: Actor,
 }
 
-/// What an event is about.
+/// The subject of an event.
 #[derive(Debug, Default, Deserialize)]
 pub struct Actor {
     #[serde(default, rename = "ID")]

@@ -1,6 +1,6 @@
-//! A container as the engine lists it, and as it tells of one: both say all that matters.
+//! Decodes a container from the engine's list or from an inspection, into the same form.
 //!
-//! A list may be a moment behind the events; what is told of one container never is.
+//! A list may lag briefly behind the events; an inspection never does.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ pub struct Container {
     pub name: String,
     /// Name of its service where labels give none.
     pub service: String,
-    /// What that name was made of, to the letter.
+    /// The exact source of the name, before normalization.
     pub owner: String,
-    /// When it was made, in seconds: the oldest keeps a name.
+    /// Its creation time, in seconds. The oldest wins a name collision.
     pub age: u64,
     pub labels: BTreeMap<String, String>,
     pub(crate) runs: bool,
@@ -40,7 +40,7 @@ pub enum Mode {
     #[default]
     Own,
     Host,
-    /// That of another container, by its id or name.
+    /// The network of another container, given by ID or name.
     Container(String),
 }
 
@@ -69,9 +69,9 @@ pub(super) struct Listed {
     created: u64,
     /// `running`, `paused`, `exited` …
     state: String,
-    /// For people: `Up 2 minutes (healthy)`.
+    /// Human-readable, such as `Up 2 minutes (healthy)`.
     status: String,
-    /// Newer engines say it here.
+    /// Only newer engines report this field.
     #[serde(deserialize_with = "null_is_default")]
     health: Health,
     #[serde(deserialize_with = "null_is_default")]
@@ -115,7 +115,7 @@ struct Endpoint {
     network_id: String,
 }
 
-/// The answer of `GET /containers/ID/json`.
+/// The response of `GET /containers/ID/json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Inspected {
@@ -158,7 +158,7 @@ struct Binding {
 }
 
 impl Listed {
-    /// Whether the list says all that matters of it. Podman's leaves out whose network it has and how its health is.
+    /// Whether the list entry has all required fields. Podman omits the network mode and the health.
     pub(super) fn is_whole(&self) -> bool {
         self.state != "running" || !self.host_config.network_mode.is_empty()
     }
@@ -209,7 +209,7 @@ impl From<Inspected> for Container {
 }
 
 impl Container {
-    /// With its addresses in its networks.
+    /// Adds its addresses in its networks.
     fn inside(self, host: &HostConfig, settings: NetworkSettings) -> Self {
         let attached = settings.networks.iter();
         let network_ids = attached
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!((container.ports[1].outside, &*container.ports[1].ip), (8443, "127.0.0.1"));
     }
 
-    /// One container, as engine 20.10 lists it and as it answers an inspection.
+    /// One container, in engine 20.10's list and in its inspection.
     #[test]
     fn an_inspection_says_the_same_as_the_list() {
         let labels = json!({"a": "b"});

@@ -1,4 +1,4 @@
-//! What is known of an engine: containers by id, and what they say together. Only those that change are read again.
+//! The cached containers of an engine, by ID, and their merged configuration. Only changed containers are parsed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::replicas::{Replica, SingleHost};
 /// Containers that are read before other tasks of the runtime have their turn.
 const BATCH_SIZE: usize = 50;
 
-/// Reads what labels say of the container itself.
+/// Parses the labels that concern the container itself.
 pub(crate) type ReadExtras = fn(&BTreeMap<String, String>) -> Result<Extras, String>;
 
 /// The containers of an engine, or the tasks of a swarm.
@@ -31,13 +31,13 @@ pub(crate) struct Known<'a> {
     parsed: BTreeMap<String, Parsed>,
     output: Output,
     entries: Entries,
-    /// Who keeps a name that several services come to.
+    /// The winner of each name collision between services.
     holders: BTreeMap<String, String>,
-    /// Where containers are that have the network of the engine's host.
+    /// The address of containers on the host network.
     pub host: String,
 }
 
-/// What the entries are.
+/// The form of the published entries.
 pub(crate) enum Output {
     /// The containers one by one, which are merged with those of other peers.
     Inventory(Engine),
@@ -50,7 +50,7 @@ impl Output {
     }
 }
 
-/// What came of reading a container.
+/// The result of parsing a container.
 struct Parsed {
     problems: Vec<String>,
     /// Its labels name files, whose contents may change.
@@ -82,7 +82,7 @@ impl<'a> Known<'a> {
         &self.entries
     }
 
-    /// What is wrong with a container.
+    /// A container's errors.
     pub(crate) fn problems(&self, id: &str) -> &[String] {
         self.parsed.get(id).map(|parsed| parsed.problems.as_slice()).unwrap_or_default()
     }
@@ -117,7 +117,7 @@ impl<'a> Known<'a> {
         self.update(gone.into_iter().chain(all), files).await;
     }
 
-    /// Takes containers that may have changed; `None`: it is gone. Those of `again` are read in any case.
+    /// Updates containers that may have changed; `None` removes one. Those in `again` are parsed even if unchanged.
     pub(crate) async fn update(
         &mut self,
         changes: impl IntoIterator<Item = (String, Option<Container>)>,
@@ -159,7 +159,7 @@ impl<'a> Known<'a> {
         self.update(ended, Vec::new()).await;
     }
 
-    /// Decides who keeps names that several services come to. Returns the containers that are called otherwise now.
+    /// Resolves name collisions between services, and returns the renamed containers.
     fn settle_names(&mut self) -> Vec<String> {
         let names = self.containers.values().map(|one| (&*one.service, &*one.owner, one.age));
         let holders = holders(names);

@@ -1,4 +1,4 @@
-//! Tells the addresses that mean something only on the engine's host from those that every peer can dial.
+//! Distinguishes host-local addresses from those that every peer can dial.
 //!
 //! In doubt an address is local: relaying costs a round trip, whereas dialing it elsewhere may reach another container.
 

@@ -1,7 +1,7 @@
 //! `docker`: routers and services from the labels of containers.
 //!
-//! As in Traefik v3. The engine's events say which containers to look at again; a list of all is asked for
-//! at the start, after each break, and once a minute.
+//! As in Traefik v3. The engine's events determine which containers to inspect again. All containers are listed at startup,
+//! after each disconnection, and once a minute.
 //!
 //! In a cluster it runs on every peer, and sends an inventory of its containers, which is merged with those of the other peers.
 //!
@@ -39,21 +39,21 @@ pub use options::{Docker, ENDPOINT, RunsOn};
 
 use rules::Rules;
 
-/// A change that no event has told is seen after so long.
+/// A change without an event is noticed after this time.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
-/// What comes within this time is looked at together.
+/// Events within this time are batched.
 const SETTLE: Duration = Duration::from_millis(5);
 const SETTLE_MAX: Duration = Duration::from_millis(50);
-/// With more changes at once, all containers are listed.
+/// For a larger batch, all containers are listed instead.
 const ONE_BY_ONE_MAX: usize = 20;
-/// Containers that an engine is asked for at once.
+/// The limit of concurrent inspections.
 const INSPECTIONS_MAX: usize = 8;
 /// Longest time that a list may be behind the events.
 const RESYNC_DELAY: Duration = Duration::from_secs(2);
 /// Longest wait for the address of the engine's host, and for its networks.
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 
-/// What may change an address or whether a container is used. What health checks do by themselves is left out.
+/// The events that can change an address or whether a container is used. Runs of health checks are excluded.
 const EVENTS: [&str; 12] = [
     "connect",
     "create",
@@ -113,7 +113,7 @@ impl DockerProvider {
         })
     }
 
-    /// What is told of each of these containers by itself; `None`: there is none.
+    /// Inspects each container; `None` if it does not exist.
     async fn inspect(
         &self,
         ids: BTreeSet<String>,
@@ -126,7 +126,7 @@ impl DockerProvider {
         inspections.try_collect().await
     }
 
-    /// Looks for the address of the engine's host, if a container has its network.
+    /// Resolves the address of the engine's host, if a container uses the host network.
     async fn find_host(
         &self,
         known: &mut Known<'_>,
@@ -156,7 +156,7 @@ async fn inspect(client: &Client, id: &str) -> Result<Option<Container>, Error> 
     }
 }
 
-/// An engine that is followed, and what is known of it.
+/// A watched engine and its cached state.
 struct Following<'a> {
     provider: &'a DockerProvider,
     known: Known<'a>,
@@ -172,7 +172,7 @@ struct Following<'a> {
 impl Source for Following<'_> {
     type Error = Error;
 
-    /// Without `watch`, it looks once.
+    /// Without `watch`, it lists the containers once.
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Error> {
         let (provider, check) = (self.provider, self.check.clone());
         // Events first, so that nothing happens between the list and them.
@@ -200,7 +200,7 @@ impl Source for Following<'_> {
 }
 
 impl Following<'_> {
-    /// Looks at all containers.
+    /// Refreshes all containers.
     async fn list(&mut self) -> Result<(), Error> {
         let all: Vec<Listed> =
             self.provider.client.get("/containers/json?all=1", &Filters::new()).await?;
@@ -221,7 +221,7 @@ impl Following<'_> {
         Ok(())
     }
 
-    /// Looks at some containers, one by one.
+    /// Refreshes these containers individually.
     async fn refresh(&mut self, ids: BTreeSet<String>) -> Result<(), Error> {
         let found = self.provider.inspect(ids).await?;
         self.provider
@@ -266,7 +266,7 @@ impl Following<'_> {
     }
 
     async fn watch(&mut self, mut events: Events, feed: &mut Feed) -> Result<(), Error> {
-        // A list may be behind the events: after some, it is asked for again.
+        // A list may lag behind the events, so it is fetched again after them.
         let mut due = Instant::now() + RESYNC_DELAY;
         let mut quiet_since = Instant::now();
         loop {
@@ -302,12 +302,12 @@ fn filters() -> Filters<'static> {
 #[derive(Default)]
 struct Changed {
     ids: BTreeSet<String>,
-    /// Those that do not run any more: it takes the engine a while until it says so when asked.
+    /// The stopped containers, which the engine may still report as running for a while.
     ended: BTreeSet<String>,
 }
 
 impl Changed {
-    /// Of an event, and of those that follow at once.
+    /// Batches an event with those that follow immediately.
     async fn gather(first: Event, events: &mut Events) -> Result<Self, Error> {
         let latest = Instant::now() + SETTLE_MAX;
         let mut changed = Self::default();
@@ -375,7 +375,7 @@ impl Provider for DockerProvider {
         follow("docker", source, updates, stop).await
     }
 
-    /// All peers may see the same engine, or each its own: nothing is to be compared.
+    /// Peers may share an engine or have one each, so there is nothing to compare.
     async fn digest(&self) -> Option<String> {
         None
     }

@@ -8,7 +8,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where an engine answers if nobody says another place.
+/// The default endpoint.
 pub const ENDPOINT: &str = "unix:///var/run/docker.sock";
 
 /// `providers.docker`.

@@ -12,24 +12,24 @@ use crate::labels::{self, DefaultRule, Instance};
 /// Containers that use each other's networks end here.
 const DEPTH_MAX: usize = 8;
 
-/// What the options of a provider say.
+/// The provider options that apply to all containers.
 pub struct Rules {
     pub(crate) exposed_by_default: bool,
     pub allow_empty_services: bool,
     pub use_bind_port_ip: bool,
     /// Empty: any.
     pub network: String,
-    /// Where ports lead that are published on all addresses; `None`: it is not known, and they do not count.
+    /// The address for ports that are published on all addresses. If it is unknown, such ports are ignored.
     pub here: Option<String>,
     pub constraint: Constraint,
     pub(crate) default_rule: DefaultRule,
 }
 
-/// What else an address depends on.
+/// The other inputs for a container's address.
 pub struct Around<'a> {
     /// Finds a container by its id or name.
     pub find: &'a dyn Fn(&str) -> Option<&'a Container>,
-    /// Where containers are that have the network of the engine's host.
+    /// The address of containers on the host network.
     pub host: &'a str,
 }
 
@@ -49,7 +49,7 @@ impl Rules {
         })
     }
 
-    /// What a container says. `None`: it is not used.
+    /// A container's configuration; `None` if it is not used.
     pub fn read(
         &self,
         container: &Container,
@@ -111,7 +111,7 @@ fn lowest_port(container: &Container) -> Result<u16, String> {
     })
 }
 
-/// The address and port of the host that lead to a port. `here` stands for all addresses.
+/// The host address and port on which a port is published. `here` replaces the wildcard address.
 fn published<'a>(
     container: &'a Container,
     port: u16,
@@ -263,7 +263,7 @@ mod tests {
         assert!(error.starts_with("constraints: "), "{error}");
         let error = Rules::parse("", "Host(`{{ .Name `)").err().unwrap();
         assert!(error.starts_with("defaultRule: "), "{error}");
-        // Containers without labels of ours would not have told it.
+        // Containers without Traefik labels would not report this error.
         let error = Rules::parse("", "Host(`{{ nope .Name }}`)").err().unwrap();
         assert_eq!(error, "defaultRule: line 1: nope: there is no such function");
     }

@@ -1,4 +1,4 @@
-//! Asks AWS: ECS for tasks, EC2 and Systems Manager for the machines that they are on.
+//! The AWS client: ECS for tasks, and EC2 and Systems Manager for their machines.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use super::options::Ecs;
 
-/// Of one call, with its retries.
+/// The timeout of one call, including retries.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 /// Pages of one list.
 const PAGES_MAX: usize = 1000;
 
-/// Why AWS did not say what was asked.
+/// Why a request to AWS failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub(super) struct Machine {
     pub(super) runs: bool,
 }
 
-/// The body of a call, and the headers that say how to read it.
+/// The body of a call, and the headers that describe it.
 struct Payload {
     content_type: &'static str,
     /// `X-Amz-Target`: the operation, where the body does not name it.
@@ -56,7 +56,7 @@ struct Payload {
 }
 
 impl Client {
-    /// Finds the region. It does not ask for keys yet.
+    /// Determines the region. Credentials are fetched later.
     pub(super) async fn new(options: &Ecs) -> Result<Self, Error> {
         let region = aws::region(&options.region).await?;
         let service = |name| Service::new(name, &region);
@@ -189,7 +189,7 @@ impl Client {
     }
 }
 
-/// Has the next page asked for.
+/// Sets the token of the next page.
 fn set_page_token(input: &mut Value, field: &str, next: String) {
     if let Some(fields) = input.as_object_mut() {
         fields.insert(field.to_owned(), next.into());
@@ -244,7 +244,7 @@ fn read_instances(xml: &str) -> Result<Vec<Machine>, quick_xml::DeError> {
 mod tests {
     use super::*;
 
-    /// The parts that matter of an answer as EC2's reference shows it.
+    /// The relevant parts of the example response in EC2's reference.
     #[test]
     fn instances_are_read_from_xml() {
         let instance = |id: &str, state: &str| {

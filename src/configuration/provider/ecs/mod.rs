@@ -1,8 +1,8 @@
 //! `ecs`: routers and services from the labels of containers that run on AWS ECS.
 //!
-//! As in Traefik v3. AWS tells of no changes: all tasks are read each `refreshSeconds`.
+//! As in Traefik v3. AWS reports no changes, so all tasks are polled every `refreshSeconds`.
 //!
-//! Differs: a task that is not healthy is left out on machines of EC2, too.
+//! Differs: a task that is not healthy is omitted on machines of EC2, too.
 
 mod client;
 mod options;
@@ -28,7 +28,7 @@ pub use options::Ecs;
 
 use tasks::{Definition, Running, Task};
 
-/// What AWS takes at once.
+/// The maximum number of items in one AWS call.
 const BATCH_SIZE: usize = 100;
 
 /// The provider of the clusters of one region.
@@ -82,11 +82,11 @@ impl EcsProvider {
     }
 }
 
-/// ECS that is followed, and what is known of it.
+/// The state of polling ECS.
 struct Following<'a> {
     provider: &'a EcsProvider,
     catalog: Catalog<'a>,
-    /// Definitions never change: each is asked for once, while a task has it.
+    /// Definitions are immutable, so each is fetched once and cached while a task uses it.
     definitions: BTreeMap<String, Definition>,
     client: Option<Arc<Client>>,
 }
@@ -126,7 +126,7 @@ impl Following<'_> {
     }
 }
 
-/// The tasks of a cluster that are to run.
+/// The tasks of a cluster whose desired status is running.
 async fn tasks(client: &Client, cluster: &str) -> Result<Vec<Task>, Error> {
     #[derive(Deserialize)]
     struct Answer {
@@ -202,7 +202,7 @@ impl Source for Following<'_> {
     type Error = Error;
 
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Error> {
-        // It keeps its region and its keys from one try to the next.
+        // The client keeps its region and credentials across retries.
         let client = match &self.client {
             Some(client) => client.clone(),
             None => self.client.insert(Client::new(&self.provider.options).await?.into()).clone(),
@@ -230,7 +230,7 @@ impl Provider for EcsProvider {
         follow("ecs", source, updates, stop).await
     }
 
-    /// AWS is the same for all who see it.
+    /// All peers see the same AWS state.
     async fn digest(&self) -> Option<String> {
         None
     }

@@ -1,4 +1,4 @@
-//! Tasks and their definitions as ECS describes them, as the containers that they are.
+//! Converts ECS tasks and their definitions into containers.
 //!
 //! As in Traefik v3. A container has an address of its own (`awsvpc`), or that of the machine it is on.
 
@@ -86,13 +86,13 @@ pub(super) struct Running {
     pub(super) name: String,
     /// The end of its task's name.
     pub(super) id: String,
-    /// What the name is made of.
+    /// The source of the name, before normalization.
     pub(super) owner: String,
-    /// When its task was made, in seconds.
+    /// Its task's creation time, in seconds.
     pub(super) age: u64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) address: String,
-    /// As the container knows them, and as they are reached.
+    /// Pairs of container ports and reachable ports.
     pub(super) ports: Vec<(u16, u16)>,
 }
 
@@ -163,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    /// As the reference of ECS's interface shows them.
+    /// Follows the ECS API reference.
     fn task(status: &str, health: &str) -> Task {
         serde_json::from_value(json!({
             "taskArn": "arn:aws:ecs:us-east-1:1:task/default/0123456789abcdef0123456789abcdef",

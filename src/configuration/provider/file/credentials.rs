@@ -1,7 +1,7 @@
-//! Credentials of the AI gateway and of login middlewares from files and from the environment, put in their place so that every peer has them.
+//! Inlines the credentials of the AI gateway and login middlewares from files and the environment, so that every peer has them.
 //!
-//! Only configuration files may name them: who writes a label, or through the API, could have any secret of this machine sent to a
-//! server of his own.
+//! Only configuration files may reference them. Otherwise the author of a label or an API write could send any secret of this
+//! machine to their own server.
 
 use pontoon_config::value::FileOrContent;
 use pontoon_dynamic::Configuration;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::inline::Inlined;
 
-/// What cannot be read stays a name, and its object says so.
+/// An unreadable reference stays unresolved, and its object reports the error.
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
     let Some(http) = &mut configuration.http else { return };
     for target in http

@@ -11,13 +11,13 @@ use super::named_files::NamedFiles;
 /// Largest file that is taken in.
 const SIZE_MAX: u64 = 4 << 20;
 
-/// What came of putting contents in the place of names.
+/// The result of replacing paths with file contents.
 #[derive(Default)]
 pub(crate) struct Inlined {
     pub problems: Vec<String>,
     /// There was a name of a file.
     pub any: bool,
-    /// Names that are left, since what they stand for cannot be read.
+    /// The paths that remain because their files are unreadable.
     pub unread: Vec<String>,
     pub(super) files: NamedFiles,
 }

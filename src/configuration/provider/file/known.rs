@@ -1,4 +1,4 @@
-//! What is known of the files: only those that may have changed are read again, and only their objects merged again.
+//! The cache of parsed files. Only files that may have changed are read again, and only their objects are merged again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,24 +35,24 @@ pub(super) const CERTIFICATES: &str = "tls/certificates/";
 pub(super) struct Known {
     files: BTreeMap<PathBuf, File>,
     merged: Entries,
-    /// Keys that stand in more than one file.
+    /// The keys that are defined in more than one file.
     repeated: BTreeSet<Arc<str>>,
     digest: Option<(Entries, String)>,
-    /// What was active when what is known shared it last.
+    /// The active entries when the cache last shared their memory.
     active: Map<Arc<str>, Entry>,
-    /// While this peer's files have not said everything since it started.
+    /// Set until this peer has read all its files successfully.
     stand_in: Option<StandIn>,
     /// `debugLogGeneratedTemplate`
     renderings: Option<Renderings>,
     unknown_keys: Option<read::UnknownKeys>,
 }
 
-/// What was logged of each file, so that a template that is looked at every few seconds is logged once.
+/// The digest of each file's last logged rendering, so that polling does not log a template repeatedly.
 #[derive(Default)]
 struct Renderings(BTreeMap<PathBuf, [u8; 32]>);
 
 impl Renderings {
-    /// Logs what a file says after templating, if that is new.
+    /// Logs a file's rendered template if it has changed.
     fn log(&mut self, path: &Path, template: &str, rendered: &str) {
         let digest = Sha256::new().chain_update(template).chain_update([0]).chain_update(rendered);
         let digest = digest.finalize().into();
@@ -66,9 +66,9 @@ impl Renderings {
 
 #[derive(Default)]
 struct File {
-    /// As it was when it was read; `None` where it must be read each time.
+    /// Its metadata when it was read; `None` if it must be read every time.
     mark: Option<Mark>,
-    /// Digest of what it says itself, without the files that it names.
+    /// The digest of its own text, without the files that it references.
     text: [u8; 32],
     /// While these and `text` stay the same, it is not parsed again. `None` where it has to be.
     named: Option<NamedFiles>,
@@ -76,10 +76,10 @@ struct File {
     template: ([u8; 32], Duration),
     /// Sorted by their keys.
     entries: Box<[(Arc<str>, Value)]>,
-    /// Of each entry, in the same order; 0 where that is not known.
+    /// The line of each entry, in the same order; 0 if unknown.
     lines: Box<[u32]>,
     certificates: Box<[Value]>,
-    /// What was wrong when it was last read.
+    /// The problems from the last read.
     problems: Vec<String>,
     /// Files that it names and that could not be read.
     unread: Box<[String]>,
@@ -89,14 +89,14 @@ struct File {
     empty: Option<Instant>,
 }
 
-/// What one look at the source has found.
+/// The result of one scan of the source.
 pub(super) struct Found {
     pub(super) entries: Entries,
     pub(super) problems: Vec<String>,
     /// A file may be in the middle of being written.
     pub(super) unsettled: bool,
-    /// A file has never been understood, and nothing is active that could stand in for it: it may be what keeps somebody out,
-    /// and what the others say would let him in.
+    /// A file has never been parsed, and no active configuration can replace it. It may hold a guard, without which the other
+    /// files would admit too much.
     pub(super) unknown: bool,
 }
 
@@ -111,7 +111,7 @@ struct Mark {
 }
 
 impl Mark {
-    /// `None` for what cannot be told, or what was changed a moment ago.
+    /// `None` if the metadata is unavailable, or the file has only just changed.
     fn of(path: &Path) -> Option<Self> {
         let facts = fs::metadata(path).ok()?;
         let modified = facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -139,14 +139,14 @@ impl File {
         self.entries.get(self.place(key)?).map(|(_, bytes)| bytes)
     }
 
-    /// What an object was; certificates have no names and go by their `number`.
+    /// An object's previous value. Certificates have no names, and are identified by `number`.
     fn before(&self, key: &str, number: usize) -> Option<&Value> {
         if key.starts_with(CERTIFICATES) { self.certificates.get(number) } else { self.get(key) }
     }
 }
 
-/// False if an object names a file of `unread`, or has a certificate whose key does not fit: whoever renews the two
-/// writes one after the other.
+/// False if an object references a file in `unread`, or has a certificate that does not match its key: a renewal writes the two
+/// files separately.
 fn is_whole(object: &serde_json::Value, unread: &[String]) -> bool {
     match object {
         serde_json::Value::Object(members) => {
@@ -161,7 +161,7 @@ fn is_whole(object: &serde_json::Value, unread: &[String]) -> bool {
     }
 }
 
-/// Whether an object has no mistake, and all that it names has been found.
+/// Whether an object is valid, and all files that it references were found.
 pub(super) fn is_usable(object: &[u8], unread: &[String]) -> bool {
     mistake(object).is_none()
         && serde_json::from_slice(object).is_ok_and(|object| is_whole(&object, unread))
@@ -181,9 +181,9 @@ impl Known {
         }
     }
 
-    /// This peer starts: what it cannot read stays as it is active.
+    /// Called when this peer takes over: objects that it cannot read keep their active version.
     pub(super) fn resume(&mut self, active: &Document) {
-        // What such a file said before is older than what is active.
+        // The cached contents of such a file are older than the active configuration.
         let unclear = self.files.iter().filter(|(_, file)| !file.problems.is_empty());
         for path in unclear.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
             self.replace(&path, None);
@@ -191,7 +191,7 @@ impl Known {
         self.stand_in = (!active.entries.is_empty()).then(|| StandIn::new(active));
     }
 
-    /// All objects; what is active stands in for what could not be read since this peer started.
+    /// All objects, with the active version of those that have been unreadable since this peer started.
     fn complete(&mut self, partly: bool, problems: &mut Vec<String>) -> Entries {
         if let Some(stand_in) = &mut self.stand_in {
             let unread = self.files.values().flat_map(|file| file.unread.iter().cloned());
@@ -208,7 +208,7 @@ impl Known {
         self.merged.clone()
     }
 
-    /// Where the object that counts is written.
+    /// The position of an object's effective definition.
     pub(super) fn place(&self, key: &str) -> Option<Place> {
         let (path, file, place) =
             self.files.iter().find_map(|(path, file)| Some((path, file, file.place(key)?)))?;
@@ -216,7 +216,7 @@ impl Known {
         Some(Place { file: path.display().to_string(), line })
     }
 
-    /// Looks at the files of a source; all objects, and what is wrong. Blocks: not for a runtime thread.
+    /// Scans the files of a source, and returns all objects and problems. It blocks, so do not call it on a runtime thread.
     pub(super) fn look(&mut self, source: &Source) -> Result<Found, String> {
         let read::Files { paths, unread } = read::files(source)?;
         let wanted: BTreeSet<&PathBuf> = paths.iter().collect();
@@ -237,7 +237,7 @@ impl Known {
         }
         let mut problems: Vec<String> =
             self.files.values().flat_map(|file| file.problems.iter().cloned()).collect();
-        // Nobody keeps files in `lost+found`.
+        // `lost+found` never holds configuration.
         let partly = unread.iter().any(|(directory, _)| !directory.ends_with("lost+found"))
             || self.files.values().any(|file| !file.good);
         problems.extend(unread.into_iter().map(|(_, problem)| problem));
@@ -329,14 +329,14 @@ impl Known {
         let line = |(key, _): &(Arc<str>, Value)| lines.get(&**key).copied().unwrap_or(0);
         file.lines = entries.iter().map(line).collect();
         (file.entries, file.certificates) = (entries.into(), certificates.into());
-        // After an error, the result also depends on what the file said before.
+        // After an error, the result also depends on the file's previous contents.
         let is_sound = file.problems.len() == read.warnings.len() && read.unread.is_empty();
         (file.named, file.unread) = (is_sound.then_some(read.named), read.unread.into());
         self.put(path, file, Instant::now());
         Ok(())
     }
 
-    /// Notes what a file holds now; its last content stays for a while where it has just become empty.
+    /// Stores a file's new contents. If it has just become empty, the previous ones are kept briefly.
     fn put(&mut self, path: &Path, new: File, now: Instant) {
         if new.is_empty()
             && let Some(known) = self.files.get_mut(path).filter(|known| !known.is_empty())
@@ -348,7 +348,7 @@ impl Known {
         self.replace(path, Some(new));
     }
 
-    /// Puts a file in the place of what was known of it.
+    /// Replaces or removes a cached file.
     fn replace(&mut self, path: &Path, new: Option<File>) {
         let old = match new.map(|new| self.sharing(new)) {
             Some(new) => self.files.insert(path.to_owned(), new),
@@ -385,7 +385,7 @@ impl Known {
         }
     }
 
-    /// The file with what is known already in the place of what is equal.
+    /// Makes the file share memory with equal cached entries.
     fn sharing(&self, mut file: File) -> File {
         for (key, bytes) in &mut file.entries {
             if let Some((known, same)) = self.merged.get_key_value(&**key)
@@ -429,8 +429,8 @@ impl Known {
         }
     }
 
-    /// Puts what is active in the place of what is equal; true if that was done. It takes a while, so some changes
-    /// are waited for.
+    /// Shares memory with equal active entries, and returns whether it did. This is slow, so it waits until several changes have
+    /// accumulated.
     pub(super) fn share(&mut self, active: &Map<Arc<str>, Entry>) -> bool {
         let known = |old: &Entry, new: &Entry| old.bytes.is_copy_of(&new.bytes);
         if self.active.differences(active, known).len() < SHARE_FROM {
@@ -480,7 +480,7 @@ mod tests {
 
     use super::*;
 
-    /// What the files say, read at once.
+    /// The expected result of reading all files from scratch.
     fn at_once(files: &BTreeMap<PathBuf, Vec<(u8, u8)>>) -> BTreeMap<String, Vec<u8>> {
         let mut all = BTreeMap::new();
         let mut certificates = 0;
@@ -511,7 +511,7 @@ mod tests {
         }
     }
 
-    /// A named pipe in the folder was waited for, and no file was read any more.
+    /// Opening a named pipe would block all further reads.
     #[test]
     fn a_pipe_is_not_waited_for() {
         let directory = tempfile::tempdir().unwrap();
@@ -617,7 +617,7 @@ mod tests {
         }
     }
 
-    /// A peer whose file had a mistake took the routes of all peers away once it led.
+    /// A new leader with an invalid file must not remove the routes of all peers.
     #[test]
     fn what_a_new_leader_cannot_read_stays_as_it_is_in_force() {
         let directory = tempfile::tempdir().unwrap();
@@ -632,7 +632,7 @@ mod tests {
         fs::write(file("two.yml"), "http: [").unwrap();
         assert_eq!(known.look(&source).unwrap().entries.len(), 2);
 
-        // Another peer led meanwhile, and could read what came next.
+        // Another peer was the leader in between, and published a newer version.
         let mut newest = known.merged.clone();
         newest.insert("http/routers/two".into(), "newer".into());
         let entry = |(key, bytes): (&Arc<str>, &Value)| {
@@ -646,7 +646,7 @@ mod tests {
         assert_eq!(known.look(&source).unwrap().entries.len(), 1, "it was deleted");
     }
 
-    /// At the peers of a cluster it stood in memory twice: as read, and as replicated.
+    /// A peer must not hold both the parsed and the replicated copy in memory.
     #[test]
     fn what_is_in_force_is_not_kept_a_second_time() {
         let mut known = Known::default();
@@ -681,7 +681,7 @@ mod tests {
         assert_eq!(known.digest(), digest);
     }
 
-    /// A folder below that could not be read (`lost+found`) kept all files from being read.
+    /// An unreadable subdirectory, such as `lost+found`, must not hide the other files.
     #[test]
     fn a_folder_that_cannot_be_read_leaves_the_others_alone() {
         let directory = tempfile::tempdir().unwrap();

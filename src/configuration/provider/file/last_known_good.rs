@@ -1,4 +1,6 @@
-//! What is active when this peer starts: it stands in for what the peer's own files cannot say.
+//! Falls back to the configuration that was active when this peer started, for files that it cannot read.
+//!
+//! Otherwise a new leader with a broken file would remove that file's routes from all peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,11 +12,11 @@ use crate::Entries;
 
 /// Objects of the document that was active then.
 pub(super) struct StandIn {
-    /// Without those that this peer's files have held and hold no more.
+    /// Excludes the entries that have since been deleted from this peer's files.
     active: Map<Arc<str>, Entry>,
-    /// What the files said when they were last looked at.
+    /// The entries from the last scan of the files.
     parsed: Entries,
-    /// What came of both.
+    /// The result of merging both.
     all: Entries,
 }
 
@@ -24,8 +26,8 @@ impl StandIn {
         Self { active, parsed: Entries::new(), all: Entries::new() }
     }
 
-    /// What the files say, with what is active in the place of what they cannot say; and how many objects that is.
-    /// `partly`: there are files that cannot be used at all. `unread`: those that objects name and that cannot be read.
+    /// Returns the files' entries completed with active ones, and the number of the latter. `partly` means that some files are
+    /// unusable. `unread` lists the unreadable files that objects reference.
     pub(super) fn complete(
         &mut self,
         parsed: &Entries,
@@ -76,7 +78,7 @@ impl StandIn {
         self.parsed = parsed.clone();
     }
 
-    /// Certificates have no names, so what no file says stands in for those that cannot be used, whichever they are.
+    /// Certificates have no names, so the active ones that no file defines replace the unusable ones as a group.
     fn certificates(
         &self,
         parsed: &Entries,

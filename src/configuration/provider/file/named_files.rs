@@ -10,8 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{inline, rule_files};
 
-/// `None` stands for what could not be read. Of a name that occurs twice, the first reading is kept, so that a change between the
-/// two shows.
+/// `None` marks an unreadable file. If a name occurs twice, the first read is kept, so that a change between the two is
+/// detected.
 #[derive(Default)]
 pub(super) struct NamedFiles {
     contents: BTreeMap<String, Option<[u8; 32]>>,
@@ -29,7 +29,7 @@ impl NamedFiles {
         self.patterns.entry(pattern.to_owned()).or_insert_with(matches);
     }
 
-    /// Those that could be read.
+    /// The paths that could be read.
     pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
         self.contents.iter().filter(|(_, digest)| digest.is_some()).map(|(name, _)| name.into())
     }

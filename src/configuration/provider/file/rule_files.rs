@@ -53,7 +53,7 @@ pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) 
 struct Reader<'a> {
     inlined: &'a mut Inlined,
     files: Vec<Value>,
-    /// By the name that stands for each in `files`.
+    /// Keyed by each file's name in `files`.
     texts: BTreeMap<String, String>,
 }
 
@@ -126,7 +126,7 @@ impl Reader<'_> {
     }
 }
 
-/// The files that a path stands for, sorted. Its last segment may have `*`, which matches no hidden file.
+/// The files that match a path, sorted. Its last segment may have `*`, which matches no hidden file.
 pub(super) fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let pattern: PathBuf = pattern.components().collect();
     let Some(name) = pattern.file_name().and_then(OsStr::to_str).filter(|it| it.contains('*'))

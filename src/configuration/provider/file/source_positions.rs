@@ -1,4 +1,4 @@
-//! Where the objects of a file stand in it.
+//! The positions of objects within a file.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
-//! Tells when something below a set of paths may have changed.
+//! Signals that something below a set of paths may have changed.
+//!
+//! Events are debounced, because editors write in several steps. It also polls, because symlinks and network file systems may
+//! send no events.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,27 +11,27 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// Without an event for this long, what was written is read: editors write in several steps.
+/// Files are read after this long without an event.
 const SETTLE: Duration = Duration::from_millis(50);
-/// It is read at the latest this long after the first event.
+/// The maximum delay after the first event.
 const SETTLE_MAX: Duration = Duration::from_millis(500);
-/// Without an event the source is looked at all the same: files behind symlinks and network file systems send none.
+/// The interval of scans without an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Watches the folder of a file (so that a rename in its place is seen), or a folder and all below it.
+/// Watches the directory of a file (so that a rename in its place is seen), or a directory and all below it.
 pub(super) struct Watch {
     events: mpsc::Receiver<()>,
     _watcher: Option<RecommendedWatcher>,
 }
 
 impl Watch {
-    /// Falls back to looking every few seconds where the system gives no watch.
+    /// Falls back to polling if the system provides no watch.
     pub(super) fn new(paths: &[(PathBuf, RecursiveMode)]) -> Self {
         let (sender, events) = mpsc::channel(1);
         let watcher = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
             let access = event.is_ok_and(|event| event.kind.is_access());
             if !access && sender.try_send(()).is_err() {
-                // Full means that a look is due anyway; closed, that nobody looks any more.
+                // If the channel is full, a scan is already due; if it is closed, the provider has stopped.
             }
         });
         let watcher = match watcher {
@@ -48,12 +51,11 @@ impl Watch {
         Self { events, _watcher: watcher }
     }
 
-    /// Returns when a look is due.
+    /// Waits until a scan is due.
     pub(super) async fn due(&mut self) {
         match tokio::time::timeout(POLL_INTERVAL, self.events.recv()).await {
             Ok(Some(())) => {
-                // A log that is written into the same folder sends thousands of events a second: each is not worth a
-                // look of its own.
+                // A log in the same directory causes thousands of events per second, which must not trigger a scan each.
                 let latest = Instant::now() + SETTLE_MAX;
                 loop {
                     tokio::time::sleep(SETTLE).await;
@@ -68,7 +70,7 @@ impl Watch {
     }
 }
 
-/// The folder in which a file lies; the working directory for a bare name.
+/// A file's parent directory; the working directory for a bare name.
 pub(super) fn folder_of(file: &Path) -> PathBuf {
     match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),

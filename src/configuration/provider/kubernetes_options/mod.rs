@@ -6,8 +6,7 @@
 
 use pontoon_config::value::{Duration, FileOrContent};
 
-/// Declares a provider's options: first those that say how to reach the API, then the given ones, among which must be
-/// `throttle_duration`.
+/// Declares a provider's options: first those for reaching the API, then the given ones, which must include `throttle_duration`.
 macro_rules! with_api_options {
     ($(#[$($attribute:tt)*])* $visibility:vis struct $name:ident { $($fields:tt)* }) => {
         #[options]

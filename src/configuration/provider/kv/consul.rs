@@ -1,4 +1,4 @@
-//! Consul's key-value store: one query has all keys, and waits until one of them has changed.
+//! Consul's key-value store. One blocking query returns all keys.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -42,7 +42,7 @@ impl ConsulStore {
             agent.map(std::sync::Arc::new)
         };
         let agents = match options.endpoints.as_slice() {
-            // Where the environment says, or at its usual place.
+            // Uses the address from the environment, or the default.
             [] => Ok(vec![agent(&String::new())?]),
             endpoints => endpoints.iter().map(agent).collect(),
         };
@@ -75,8 +75,8 @@ struct Watched {
 #[async_methods]
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
-        // Without a slash at its end: whoever deletes the root with all below it changes what stands at that name, and a
-        // query for what is below is not woken. Neighbours whose names begin alike are left out.
+        // No trailing slash: a recursive delete of the root does not wake a query for the keys below it. Siblings with the same
+        // prefix are filtered out.
         let path = format!("/v1/kv/{}?recurse", self.root);
         let reply = match self.index {
             0 => self.agent.get::<Vec<Listed>>(&path).await?,

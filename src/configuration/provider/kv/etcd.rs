@@ -23,9 +23,9 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// After so long without a change, the store is asked whether there was one: the watch may have stalled.
+/// After this long without a change, the store is queried, because the watch may have stalled.
 const QUIET_MAX: Duration = Duration::from_mins(1);
-/// What comes within this time is taken together.
+/// Events within this time are batched.
 const SETTLE: Duration = Duration::from_millis(2);
 /// Changes that are taken together.
 const TOGETHER_MAX: usize = 1000;
@@ -74,7 +74,7 @@ struct RangeResponse {
     header: Option<Header>,
     #[prost(message, repeated, tag = "2")]
     kvs: Vec<KeyValue>,
-    /// All that there are, whatever the limit.
+    /// The total number of keys, regardless of the limit.
     #[prost(int64, tag = "4")]
     count: i64,
 }
@@ -115,7 +115,7 @@ struct WatchCreateRequest {
 struct WatchResponse {
     #[prost(bool, tag = "4")]
     canceled: bool,
-    /// The oldest revision that there is, where one before it was asked for.
+    /// The oldest available revision, if the requested one was compacted.
     #[prost(int64, tag = "5")]
     compact_revision: i64,
     #[prost(string, tag = "6")]
@@ -139,7 +139,7 @@ type Credentials = (String, Secret);
 pub(super) struct EtcdStore {
     servers: Turns<Arc<Client>>,
     credentials: Option<Credentials>,
-    /// With a slash at its end.
+    /// Ends with a slash.
     root: String,
 }
 
@@ -166,7 +166,7 @@ impl EtcdStore {
     }
 }
 
-/// What must be shown with each call.
+/// The token that authenticates each call.
 async fn token(
     server: &Client,
     credentials: Option<&Credentials>,
@@ -219,11 +219,11 @@ struct Watched {
     token: Option<HeaderValue>,
     changes: Stream,
     known: Known,
-    /// Nothing was told yet.
+    /// Nothing has been returned yet.
     is_first: bool,
 }
 
-/// What the store has, as far as it was told.
+/// The local copy of the store's keys.
 struct Known {
     root: String,
     pairs: Pairs,
@@ -267,7 +267,7 @@ impl Known {
 }
 
 impl Watched {
-    /// Fails if the store has something else than what it has told.
+    /// Fails if the store differs from the local copy.
     async fn compare(&mut self) -> Result<(), GrpcError> {
         let key = self.known.root.clone().into_bytes();
         let newest = RangeRequest {
@@ -280,7 +280,7 @@ impl Watched {
         };
         let caller = Caller { server: &self.server, token: self.token.clone() };
         let response: RangeResponse = match caller.call(RANGE, &newest).await {
-            // The watch goes on: only who asks for something new shows a token.
+            // The watch continues, because only new calls need a token.
             Err(error) if self.credentials.is_some() && wants_new_token(&error) => {
                 self.token = token(&self.server, self.credentials.as_ref()).await?;
                 let caller = Caller { server: &self.server, token: self.token.clone() };

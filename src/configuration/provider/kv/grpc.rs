@@ -1,4 +1,4 @@
-//! Calls of gRPC over the client that all else uses: etcd needs three of them.
+//! A minimal gRPC client on the shared HTTP client, for the three calls that etcd needs.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use prost::Message;
 use super::BYTES_MAX;
 use crate::heartbeat;
 
-/// Longest wait for an answer, and for the beginning of a stream.
+/// The timeout for a response, or for the start of a stream.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a call did not give what was asked for.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(crate) enum Error {
     Ended { call: &'static str },
 }
 
-/// A server that speaks gRPC, as who asks it.
+/// The client for one gRPC server.
 pub(super) struct Caller<'a> {
     pub(super) server: &'a Client,
     /// Sent with each call.
@@ -138,7 +138,7 @@ fn framed(message: &impl Message) -> Bytes {
     grpc::frame(&message.encode_to_vec(), false).into()
 }
 
-/// Takes a whole message off what was received.
+/// Removes one complete message from the receive buffer.
 fn take<A: Message + Default>(
     call: &'static str,
     received: &mut BytesMut,

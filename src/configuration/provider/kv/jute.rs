@@ -1,15 +1,15 @@
-//! The protocol of `ZooKeeper`: what a client that only reads has to say and to understand.
+//! The subset of the `ZooKeeper` protocol that a read-only client needs.
 //!
 //! Each message has its length before it; numbers are big-endian, texts and lists have their length before them.
 
 use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 
-/// Numbers that stand for no request.
+/// Reserved request numbers.
 pub(super) const NOTICE: i32 = -1;
 pub(super) const PING: i32 = -2;
 pub(super) const AUTHENTICATION: i32 = -4;
 
-/// What a request asks for.
+/// The operation of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i32)]
 pub(super) enum Kind {
@@ -42,7 +42,7 @@ fn put(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Begins a new session that ends after `timeout_ms` of silence. A server that does not know the change `seen` yet refuses
+/// Begins a new session that ends after `timeout_ms` of silence. A server that does not know the change `seen` yet rejects
 /// it.
 pub(super) fn connect(timeout_ms: i32, seen: i64) -> Bytes {
     framed(|out| {
@@ -55,7 +55,7 @@ pub(super) fn connect(timeout_ms: i32, seen: i64) -> Bytes {
     })
 }
 
-/// Shows who we are.
+/// Encodes an authentication request.
 pub(super) fn authenticate(username: &str, password: &str) -> Bytes {
     framed(|out| {
         out.put_i32(AUTHENTICATION);
@@ -73,7 +73,7 @@ pub(super) fn ping() -> Bytes {
     })
 }
 
-/// Asks for something of a node, and to be told once it is no longer so.
+/// Encodes a read of a node that also sets a watch.
 pub(super) fn watch(number: i32, kind: Kind, path: &str) -> Bytes {
     framed(|out| {
         out.put_i32(number);
@@ -83,18 +83,18 @@ pub(super) fn watch(number: i32, kind: Kind, path: &str) -> Bytes {
     })
 }
 
-/// An answer, or what came unasked.
+/// A response or a notification.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     pub(super) number: i32,
-    /// The newest that the server knows; below 0: it does not say.
+    /// The server's latest transaction; negative if it is not reported.
     pub(super) change: i64,
     /// 0: none.
     pub(super) error: i32,
     pub(super) body: Bytes,
 }
 
-/// Takes a whole message off what was received. `Err`: it is longer than `bytes_max`.
+/// Removes one complete message from the receive buffer. Fails if it exceeds `bytes_max`.
 pub(super) fn take(received: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, usize> {
     let Some(length) = received.first_chunk::<4>() else { return Ok(None) };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);

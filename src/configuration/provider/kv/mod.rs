@@ -1,9 +1,9 @@
 //! `consul`, `etcd`, `redis`, `zooKeeper`: a dynamic configuration as the keys of a store.
 //!
-//! As in Traefik v3. Each store is watched in its own way; what its keys say is read in one place, `tree`.
+//! As in Traefik v3. Each store has its own watch; `tree` decodes the keys of all.
 //!
-//! Differs: an object with a mistake stays as it was last understood, and the others follow; Traefik follows none. It does
-//! neither where that object is new.
+//! Differs: an invalid object keeps its last valid version, and the others are updated; Traefik updates none, even if that
+//! object is new.
 
 mod consul;
 mod etcd;
@@ -32,7 +32,7 @@ use tree::Tree;
 /// Bytes of keys and values that are read of a store, at most.
 const BYTES_MAX: usize = 256 << 20;
 
-/// What a store has below the root: values by key, without the root.
+/// The values below the root, by relative key.
 type Pairs = BTreeMap<String, String>;
 
 /// Why a store cannot be followed.
@@ -66,7 +66,7 @@ trait Store: Send + Sync {
 /// A store that is watched.
 #[async_methods]
 trait Watch: Send {
-    /// All that it has: at once the first time, and then as soon as something has changed.
+    /// Returns all keys: immediately on the first call, and then after each change.
     async fn next(&mut self) -> Result<&Pairs, Error>;
 
     /// Whether the store may have lost data since the last call, although the watch has not failed.
@@ -153,7 +153,7 @@ impl Provider for KvProvider {
         follow(self.name, source, updates, stop).await
     }
 
-    /// A store is the same for all who see it.
+    /// All peers see the same store.
     async fn digest(&self) -> Option<String> {
         None
     }

@@ -1,8 +1,8 @@
-//! Redis, alone or behind sentinels: all keys at first, and then those that its notifications name. Soon after them all
-//! keys are read again, as Redis does not say which ones `FLUSHDB` has taken away.
+//! Redis, standalone or behind sentinels. It reads all keys, and then those named in notifications. A full scan follows soon
+//! after, because Redis does not report the keys that `FLUSHDB` deletes.
 //!
-//! Notifications are asked for with `CONFIG SET`, as Traefik does. Where the server refuses that and has them not on, or
-//! does not let us hear them, all keys are read every few seconds.
+//! Notifications are enabled with `CONFIG SET`, as in Traefik. If they remain disabled, or the server denies the subscription,
+//! all keys are polled every few seconds.
 //!
 //! The Sentinel client of the `redis` crate is not used: it requires permission for `ROLE` or `INFO`, has a fixed timeout of
 //! 500 ms, and omits the client certificate with `insecureSkipVerify`.
@@ -22,20 +22,20 @@ use tracing::info;
 use super::{BYTES_MAX, Error, Pairs, Redis, Sentinel, Store, Watch, bytes, root};
 use crate::heartbeat;
 
-/// Longest wait for a connection, and for an answer.
+/// The timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at all keys, with notifications and without.
+/// The intervals between full scans, with and without notifications.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// From a change to the next look at all keys.
+/// The delay from a change to the next full scan.
 const RESYNC_DELAY: Duration = Duration::from_millis(500);
-/// Pause between two looks, in times of what the last one took: a large store is not read all the time.
+/// The pause between scans, as a multiple of the last one's duration, so that a large store is not read constantly.
 const RESYNC_PAUSE_FACTOR: u32 = 10;
-/// What comes within this time is taken together.
+/// Notifications within this time are batched.
 const SETTLE: Duration = Duration::from_millis(2);
-/// With more changes at once, all keys are read.
+/// For a larger batch, all keys are read instead.
 const ONE_BY_ONE_MAX: usize = 1000;
-/// Keys that are asked for at once.
+/// The number of keys per request.
 const BATCH_SIZE: usize = 200;
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
@@ -44,7 +44,7 @@ pub(super) struct RedisStore {
     options: Redis,
     tls: Option<Options>,
     database: u32,
-    /// With a slash at its end.
+    /// Ends with a slash.
     root: String,
 }
 
@@ -93,7 +93,7 @@ impl RedisStore {
         }
     }
 
-    /// Where the server is that is read.
+    /// The address of the server to read from.
     async fn server(&self) -> Result<String, Error> {
         let Some(sentinel) = &self.options.sentinel else {
             return Ok(self.options.endpoints.first().cloned().unwrap_or_default());
@@ -116,7 +116,7 @@ impl RedisStore {
             let connection = connector(&self.server_options())?.connect(&server).await?;
             let role = match connection.query(&[b"ROLE"]).await {
                 Ok(role) => texts(role).into_iter().next(),
-                // Whoever may not ask for it has to believe the sentinel.
+                // Without permission for this command, trust the sentinel.
                 Err(error) if error.code().is_some() => None,
                 Err(error) => return Err(error.into()),
             };
@@ -167,7 +167,7 @@ impl RedisStore {
         Ok((server, is_master))
     }
 
-    /// The server that answers first.
+    /// The server that responds first.
     async fn nearest(&self, servers: Vec<String>) -> Result<String, Error> {
         let tries = servers.into_iter().map(|server| {
             Box::pin(async move {
@@ -217,7 +217,7 @@ impl Store for RedisStore {
         let server = self.server().await?;
         let connector = connector(&self.server_options())?;
         let reader = connector.connect(&server).await?;
-        // A server that is locked down refuses it.
+        // A server that is locked down rejects it.
         drop(reader.query(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"KEA"]).await);
         let channel = format!("__keyspace@{}__:{}", self.database, self.root);
         let pattern = format!("{}*", escaped(&channel));
@@ -249,26 +249,26 @@ impl Store for RedisStore {
 
 struct Watched {
     reader: Connection,
-    /// `None`: the server does not let us hear them.
+    /// `None` if the server denies the subscription.
     notices: Option<Subscription>,
     root: String,
-    /// What the channels of keys below the root begin with.
+    /// The channel prefix for keys below the root.
     channel: String,
     pairs: Pairs,
-    /// Between two looks at all keys.
+    /// The interval between full scans.
     interval: Duration,
     /// When all keys are read again.
     due: Instant,
-    /// From a change to the next look at all keys.
+    /// The delay from a change to the next full scan.
     resync_delay: Duration,
 }
 
 impl Watched {
-    /// Whether the server tells of changes, as far as it says.
+    /// Whether notifications are enabled, as far as the server reveals it.
     async fn notifies(&mut self) -> bool {
         let response = self.reader.query(&[b"CONFIG", b"GET", b"notify-keyspace-events"]).await;
         let flags = response.map(texts).unwrap_or_default().pop().unwrap_or_default();
-        // `K`: by key; `A`, or `$` and `g`: what puts and deletes texts.
+        // `K` enables keyspace events; `A`, or `$` with `g`, covers writes and deletions of strings.
         flags.contains('K') && (flags.contains('A') || flags.contains('$') && flags.contains('g'))
     }
 
@@ -305,7 +305,7 @@ impl Watched {
             };
             for (key, value) in some.iter().zip(values) {
                 let Some(key) = key.strip_prefix(&self.root) else { continue };
-                // As in Traefik, an empty value says nothing: `true` stands for an empty object.
+                // As in Traefik, an empty value is ignored; `true` denotes an empty object.
                 match text(value).filter(|value| !value.is_empty()) {
                     Some(value) => drop(self.pairs.insert(key.to_owned(), value)),
                     None => drop(self.pairs.remove(key)),
@@ -390,13 +390,13 @@ fn texts(reply: Value) -> Vec<String> {
     }
 }
 
-/// Of host and port.
+/// Joins a host and a port.
 fn address(parts: &[String]) -> Option<String> {
     let [host, port] = parts else { return None };
     Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
-/// The address of a replica, of which a sentinel tells names and values in turn, if it can be used.
+/// The address of a usable replica. `facts` are the sentinel's alternating names and values.
 fn replica(facts: &[String], disconnected_too: bool) -> Option<String> {
     let fact = |name: &str| {
         let mut pairs = facts.chunks_exact(2);

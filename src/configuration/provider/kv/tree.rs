@@ -29,13 +29,13 @@ pub(super) struct Tree {
 #[derive(Default)]
 struct Object {
     pairs: Vec<(String, String)>,
-    /// What it is in the document.
+    /// Its keys in the document.
     keys: Vec<Arc<str>>,
     /// It names files, whose contents may change.
     names_files: bool,
-    /// It has a mistake, and there is nothing that it was before.
+    /// It is invalid, and has no previous version.
     is_mistaken: bool,
-    /// Its keys do not even say what it is.
+    /// Its keys do not even identify its kind.
     is_unknown: bool,
 }
 
@@ -44,8 +44,8 @@ impl Tree {
         Self { provider, objects: BTreeMap::new(), entries: Entries::new() }
     }
 
-    /// All objects. None while there are keys that do not say what they are about: it may be what keeps somebody out, and
-    /// another router would let him in.
+    /// All objects, or `None` while some keys cannot be identified. They may define a guard, without which another router would
+    /// admit its clients.
     pub(super) fn entries(&self) -> Option<&Entries> {
         let is_known = self.objects.values().all(|object| !object.is_unknown);
         is_known.then_some(&self.entries)
@@ -83,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// Reads an object anew. With a mistake in it, it stays what it was.
+    /// Decodes an object again. If it is invalid, it keeps its previous version.
     fn read(&mut self, name: String, pairs: Vec<(&String, &String)>) {
         let (mut configuration, problems, is_known) = decode(&name, &pairs);
         let known = self.objects.entry(name).or_default();
@@ -125,14 +125,14 @@ impl Tree {
     }
 }
 
-/// The object that a key belongs to; `None` for keys that say nothing of one.
+/// The object that a key belongs to, if any.
 pub(super) fn object_of(key: &str) -> Option<String> {
     let mut parts = key.splitn(4, '/');
     let section = parts.next()?.to_ascii_lowercase();
     let kind = parts.next()?.to_ascii_lowercase();
     let name = parts.next().filter(|name| !name.is_empty())?;
     match section.as_str() {
-        // Consul's own interface makes keys that end with a slash, for folders.
+        // Consul's UI represents directories as keys that end with a slash.
         _ if key.ends_with('/') => None,
         // Numbers of certificates are places in one list.
         "tls" if kind == "certificates" => Some("tls/certificates".to_owned()),
@@ -141,7 +141,7 @@ pub(super) fn object_of(key: &str) -> Option<String> {
     }
 }
 
-/// Maps of texts: what stands below them is one name.
+/// String maps, below which the rest of a key is a single name.
 const TEXTS: [&str; 4] =
     ["customrequestheaders", "customresponseheaders", "sslproxyheaders", "healthcheck/headers"];
 
@@ -178,7 +178,7 @@ fn joined<'a>(pairs: &[(&'a String, &'a String)]) -> BTreeMap<&'a str, String> {
     joined
 }
 
-/// What the keys of the object `name` say, what is wrong with them, and whether they say at least what they are about.
+/// Decodes the keys of the object `name`. Also returns their errors, and whether the object could be identified.
 pub(super) fn decode(
     name: &str,
     pairs: &[(&String, &String)],
@@ -197,7 +197,7 @@ pub(super) fn decode(
     if let Some(problem) = problems.first()
         && configuration.mistaken().is_empty()
     {
-        // What is left of it must not be taken for the whole.
+        // A partly decoded object must not be served as if it were complete.
         let (kind, name) = name.rsplit_once('/').unwrap_or_default();
         let kind = kind.replace("serverstransports", "serversTransports");
         let key = entry_key(&kind, name);
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(tree.entries().unwrap().len(), 1);
     }
 
-    /// One misspelt key kept all that the store says from being served.
+    /// One misspelled key must not block the whole store.
     #[tokio::test]
     async fn a_new_object_with_a_mistake_is_there_with_it_and_costs_no_other() {
         let router = ("http/routers/r/rule", "Path(`/`)");

@@ -1,7 +1,7 @@
-//! `ZooKeeper`: all nodes below the root at first, and then those of which the server says that they have changed.
+//! `ZooKeeper`: reads all nodes below the root, and then those that the server reports as changed.
 //!
-//! Each node is asked for with a watch, which every release of the server knows. A session that breaks is not taken up
-//! again: all nodes are read anew.
+//! Each node is read with its own watch, which every server release supports. A broken session is not resumed; all nodes are
+//! read again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,29 +19,29 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::jute::{self, Kind, Reply};
 use super::{BYTES_MAX, Error, Pairs, Store, Turns, Watch, ZooKeeper, bytes, root};
 
-/// Longest wait for a connection, and for an answer.
+/// The timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Silence after which a session ends, as we ask for it; the server may say another time.
+/// The requested session timeout. The server may negotiate another.
 const SESSION_MS: i32 = 10_000;
 /// Signs of life that we give in that time, and the longest time between two.
 const PINGS: u32 = 3;
 const PING_EVERY_MAX: Duration = Duration::from_secs(3);
-/// Refusals, by each server, after which the store is taken for a new one, which has never had what we have seen.
+/// The rejections per server after which the store is assumed to be a new one, without the transactions seen so far.
 const REFUSALS_MAX: usize = 3;
-/// What comes within this time is taken together.
+/// Notifications within this time are batched.
 const SETTLE: Duration = Duration::from_millis(2);
-/// Nodes that are asked for at once.
+/// The number of nodes that are requested in one batch.
 const BATCH_SIZE: usize = 200;
 
 /// The store.
 pub(super) struct ZooKeeperStore {
     servers: Turns<(String, Arc<StreamServer>)>,
     credentials: Option<(String, Secret)>,
-    /// With a slash before it and none behind it.
+    /// Has a leading slash and no trailing one.
     root: String,
-    /// The newest change that any server has told of: one that does not know it yet would show what was before it.
+    /// The latest transaction seen on any server. A server that lacks it would return stale data.
     seen: Arc<AtomicI64>,
-    /// Sessions that were refused since the last one.
+    /// Sessions that were rejected since the last one.
     refusals: AtomicUsize,
 }
 
@@ -106,7 +106,7 @@ struct Session {
     number: i32,
     /// Nodes that are other than they were.
     changed: BTreeSet<String>,
-    /// When the server has said something last.
+    /// When the last message arrived.
     last_received: Instant,
     /// Silence after which the session has ended.
     limit: Duration,
@@ -147,7 +147,7 @@ impl Session {
         Ok(())
     }
 
-    /// What a message says.
+    /// Decodes a message.
     fn read(&self, message: Bytes) -> Result<Reply, Error> {
         let reply = Reply::read(message).ok_or_else(|| self.misunderstood())?;
         self.seen.fetch_max(reply.change, Ordering::Relaxed);
@@ -185,7 +185,7 @@ impl Session {
         }
     }
 
-    /// The next answer; notices are kept for later.
+    /// The next response. Notifications are queued for later.
     async fn reply(&mut self) -> Result<Reply, Error> {
         loop {
             let message = self.message().await?;
@@ -229,7 +229,7 @@ impl Session {
         }
     }
 
-    /// Asks for something of several nodes. `None`: there is no such node.
+    /// Reads several nodes; `None` for one that does not exist.
     async fn read_batch(&mut self, reads: &[(Kind, &str)]) -> Result<Vec<Option<Reply>>, Error> {
         let first = self.number;
         let mut bytes = BytesMut::new();
@@ -270,7 +270,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Takes what was said of a node; gives those below it that are not known yet.
+    /// Stores a node's state, and returns its unknown children.
     fn take(&mut self, path: &str, contents: Option<(String, Vec<String>)>) -> Vec<String> {
         let below = format!("{path}/");
         let known = self.values.range(below.clone()..).map(|(known, _)| known);
@@ -330,7 +330,7 @@ impl Watched {
                     .transpose()?;
                 let is_there = contents.is_some();
                 waiting.extend(self.nodes.take(path, contents));
-                // Whoever makes the root again is to be noticed, though nobody watches what is above it.
+                // A recreated root must be noticed, although its parent is not watched.
                 if !is_there && *path == self.nodes.root {
                     let found = self.session.read_batch(&[(Kind::Exists, path.as_str())]).await?;
                     waiting.extend(found.into_iter().flatten().map(|_| path.clone()));

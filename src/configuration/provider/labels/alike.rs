@@ -1,12 +1,12 @@
-//! Names that are the same once they are normalized, though they are of different services: `web.a` and `web-a`, or the
-//! service `a` of the project `b-c` and the service `a-b` of `c`.
+//! Resolves collisions between the normalized names of different services: `web.a` and `web-a`, or the service `a` of the
+//! project `b-c` and the service `a-b` of `c`.
 //!
-//! Differs: in Traefik such services are one, and clients get the servers of either. Here the oldest keeps the name, and the
-//! others get one that says each letter.
+//! Differs: Traefik merges such services, so clients reach the servers of either. Here the oldest keeps the name, and the others
+//! get an unambiguous, escaped one.
 
 use std::collections::BTreeMap;
 
-/// Who keeps a name that several have, by that name. `all`: names, whose they are, and since when, in any unit.
+/// The winner of each name collision. `all` yields names, their owners, and creation times in any unit.
 pub(crate) fn holders<'a>(
     all: impl Iterator<Item = (&'a str, &'a str, u64)>,
 ) -> BTreeMap<String, String> {
@@ -33,7 +33,7 @@ pub(crate) fn other_name(
     Some(exact(owner))
 }
 
-/// Letters and digits, and `_` with the number of what is none: no two texts come to the same.
+/// Escapes everything but letters and digits as `_` and its code, so that different strings never collide.
 fn exact(text: &str) -> String {
     let letter = |letter: char| {
         if letter.is_alphanumeric() {

@@ -1,7 +1,7 @@
-//! `constraints`: which containers or services are looked at, by their labels or tags.
+//! `constraints`: filters containers or services by their labels or tags.
 //!
 //! As in Traefik v3. ``Label(`key`, `value`)``, ``LabelRegex(`key`, `expression`)``, ``Tag(`tag`)`` and
-//! ``TagRegex(`expression`)``, combined with `!`, `&&`, `||` and parentheses; texts stand in back-quotes or double quotes.
+//! ``TagRegex(`expression`)``, combined with `!`, `&&`, `||` and parentheses. Strings use backquotes or double quotes.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 50;
 /// Longest expression in bytes.
 const BYTES_MAX: usize = 64 << 10;
 
-/// What an expression asks about.
+/// The subject that an expression tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum About {
     /// Docker, Swarm, ECS.
@@ -39,7 +39,7 @@ enum Expression {
 }
 
 impl Constraint {
-    /// Reads an expression. The error is a sentence that says where and what.
+    /// Parses an expression. The error gives the position and the cause.
     pub fn parse(text: &str, about: About) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Ok(Self::default());
@@ -66,7 +66,7 @@ impl Constraint {
 
 impl Expression {
     fn holds(&self, labels: &BTreeMap<String, String>, tags: &[String]) -> bool {
-        // As in Traefik, a label that is not there is an empty one.
+        // As in Traefik, a missing label counts as empty.
         let label_value = |key: &String| labels.get(key).map_or("", String::as_str);
         match self {
             Self::Label(key, wanted) => label_value(key) == wanted,

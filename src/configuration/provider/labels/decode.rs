@@ -1,4 +1,4 @@
-//! The labels of one container or service to objects, before anything is added to them.
+//! Decodes the labels of one container or service into objects, without defaults.
 //!
 //! Keys are the same in any case, but for the names of objects, headers and the like, which keep theirs.
 
@@ -10,14 +10,14 @@ use pontoon_dynamic::Configuration;
 
 const ROOT: &str = "traefik.";
 
-/// What `server` of a load balancer says beside what a server's own options are.
+/// The labels below a load balancer's `server` that are not server options.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct ServerLabels {
     pub(super) port: Option<String>,
     pub(super) scheme: Option<String>,
 }
 
-/// What labels say.
+/// The result of decoding labels.
 #[derive(Debug, Default)]
 pub(super) struct Decoded {
     pub(super) configuration: Configuration,
@@ -25,7 +25,7 @@ pub(super) struct Decoded {
     pub(super) servers: BTreeMap<String, ServerLabels>,
     /// Each names a label.
     pub(super) problems: Vec<String>,
-    /// They cost single routers and HTTP middlewares, which are there with their mistakes.
+    /// The errors affect only individual routers and HTTP middlewares, which are kept and marked as invalid.
     pub(super) is_contained: bool,
 }
 
@@ -34,7 +34,7 @@ pub fn is_ours(label: &str) -> bool {
     label.get(..ROOT.len()).is_some_and(|start| start.eq_ignore_ascii_case(ROOT))
 }
 
-/// Decodes labels. Those that are not about routing are passed over.
+/// Decodes the routing labels, and ignores all others.
 pub(super) fn decode(labels: &BTreeMap<String, String>) -> Decoded {
     let mut dotted = Dotted::default();
     let mut decoded = Decoded::default();
@@ -67,7 +67,7 @@ fn lost_middlewares(label: &str) -> Option<String> {
     })
 }
 
-/// What is wrong with a label or a key, without its value, which may be a secret.
+/// Describes the error of a label or key without its value, which may be a secret.
 pub fn described(what: &str, error: &Error) -> String {
     let hint = error.hint.as_ref().map(|hint| format!("; did you mean `{hint}`?"));
     let line = error.excerpt.as_deref().unwrap_or(&error.path);
@@ -117,7 +117,7 @@ fn add(
                     return dotted.insert(server, value, label);
                 }
             }
-            // The service is there, though nothing but its server may be said of it.
+            // The service exists even if the labels configure only its server.
             dotted.insert(path.iter().take(4).copied().chain(["servers"]), "", label)
         }
         ["http" | "tcp" | "udp", ..] | ["tls", "stores", "default", ..] => {

@@ -1,4 +1,4 @@
-//! What labels leave open: servers, services and routers that are not named, rules.
+//! The default servers, services, routers and rules that complete an instance's labels.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use pontoon_dynamic::{Configuration, Http, Tcp, Udp};
 use super::decode::{Decoded, ServerLabels};
 use super::{DefaultRule, Instance, Place};
 
-/// Adds to what the labels of an instance say what they leave open. With that, what is wrong with routers, which are left
-/// out unless they may have a guard. An error: the instance has no address.
+/// Adds the defaults to an instance's configuration. Also returns the errors of routers, which are omitted unless they may have
+/// a guard. Fails if the instance has no address.
 pub(super) fn complete(
     decoded: Decoded,
     instance: &Instance<'_>,
@@ -158,7 +158,7 @@ fn complete_udp(
     Ok(())
 }
 
-/// Where services of TCP and of UDP have what they have alike.
+/// Accessors for the fields that TCP and UDP services share.
 struct Parts<S, T> {
     section: &'static str,
     servers: fn(&mut S) -> &mut Vec<T>,
@@ -194,7 +194,7 @@ fn complete_servers<S: Default, T: Default>(
     Ok(())
 }
 
-/// The URL of a server: as a label says, or where the instance is.
+/// A server's URL, from its label or the instance's address.
 fn url(given: &str, server_labels: &ServerLabels, place: &Place<'_>) -> Result<String, String> {
     if given.is_empty() {
         let scheme = server_labels.scheme.as_deref().unwrap_or("http");
@@ -206,7 +206,7 @@ fn url(given: &str, server_labels: &ServerLabels, place: &Place<'_>) -> Result<S
     Ok(given.to_owned())
 }
 
-/// Notes what is wrong with a router; false if it is to be left out.
+/// Records a router's error. Returns false if the router must be omitted.
 fn kept(result: Result<(), String>, section: &str, name: &str, problems: &mut Vec<String>) -> bool {
     let Err(problem) = result else { return true };
     problems.push(format!("{section} router `{name}`: {problem}"));

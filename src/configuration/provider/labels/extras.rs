@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use pontoon_config::value::boolean;
 
-/// What a container or service says of itself.
+/// The settings of the container or service itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Extras {
-    /// `traefik.enable`; `None`: as `exposedByDefault` says.
+    /// `traefik.enable`; `None` defers to `exposedByDefault`.
     pub(crate) enable: Option<bool>,
     /// `traefik.docker.network` or `traefik.swarm.network`.
     pub network: Option<String>,
@@ -20,7 +20,7 @@ pub struct Extras {
 }
 
 impl Extras {
-    /// Of a container.
+    /// Parses a container's labels.
     pub(crate) fn of_docker(labels: &BTreeMap<String, String>) -> Result<Self, String> {
         Ok(Self {
             enable: flag(labels, "traefik.enable")?,
@@ -31,7 +31,7 @@ impl Extras {
         })
     }
 
-    /// Of a service of a swarm. The names with `docker` are Traefik v2's.
+    /// Parses a Swarm service's labels. The names with `docker` are Traefik v2's.
     pub(crate) fn of_swarm(labels: &BTreeMap<String, String>) -> Result<Self, String> {
         for name in ["network", "lbswarm"] {
             let (old, new) = (format!("traefik.docker.{name}"), format!("traefik.swarm.{name}"));
@@ -54,13 +54,13 @@ impl Extras {
     }
 }
 
-/// The value of a label, whose name is the same in any case; an empty one says nothing.
+/// The value of a label, by case-insensitive name. An empty one counts as unset.
 fn text(labels: &BTreeMap<String, String>, name: &str) -> Option<String> {
     let mut found = labels.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
     found.next().map(|(_, value)| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// The value of a label that says yes or no.
+/// The value of a boolean label.
 pub fn flag(labels: &BTreeMap<String, String>, name: &str) -> Result<Option<bool>, String> {
     let Some(value) = text(labels, name) else { return Ok(None) };
     let parsed = boolean(&value).map(Some);

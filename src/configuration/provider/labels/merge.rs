@@ -1,7 +1,8 @@
-//! What all instances of a catalog say, put together: equal objects are one, and services that are alike share their servers.
+//! Merges the configurations of all instances. Equal objects become one, and services that differ only in their servers pool
+//! them.
 //!
-//! As in Traefik v3, except that a router or service with middlewares is refused instead of skipped if instances contradict each
-//! other, so that no other router takes its requests. Only objects of instances that have changed are looked at again.
+//! As in Traefik v3, except that a router or service with middlewares is rejected instead of skipped if instances conflict, so
+//! that no other router takes its requests. Only the objects of changed instances are merged again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::Entries;
 /// The objects of all instances.
 #[derive(Default)]
 pub(crate) struct Merged {
-    /// Who says what, by the key of the object and the name of the instance.
+    /// The definitions, by object key and instance name.
     parts: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Part>>,
     keys: BTreeMap<Arc<str>, Vec<Arc<str>>>,
     entries: Entries,
@@ -32,12 +33,12 @@ struct Part {
     /// Without its servers.
     shape: Value,
     servers: Vec<(String, Json)>,
-    /// It could not be read.
+    /// It could not be decoded.
     is_mistaken: bool,
 }
 
 impl Merged {
-    /// Puts what an instance says now in the place of what it has said. Its name decides about the order of servers.
+    /// Replaces an instance's configuration. Its name determines the order of servers.
     pub(crate) fn put(&mut self, instance: &str, configuration: Configuration) {
         let mut new = parts(configuration);
         let name =
@@ -86,7 +87,7 @@ impl Merged {
         self.reported = now;
     }
 
-    /// A text for each object that is left out since instances contradict each other.
+    /// A message for each object that is omitted because its definitions conflict.
     fn conflicts(&self) -> impl Iterator<Item = String> {
         self.conflicts.iter().filter_map(|key| {
             let instances: Vec<&str> = self.parts.get(key)?.keys().map(|name| &**name).collect();
@@ -100,7 +101,7 @@ impl Merged {
         })
     }
 
-    /// Decides anew what an object is.
+    /// Merges the definitions of one object again.
     fn settle(&mut self, key: &Arc<str>) {
         let Some(parts) = self.parts.get(key).filter(|parts| !parts.is_empty()) else {
             self.parts.remove(key);
@@ -108,7 +109,7 @@ impl Merged {
             self.entries.remove(&**key);
             return;
         };
-        // A mistake of one instance, such as the first of a new release, takes nothing from the others.
+        // An error in one instance, such as the first of a rollout, does not affect the others.
         let is_sound = parts.values().any(|part| !part.is_mistaken);
         let mut all = parts.values().filter(|part| !(is_sound && part.is_mistaken));
         let Some(first) = all.next() else { return };
@@ -128,7 +129,8 @@ impl Merged {
     }
 }
 
-/// What stands for a router or service in conflict if one of its versions may have a guard. A router takes the requests of all those.
+/// The placeholder for a conflicting router or service, if one of its versions may have a guard. A router takes the requests of
+/// all such versions.
 fn refused<'a>(key: &str, all: impl Iterator<Item = &'a Part>) -> Option<Value> {
     if !matches!(key.split('/').nth(1), Some("routers" | "services")) {
         return None;

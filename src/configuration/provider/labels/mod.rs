@@ -1,8 +1,8 @@
-//! Labels to dynamic configuration: what Docker, Swarm and catalogues of services have in common.
+//! Translates labels into dynamic configuration, for Docker, Swarm and service catalogs.
 //!
-//! As in Traefik v3. A container without labels gets a service, and a router by the default rule. A mistake
-//! in a label costs the router or the HTTP middleware that has it, and no request is served without them; any other
-//! costs all that the container says. If it may have a guard, its routers then reject their requests.
+//! As in Traefik v3. A container without labels gets a service, and a router with the default rule. An invalid label of a router
+//! or HTTP middleware disables that object, and no request is served without it. Any other error discards the container's whole
+//! configuration; if that may have a guard, its routers reject their requests.
 
 pub(crate) mod alike;
 pub(crate) mod constraints;
@@ -26,7 +26,7 @@ use pontoon_template::Template;
 
 pub use decode::{described, is_ours};
 
-/// Where the server of an instance is, given the port that a label names: `HOST:PORT`.
+/// Maps the port from a label to the `HOST:PORT` of an instance's server.
 pub type Place<'a> = dyn Fn(Option<&str>) -> Result<String, String> + 'a;
 
 /// One container, task or registered service.
@@ -38,7 +38,7 @@ pub struct Instance<'a> {
     /// `.ContainerName` in the default rule.
     pub name: &'a str,
     pub labels: &'a BTreeMap<String, String>,
-    /// `None`: it is no server now, and its services are there without it.
+    /// `None` if it is currently not a server. Its services then exist without it.
     pub place: Option<&'a Place<'a>>,
 }
 
@@ -57,7 +57,7 @@ impl DefaultRule {
     }
 }
 
-/// What an instance says, and what is wrong with it: each text names a label or an object.
+/// An instance's configuration and errors. Each message names a label or an object.
 pub fn read(instance: &Instance<'_>, rule: &DefaultRule) -> (Configuration, Vec<String>) {
     let decoded = decode::decode(instance.labels);
     let problems = if decoded.problems.is_empty() || decoded.is_contained {
@@ -89,7 +89,7 @@ fn refused(instance: &Instance<'_>, rule: &DefaultRule, problems: &[String]) -> 
     configuration.into_refused(problems.first().map_or("", String::as_str))
 }
 
-/// Logs what is wrong with an instance. One without labels of ours may not be meant to be served at all.
+/// Logs an instance's problems. One without Traefik labels may not be meant to be served at all.
 pub fn tell(what: &str, name: &str, labels: &BTreeMap<String, String>, problems: &[String]) {
     let meant = labels.keys().any(|label| is_ours(label));
     for problem in problems {

@@ -1,4 +1,4 @@
-//! What labels become: one test a rule of Traefik's Docker provider.
+//! Tests of label translation, one for each rule of Traefik's Docker provider.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ fn the_default_rule_sees_name_container_and_labels() {
     assert!(problems[0].contains("the default rule gives none"), "{problems:?}");
 }
 
-/// Files have Traefik's own `split`, whose arguments stand the other way round.
+/// Files use Traefik's own `split`, whose arguments are reversed.
 #[test]
 fn the_default_rule_has_the_split_of_sprig() {
     let rule =
@@ -79,7 +79,7 @@ fn keys_are_the_same_in_any_case_and_names_keep_theirs() {
     assert_eq!(headers, &json!({"X-Own": "1"}));
 }
 
-/// It once stood in rules as `<no value>`, and was not equal to an empty text.
+/// It must equal an empty string, and not render as `<no value>`.
 #[test]
 fn a_label_that_is_not_there_is_an_empty_text_in_the_default_rule() {
     let rule =

@@ -1,6 +1,6 @@
 //! `nomad`: routers and services from the tags of services that Nomad itself registers.
 //!
-//! As in Traefik v3. With `watch`, Nomad tells of changes; otherwise all is read each `refreshInterval`.
+//! As in Traefik v3. With `watch`, Nomad reports changes; otherwise it is polled every `refreshInterval`.
 
 mod options;
 
@@ -31,7 +31,7 @@ const TLS: TlsNames = TlsNames {
 };
 const SERVICES: &str = "/v1/services";
 const JOBS: &str = "/v1/jobs";
-/// Services or jobs that are asked for at once.
+/// The number of services or jobs that are fetched concurrently.
 const BATCH_SIZE: usize = 8;
 
 /// The provider of one namespace.
@@ -78,7 +78,7 @@ struct JobStub {
     id: String,
 }
 
-/// What `/v1/job/ID` says of services.
+/// The service definitions in the response of `/v1/job/ID`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Job {
@@ -172,7 +172,7 @@ impl NomadProvider {
         Ok(())
     }
 
-    /// The services of a job that have no instance, since there is to be none.
+    /// The services of a job that are scaled to zero.
     fn empty(&self, job: Job) -> BTreeMap<String, Listed> {
         let mut found = BTreeMap::new();
         for group in job.task_groups.unwrap_or_default() {
@@ -256,7 +256,7 @@ impl Listing for NomadProvider {
         for Stub { service_name, tags } in stubs {
             match self.listed(service_name.clone(), tags) {
                 Some(Listed { problem: None, .. }) => wanted.push(service_name),
-                // What is wrong is told once for the service, not for each instance.
+                // An error is reported once per service, not per instance.
                 wrong => found.extend(wrong.map(|wrong| (service_name, wrong))),
             }
         }
@@ -281,7 +281,7 @@ impl Listing for NomadProvider {
     }
 }
 
-/// The agent at an endpoint, with what the environment says in place of what is not set.
+/// The client for an endpoint, with unset options filled from the environment.
 fn agent(endpoint: &Endpoint, environment: &Environment<'_>) -> Result<Agent, String> {
     let address = match environment.or(&endpoint.address, "NOMAD_ADDR") {
         none if none.is_empty() => "http://127.0.0.1:4646".to_owned(),
@@ -312,7 +312,7 @@ mod tests {
         NomadProvider::new(options, "nomad", "").unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// What is sent is seen in `tests/it/catalogues.rs`.
+    /// `tests/it/catalogues.rs` checks the requests.
     #[test]
     fn what_is_not_set_comes_from_the_environment() {
         let at = |endpoint: &Endpoint, variable: &dyn Fn(&str) -> Option<String>| {

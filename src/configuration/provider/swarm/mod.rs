@@ -1,7 +1,7 @@
 //! `swarm`: routers and services from the labels of a swarm's services.
 //!
-//! As in Traefik v3. A swarm tells of its services, but not of their tasks: so it is also asked every
-//! `refreshSeconds`, and more often while tasks are on their way.
+//! As in Traefik v3. Swarm sends events for services but not for tasks, so it is also polled every `refreshSeconds`, and more
+//! often while tasks are in transition.
 //!
 //! Differs: events count, not only the interval. Of several networks the one for published ports (`ingress`) comes last.
 
@@ -27,12 +27,12 @@ use tasks::{Network, Node, Service, Task, View};
 
 /// Exponential backoff while tasks start or end: the first wait, up to `refreshSeconds`.
 const SOON: Duration = Duration::from_millis(200);
-/// Shortest time between two looks, however many events come.
+/// The minimum interval between refreshes, however many events arrive.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// `refreshSeconds` where it is 0 or less.
 const REFRESH: Duration = Duration::from_secs(15);
 
-/// What may change services or their tasks: `kill` comes before a task ends, so that it gets no more requests.
+/// The events that can change services or tasks. `kill` precedes a task's end, so that it gets no more requests.
 const EVENTS: [&str; 8] =
     ["create", "die", "health_status", "kill", "remove", "start", "stop", "update"];
 
@@ -73,12 +73,12 @@ impl SwarmProvider {
         })
     }
 
-    /// Looks at all services and tasks; true if no task is on its way.
+    /// Refreshes all services and tasks. Returns true if no task is in transition.
     async fn resync(&self, known: &mut Known<'_>, feed: &mut Feed) -> Result<bool, Error> {
         let running = [("desired-state", vec!["running"])].into();
         let services: Vec<Service> = self.client.get("/services", &Filters::new()).await?;
         let tasks: Vec<Task> = self.client.get("/tasks", &running).await?;
-        // Asked for only where they matter, so that a proxy before the socket may refuse them.
+        // Requested only if needed, so that a socket proxy may deny them.
         let balanced = services.iter().any(Service::balances);
         let networks: Vec<Network> = if balanced {
             self.client.get("/networks", &[("scope", vec!["swarm"])].into()).await?
@@ -98,7 +98,7 @@ impl SwarmProvider {
     }
 }
 
-/// A swarm that is followed, and what is known of it.
+/// A watched swarm and its cached state.
 struct Following<'a> {
     provider: &'a SwarmProvider,
     known: Known<'a>,
@@ -108,7 +108,7 @@ struct Following<'a> {
 impl Source for Following<'_> {
     type Error = Error;
 
-    /// Without `watch`, it looks once.
+    /// Without `watch`, it reads the swarm once.
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Error> {
         let Self { provider, known } = self;
         let events =
@@ -174,7 +174,7 @@ impl Provider for SwarmProvider {
         follow("swarm", Following { provider: self, known }, updates, stop).await
     }
 
-    /// A swarm is the same for all who see it.
+    /// All peers see the same swarm.
     async fn digest(&self) -> Option<String> {
         None
     }

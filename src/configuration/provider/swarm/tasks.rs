@@ -1,4 +1,4 @@
-//! Services and tasks as a manager lists them, as the containers that they are.
+//! Converts the services and tasks that a manager lists into containers.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::docker::container::{Container, Mode, Port, seconds};
 use crate::labels;
 use crate::labels::extras::Extras;
 
-/// All that was asked for at one time.
+/// Everything fetched in one refresh.
 pub(super) struct View {
     pub(super) services: Vec<Service>,
     pub(super) tasks: Vec<Task>,
@@ -61,7 +61,7 @@ struct VirtualIp {
 pub(super) struct Network {
     id: String,
     name: String,
-    /// It is there for published ports.
+    /// It is the network for published ports.
     ingress: bool,
 }
 
@@ -175,8 +175,8 @@ impl Task {
 }
 
 impl View {
-    /// The containers behind all services, by their ids: their tasks, or the service itself where the swarm balances. A
-    /// service without a running task is there as one that is not healthy.
+    /// The containers of all services, by ID: their tasks, or the service itself if Swarm balances it. A service without a
+    /// running task appears as an unhealthy container.
     pub(super) fn containers(&self) -> BTreeMap<String, Container> {
         let mut running: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
         for task in self.tasks.iter().filter(|task| task.status.state == "running") {
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    /// As a manager of engine 20.10 answers.
+    /// The responses of a manager with engine 20.10.
     fn view(labels: &serde_json::Value) -> View {
         let attachment = |name: &str, ingress: bool, address: &str| json!({"Network": {"ID": name, "Spec": {"Name": name, "Ingress": ingress}}, "Addresses": [address]});
         let task = |id: &str, slot: u64, state: &str, address: &str| {
@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(found["s1"].networks, [("net".to_owned(), "10.0.1.2".to_owned())].into());
     }
 
-    /// A service in the mode `dnsrr` has no address of its own: its tasks are used whatever the label says.
+    /// A service in the mode `dnsrr` has no virtual IP, so its tasks are used regardless of the label.
     #[test]
     fn without_a_virtual_address_tasks_are_used() {
         let mut view = view(&json!({"traefik.swarm.lbswarm": "true"}));

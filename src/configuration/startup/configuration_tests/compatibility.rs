@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Configuration, Startup, read, root};
 use crate::not_built;
 
-/// An option, and what is said of it.
+/// An option and its documented status.
 struct Row {
     key: String,
     text: String,

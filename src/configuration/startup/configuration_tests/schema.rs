@@ -1,6 +1,6 @@
-//! The schemas for editors, `docs/schema`: what the types say of themselves, rewritten by the decoder's rules.
+//! Generates the editor schemas in `docs/schema` from the types' schemas and the decoder's rules.
 //!
-//! No rule is an `anyOf`: validators report a mistake below one at its top, and not where it stands.
+//! No rule is an `anyOf`, because validators report a nested error at the `anyOf` instead of its position.
 //! `tests/it/real_peers/schemas.rs` compares the result with `pontoon check --strict`.
 
 use pontoon_config::decode::empty::may_be_empty;
@@ -38,7 +38,7 @@ fn judged_later(keys: &str, listed: &[&str]) -> Option<Value> {
     })
 }
 
-/// How the decoder reads each type. Texts, numbers and booleans stand for each other, and null leaves the default.
+/// How the decoder reads each type. Strings, numbers and booleans are interchangeable, and null keeps the default.
 fn notations() -> Value {
     let number = r"([0-9]+\.?[0-9]*|\.[0-9]+)";
     json!({
@@ -55,7 +55,7 @@ fn notations() -> Value {
             "pattern": format!("^ *[-+]?([0-9]+|({number}(ns|us|µs|μs|ms|s|m|h|d))+) *$"),
             "patternErrorMessage": "not a duration: write seconds (30) or units (250ms, 1m30s, 12h, 7d)",
         },
-        // A value of a map: TOML takes keys apart at their dots.
+        // A value of a map: TOML splits keys at their dots.
         "dotted": {
             "type": ["string", "number", "boolean", "null", "object"],
             "additionalProperties": to("dotted"),
@@ -65,13 +65,13 @@ fn notations() -> Value {
             "if": {"type": ["boolean", "string", "null", "array"], "maxItems": 0, "pattern": format!("^({})?$", any_case("true|false"))},
             "else": {"type": "object"},
         },
-        // An object that says nothing by being there.
+        // An object whose mere presence has no meaning.
         "filled": {
             "type": ["object", "null", "array"],
             "not": {"title": "no option with a value", "type": "object", "additionalProperties": {"type": "null"}},
         },
         "present": {"not": {"title": "no value: write {} for the defaults", "type": "null"}},
-        // Keys can only be counted where none of them stands for nothing.
+        // Keys can be counted only if none of them counts as unset.
         "oneKind": {
             "minProperties": 1,
             "if": {"additionalProperties": {"not": {"enum": [null, false, "false", []]}}},
@@ -85,7 +85,7 @@ fn notations() -> Value {
 }
 
 struct Rewriter<'a> {
-    /// What the types say.
+    /// The schema derived from the types.
     source: &'a Value,
     /// There, an object without a value is warned of.
     is_startup: bool,
@@ -160,7 +160,7 @@ impl Rewriter<'_> {
             let keys = format!("{keys}.{key}");
             let keys = keys.trim_start_matches('.');
             let mut rules = judged_later(keys, &listed).unwrap_or_else(|| self.field(field, keys));
-            // Not the usual spelling: its mistakes would be told twice at each level.
+            // Excludes the usual spelling, whose errors would be reported twice at each level.
             object["patternProperties"][format!("^(?!{key}$){}$", any_case(key))] = rules.clone();
             if rules == to("string") && listed.len() > 1 {
                 rules["examples"] = json!(listed);
@@ -189,7 +189,7 @@ fn to(name: &str) -> Value {
     json!({"$ref": format!("#/$defs/{name}")})
 }
 
-/// `rules`, and what `source` says at `key`.
+/// Copies `key` from `source` into `rules`.
 fn with(mut rules: Value, source: &Value, key: &str) -> Value {
     if !source[key].is_null() {
         rules[key] = source[key].clone();

@@ -38,7 +38,7 @@ impl Hash {
         }
     }
 
-    /// A hash that nobody's password has, and that takes as long to compare with.
+    /// A dummy hash that matches no password, and takes equally long to compare.
     pub(super) fn stand_in(&self) -> Self {
         match self {
             Self::Bcrypt { cost, .. } => {
@@ -162,13 +162,13 @@ mod tests {
             assert_eq!(stand_in.work(), hash.work());
             assert!(!stand_in.fits(b""), "{text}");
             if let Hash::Bcrypt { text, .. } = stand_in {
-                // A text that is no hash would be told at once.
+                // A malformed hash would fail immediately.
                 assert!(bcrypt::verify("x", &text).is_ok());
             }
         }
     }
 
-    /// SHA-512-crypt (`$6$`) once was taken for MD5, and who had such a hash was refused without a word in the log.
+    /// SHA-512-crypt (`$6$`) must not be parsed as MD5, which would reject its user without a log message.
     #[test]
     fn other_texts_are_no_hashes() {
         for text in ["", "plain", "$", "$2b$99$x", "$apr1$salt", "{SHA}%%", "$6$salt$digest"] {

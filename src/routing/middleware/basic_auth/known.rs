@@ -1,4 +1,6 @@
-//! A cache of credentials that fitted lately, so that a slow hash is computed once and not for each request.
+//! A cache of recently verified credentials, so that a slow hash is not computed for each request.
+//!
+//! Wrong passwords are never cached, so every guess costs a full comparison.
 
 use std::collections::HashSet;
 
@@ -10,8 +12,7 @@ const SHARD_ENTRIES_MAX: usize = 256;
 
 const SHARDS: usize = 16;
 
-/// Holds digests of name and password, keyed by a random salt of this process; at most 4096 of them. Wrong passwords
-/// are not kept: whoever guesses has to wait each time.
+/// Holds at most 4096 digests of name and password, keyed by a random salt of this process.
 pub(super) struct Known {
     salt: [u8; 32],
     shards: [RwLock<HashSet<[u8; 32]>>; SHARDS],
@@ -22,7 +23,7 @@ impl Known {
         Self { salt: rand::random(), shards: Default::default() }
     }
 
-    /// What stands for a name and a password.
+    /// The cache key for a name and a password.
     pub(super) fn key(&self, name: &str, password: &[u8]) -> [u8; 32] {
         let length = u64::try_from(name.len()).unwrap_or(u64::MAX);
         Sha256::new()

@@ -1,4 +1,4 @@
-//! The language in which `buffering` is told when to try a request again.
+//! Parses and evaluates the retry expression of `buffering`.
 //!
 //! `Attempts()`, `ResponseCode()` and `RequestMethod()`, compared with a literal, and `IsNetworkError()`.
 
@@ -6,7 +6,7 @@ use ::http::{Method, StatusCode};
 
 use crate::condition::{self, Literal, Operator, Parser};
 
-/// What has to be true for another try.
+/// The condition for a retry.
 pub(super) type Condition = condition::Condition<Term>;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -22,7 +22,7 @@ pub(super) enum Term {
     },
 }
 
-/// What an expression is asked about.
+/// The input of an expression.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Outcome<'a> {
     pub(super) attempts: u32,

@@ -1,4 +1,4 @@
-//! A body that is taken in whole: its beginning in memory as far as the budget allows, the rest in a temporary file.
+//! A fully buffered body: its start in memory, as far as the budget allows, and the rest in a temporary file.
 //!
 //! The file has no name, so that it is gone with the last handle, even if the process is killed.
 
@@ -15,10 +15,10 @@ use pontoon_http::held::{Buffer, Lease};
 use pontoon_http::{Body, BodyError, blocks};
 use tokio::task::spawn_blocking;
 
-/// Bytes that are written to the file at once.
+/// The size of one write to the file.
 const WRITE: usize = 256 * 1024;
 
-/// How much of a body is taken in.
+/// The size limits of a buffered body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// Bytes that are held in memory.
@@ -52,7 +52,7 @@ pub(crate) struct Whole {
     trailers: Option<HeaderMap>,
 }
 
-/// What of a body is in a file.
+/// The part of a body that is in a file.
 #[derive(Debug, Clone)]
 struct Spilled {
     file: Arc<File>,
@@ -121,7 +121,7 @@ impl Whole {
     }
 }
 
-/// Writes to a file that is made when there is something to write.
+/// Creates its file on the first write.
 struct Writer {
     file: Option<Arc<File>>,
     written: u64,
@@ -177,7 +177,7 @@ mod tests {
 
     const SMALL: Limits = Limits { memory: 10, max: Some(600_000) };
 
-    /// A body that comes in parts of so many bytes.
+    /// A body with chunks of these sizes.
     fn parts(sizes: &[usize]) -> Body {
         let frame = |(number, &size): (usize, &usize)| {
             let letter = b'a' + u8::try_from(number % 26).unwrap();

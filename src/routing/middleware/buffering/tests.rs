@@ -69,7 +69,7 @@ async fn a_side_whose_buffer_is_off_streams_whatever_its_limit() {
     }
 }
 
-/// The service's counter of bytes got the length of our own answer.
+/// The service's byte counter must not get the length of the proxy's own response.
 #[tokio::test]
 async fn what_the_server_has_sent_is_told_where_the_client_does_not_get_it() {
     for (body, bytes) in [(Body::from("0123456789"), 10), (streamed(&["abc", "def", "g"]), 6)] {
@@ -132,7 +132,7 @@ async fn a_client_that_breaks_off_is_not_asked_for_again() {
     assert_eq!(outcome.unwrap_err().side(), Side::Client);
 }
 
-/// What the service got, and the status of the answer, where the service answers `status`.
+/// The bodies that the service received, and the final status, if the service responds with `status`.
 async fn tried(expression: &str, request: Request, status: u16) -> (Vec<String>, u16) {
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let kept = bodies.clone();

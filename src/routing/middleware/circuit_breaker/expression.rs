@@ -1,4 +1,4 @@
-//! The language in which a circuit breaker is told when to trip.
+//! Parses and evaluates the expression that trips a circuit breaker.
 //!
 //! `FUNCTION(ARGUMENTS) OPERATOR LITERAL`, joined. As in Go, `0.5` is a float and `50` an integer, and a function wants
 //! its own kind.
@@ -6,10 +6,10 @@
 use super::metrics::Measure;
 use crate::condition::{self, Literal, Operator, Parser};
 
-/// What the expression says of the metrics.
+/// A condition over the metrics.
 pub(super) type Condition = condition::Condition<Comparison>;
 
-/// Compares what a measure of the list says with a value.
+/// Compares one of the listed measures with a value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Comparison {
     pub(super) measure: usize,

@@ -1,9 +1,9 @@
-//! What a circuit breaker measures: ratios over ten seconds, latencies over a minute.
+//! The metrics of a circuit breaker: ratios over ten seconds, and latencies over a minute.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// What an expression asks for.
+/// A metric that an expression uses.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Measure {
     /// Responses 502 and 504 among all.
@@ -12,7 +12,7 @@ pub(super) enum Measure {
     Codes { counted: Range<u32>, among: Range<u32> },
     /// All responses.
     Requests,
-    /// Milliseconds within which so many percent of the responses came.
+    /// The latency at this percentile, in milliseconds.
     Latency { quantile: f64 },
 }
 
@@ -107,7 +107,7 @@ impl Metrics {
         self.second = self.second.max(seconds);
     }
 
-    /// What the measure says of the time that the slots cover.
+    /// The measure's value over the window that the slots cover.
     pub(super) fn value(&self, index: usize) -> f64 {
         if let Some(Measure::Latency { quantile }) = self.measures.get(index) {
             return self

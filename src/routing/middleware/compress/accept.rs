@@ -17,7 +17,7 @@ impl Encoding {
         [Self::Gzip, Self::Brotli, Self::Zstd].into_iter().find(|encoding| encoding.name() == name)
     }
 
-    /// As it stands in headers.
+    /// Its token in headers.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",
@@ -31,7 +31,7 @@ impl Encoding {
     }
 }
 
-/// What a client gets.
+/// The result of the negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
     /// The response as it is.
@@ -45,11 +45,11 @@ pub(super) enum Choice {
 pub(super) struct Preferences {
     /// Best first; not empty.
     pub(super) encodings: Box<[Encoding]>,
-    /// Where the client says nothing, or `*`.
+    /// Used if the client sends no preference, or `*`.
     pub(super) default: Option<Encoding>,
 }
 
-/// What an item of `Accept-Encoding` stands for.
+/// A parsed item of `Accept-Encoding`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Named {
     Encoding(Encoding),
@@ -58,7 +58,7 @@ enum Named {
 }
 
 impl Preferences {
-    /// What the client with these request headers gets.
+    /// Negotiates the encoding for these request headers.
     pub(super) fn choose(&self, headers: &HeaderMap) -> Choice {
         match self.preferred(headers) {
             None => Choice::Untouched,
@@ -95,7 +95,7 @@ impl Preferences {
         }
     }
 
-    /// Its place among equals; `None` for what we do not have.
+    /// Its rank among items of equal weight; `None` if it is unsupported.
     fn rank(&self, named: Named) -> Option<usize> {
         match named {
             Named::Any => Some(0),
@@ -117,7 +117,7 @@ impl Named {
     }
 }
 
-/// As in Traefik, gzip is only for those who name it: who lists `*` alone gets the body as it is.
+/// As in Traefik, gzip must be listed explicitly; `*` alone leaves the body uncompressed.
 fn gzip_if_named(headers: &HeaderMap) -> Choice {
     if accepts_gzip(headers) { Choice::Encoded(Encoding::Gzip) } else { Choice::Plain }
 }
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(chosen(mine, None, &["zstd"]), "none");
         assert_eq!(chosen(mine, Some(Encoding::Brotli), &[]), "br");
         assert_eq!(chosen(ALL, Some(Encoding::Zstd), &["*"]), "zstd");
-        // It was used for clients that had not asked for it, such as curl, which show it as it is.
+        // Clients that did not request an encoding, such as curl, would not decode it.
         assert_eq!(chosen(mine, Some(Encoding::Gzip), &[]), "plain");
         assert_eq!(chosen(mine, Some(Encoding::Gzip), &["*"]), "plain");
         assert_eq!(chosen(mine, Some(Encoding::Gzip), &[""]), "none");

@@ -1,7 +1,6 @@
-//! A body that is compressed on its way.
+//! Compresses a body while it streams.
 //!
-//! What is there is always sent: where the source has nothing more for now, the encoder is flushed, so that events
-//! arrive when they happen.
+//! The encoder is flushed whenever the source has no data ready, so that compression never holds back an event.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -20,7 +19,7 @@ use super::gzip::Gzip;
 const SLICE: usize = 16 * 1024;
 /// Bytes after which other tasks of the core have their turn.
 const TURN: usize = 128 * 1024;
-/// Bytes of output that are handed on at once.
+/// The size of an output chunk.
 const OUTPUT: usize = 16 * 1024;
 
 /// Half the memory and time of the next one, for about a percent of size.
@@ -28,10 +27,9 @@ const BROTLI_LEVEL: u32 = 5;
 /// As the library's own default; windows stay below the 8 MiB of RFC 9659.
 const ZSTD_LEVEL: i32 = 3;
 
-/// Responses that are compressed at once, from which on further ones get small encoders: clients that read slowly, or
-/// nothing, keep theirs for as long as they like.
+/// Beyond this many concurrent responses, new ones get small encoders, because a slow client can hold its encoder indefinitely.
 const PLENTY: usize = 64;
-/// For these: some 100 kB each, and a tenth more to send.
+/// The window of the small encoders, which take a few hundred kB each and produce a tenth more output.
 const THRIFTY_WINDOW: u32 = 14;
 const THRIFTY_BROTLI_LEVEL: u32 = 2;
 const THRIFTY_ZSTD_LEVEL: i32 = 1;
@@ -39,11 +37,11 @@ const THRIFTY_ZSTD_LEVEL: i32 = 1;
 /// Encoders that there are.
 static ENCODERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts an encoder for as long as it is there.
+/// Counts an encoder until it is dropped.
 struct Counted;
 
 impl Counted {
-    /// With how many there were before it.
+    /// Also returns the previous count.
     fn new() -> (Self, usize) {
         (Self, ENCODERS.fetch_add(1, Ordering::Relaxed))
     }
@@ -98,7 +96,7 @@ impl Encoder {
         }
     }
 
-    /// What has come out so far, and has not been taken.
+    /// The pending output.
     fn output(&mut self) -> &mut Vec<u8> {
         match self {
             Self::Gzip(encoder) => encoder.output(),
@@ -107,7 +105,7 @@ impl Encoder {
         }
     }
 
-    /// The end, with what has not been taken.
+    /// Ends the stream, and returns the remaining output.
     fn finish(self) -> io::Result<Vec<u8>> {
         match self {
             Self::Gzip(encoder) => encoder.finish(),
@@ -127,7 +125,7 @@ fn window(length: Option<u64>) -> u32 {
 /// See the module.
 pub(super) struct Compressed {
     source: Body,
-    /// What has been read and is still to be compressed.
+    /// The input that has yet to be compressed.
     input: Bytes,
     state: State,
     /// Something went into the encoder since its last flush.
@@ -137,9 +135,9 @@ pub(super) struct Compressed {
     worked: usize,
 }
 
-/// How far a body has come.
+/// The progress of a body.
 enum State {
-    /// Nobody has asked for anything: an encoder takes memory, and whoever waits for its client needs none.
+    /// Not polled yet. The encoder is created lazily, so that a response that waits for its client needs no memory for it.
     Unpolled(Encoding),
     Encoding(Encoder, Counted),
     /// The last of the data has been taken.
@@ -158,7 +156,7 @@ impl Compressed {
         }
     }
 
-    /// The encoder, made where there is none yet; `None` at the end.
+    /// Returns the encoder, creating it on first use; `None` after the end.
     fn encoder(&mut self) -> io::Result<Option<(Encoder, Counted)>> {
         match std::mem::replace(&mut self.state, State::Ended) {
             State::Unpolled(encoding) => {
@@ -171,7 +169,7 @@ impl Compressed {
         }
     }
 
-    /// Compresses what has been read, as far as its turn goes; gives what has come out, if that is enough to go on.
+    /// Compresses pending input until it must yield. Returns the output once there is enough to send.
     fn work(&mut self, encoder: &mut Encoder, cx: &Context<'_>) -> io::Result<Work> {
         while !self.input.is_empty() {
             if self.worked >= TURN {
@@ -197,7 +195,7 @@ enum Work {
     Output(Bytes),
 }
 
-/// What `poll_frame` gives.
+/// The result of `poll_frame`.
 type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
 fn data(bytes: impl Into<Bytes>) -> Polled {
@@ -324,7 +322,7 @@ mod tests {
 
     type Frames = Result<Frame<Bytes>, BodyError>;
 
-    /// A body that gives what is sent to it.
+    /// A body that is fed through a channel.
     fn channel() -> (mpsc::Sender<Frames>, Body) {
         let (sender, mut receiver) = mpsc::channel(8);
         let stream = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));

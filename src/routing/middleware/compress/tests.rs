@@ -1,4 +1,4 @@
-//! What is compressed, and what is left alone.
+//! Tests of which responses are compressed.
 
 use bytes::Bytes;
 use http_body::Frame;
@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, StreamBody};
 use super::*;
 use crate::testing::{header, refused, request, run_with};
 
-/// Headers of a response and what became of it: the encoding, or nothing.
+/// The encoding that a response with these headers gets; empty for none.
 async fn encoding(options: &str, incoming: &[(&str, &str)], reply: Reply) -> String {
     let response = through(options, request("GET", "/", incoming), reply).await;
     header(response.headers(), "content-encoding").to_owned()

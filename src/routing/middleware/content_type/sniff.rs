@@ -1,7 +1,7 @@
 //! Guesses a media type by the first bytes: WHATWG MIME Sniffing, sections 6 and 7, as far as Go's
 //! `http.DetectContentType` follows it.
 
-/// Bytes that are looked at.
+/// The number of bytes that are examined.
 pub(super) const BYTES_MAX: usize = 512;
 
 /// Text, where it is not known which.

@@ -6,7 +6,7 @@ use ::http::{HeaderMap, header};
 
 use super::md5;
 
-/// What a client answers to a challenge.
+/// A client's response to a challenge.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) username: String,
@@ -54,14 +54,14 @@ impl Credentials {
         })
     }
 
-    /// The digest that whoever knows `ha1` would send.
+    /// The expected digest for `ha1`.
     pub(super) fn response_for(&self, ha1: &str, method: &str) -> String {
         let ha2 = md5(&[method, &self.uri]);
         md5(&[ha1, &self.nonce, &self.nc, &self.cnonce, &self.qop, &ha2])
     }
 }
 
-/// `name=value` pairs with commas between them, names in lower case. `None` where one is broken or stands twice.
+/// Parses comma-separated `name=value` pairs, and lowercases the names. `None` if one is malformed or repeated.
 pub(crate) fn parameters(text: &str) -> Option<HashMap<String, String>> {
     let mut values = HashMap::new();
     let mut rest = text.trim_start_matches([' ', '\t', ',']);
@@ -80,7 +80,7 @@ pub(crate) fn parameters(text: &str) -> Option<HashMap<String, String>> {
     Some(values)
 }
 
-/// A token or a quoted text, and what stands behind it.
+/// Parses a token or a quoted string, and returns the remaining input too.
 fn value(text: &str) -> Option<(String, &str)> {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([',', ' ', '\t']).unwrap_or(text.len());

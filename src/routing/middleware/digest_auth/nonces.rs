@@ -1,7 +1,7 @@
-//! Nonces that need no memory until somebody has logged in with them, and counts that are taken only once.
+//! Nonces that are stateless until a login uses them, and replay protection for their counts.
 //!
-//! RFC 7616, sections 3.3 and 5.4: a nonce holds the time of its issue and is signed with a key of its issuer, so that
-//! whoever asks for many challenges fills nothing. What is remembered of one that was used is a window of counts.
+//! RFC 7616, sections 3.3 and 5.4: a nonce holds its issue time and is signed by its issuer, so requesting many challenges
+//! consumes no memory. A used nonce gets a sliding window, in which each count is accepted once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use tokio::time::Instant;
 const LIFETIME: Duration = Duration::from_mins(5);
 /// Nonces that are remembered; of more, the oldest are valid no longer.
 const USED_MAX: usize = 16_384;
-/// How far requests may overtake each other.
+/// How far requests may be reordered.
 const WINDOW: u32 = 64;
 /// Characters of a nonce: eight bytes of time, eight of chance, and a signature of sixteen, in hex.
 const LENGTH: usize = 64;
 
-/// What a count is worth.
+/// The result of checking a nonce count.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Use {
-    /// Good, and used up by this.
+    /// Valid, and now consumed.
     First,
     /// The nonce is not ours, too old, or has seen this count already.
     Stale,
@@ -67,7 +67,7 @@ impl Nonces {
         nonce
     }
 
-    /// Takes a count of a nonce. Only for who has proved that he knows the password.
+    /// Consumes a nonce count. Call it only after the password has been verified.
     pub(super) fn take(&self, nonce: &str, count: u32, now: Instant) -> Use {
         let Some((id, issued)) = self.verified(nonce) else { return Use::Stale };
         let lifetime = u64::try_from(LIFETIME.as_millis()).unwrap_or(u64::MAX);
@@ -119,7 +119,7 @@ impl Nonces {
 }
 
 impl Used {
-    /// Drops what is too old to be taken anyway; a few at a time, so that nobody waits.
+    /// Drops expired nonces, a few per call to bound the latency.
     fn forget_before(&mut self, oldest: u64) {
         for _ in 0..8 {
             let Some(entry) = self.windows.first_entry() else { return };

@@ -1,4 +1,4 @@
-//! Logins as clients do them, and what must not pass for one.
+//! Tests of valid and invalid logins.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ async fn a_login_passes_once_and_its_repetition_is_stale() {
     assert_eq!(send(&guard, &Login { count: "00000002", ..GOOD }.line(&challenge)).await.0, 200);
 }
 
-/// `digestAuth.usersFile`: those who stand there alone may log in, and others' entries inline win.
+/// Users that are only in `digestAuth.usersFile` may log in, and inline entries override the file's.
 #[tokio::test]
 async fn users_of_the_file_may_log_in() {
     let file = r##"{"realm": "vault", "headerField": "X-Remote-User", "removeHeader": true,
@@ -130,7 +130,7 @@ async fn nothing_else_passes_for_a_login() {
     assert_eq!(send(&guard, &format!("{good}, algorithm=md5")).await.0, 200);
 }
 
-/// Anybody can compute the answer for a user whose secret is taken to be empty.
+/// Any client could compute the response for a user whose secret defaulted to empty.
 #[tokio::test]
 async fn an_unknown_user_has_no_secret_that_could_be_known() {
     let guard = built(&vault()).unwrap();
@@ -174,7 +174,7 @@ fn a_target_is_the_same_after_the_entry_point_has_cleaned_it() {
     }
 }
 
-/// The router was disabled, and its requests went to another one that asks for no password.
+/// If the router were skipped, its requests could reach one that requires no password.
 #[tokio::test]
 async fn who_can_let_nobody_in_refuses_everybody() {
     let of = |user: &str| DigestAuth {

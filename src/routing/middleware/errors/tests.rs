@@ -1,4 +1,4 @@
-//! What is caught, which page is asked for, and with what.
+//! Tests of which errors are caught, and of the requests for their pages.
 
 use parking_lot::Mutex;
 use pontoon_http::{Handler as _, NothingSent};
@@ -8,10 +8,10 @@ use crate::Chain;
 use crate::headers::Headers;
 use crate::testing::{built, built_with, header, refused, request, secure, service, text};
 
-/// What the service of the pages got.
+/// The requests that the page's service received.
 type Received = Arc<Mutex<Vec<Request>>>;
 
-/// A service that has a page for everything, and notes what it is asked.
+/// A service that returns a page for every request, and records the requests.
 fn pages() -> (SharedHandler, Received) {
     let received = Received::default();
     let notes = received.clone();
@@ -24,7 +24,7 @@ fn pages() -> (SharedHandler, Received) {
     (pages, received)
 }
 
-/// What `options` make of `request` where the service in front answers `status`.
+/// Runs `request` through `options` to a service that responds with `status`.
 async fn run_with(options: &str, request: Request, status: u16) -> (Response, Vec<Request>) {
     let (pages, received) = pages();
     let options: Errors = serde_json::from_str(options).unwrap();
@@ -141,7 +141,7 @@ async fn the_url_tells_of_tls() {
     let options = r#"{"status": ["500"], "service": "pages", "query": "p q?u={url}"}"#;
     let (_, received) = run_with(options, secure("GET", "/", &[("host", "a.test")]), 500).await;
     assert_eq!(received[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
-    // Behind a load balancer that takes TLS off it said `http`.
+    // The scheme must be `https` behind a load balancer that terminates TLS.
     let headers = [("host", "a.test"), ("x-forwarded-proto", "https")];
     let (_, received) = run_with(options, request("GET", "/", &headers), 500).await;
     assert_eq!(received[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");
@@ -155,7 +155,7 @@ async fn the_page_gets_no_credentials_that_a_middleware_behind_has_taken_off() {
         r#"{"customRequestHeaders": {"Authorization": "", "X-User": "ann", "Host": "b"}}"#;
     let ends: [SharedHandler; 2] = [
         service(|_| Err(ProxyError::NoServer)),
-        // Who answers before the service is reached.
+        // A middleware that responds before the service is reached.
         Arc::new(Chain::new(
             vec![inner(r#"{"allowedHosts": ["c"]}"#)],
             service(|_| Err(ProxyError::NoServer)),

@@ -1,4 +1,4 @@
-//! Who is asked: what `address` says.
+//! The authentication server, parsed from `address`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use pontoon_upstream::peer::{Owner, Path, Placement, Protocol};
 use super::location::Base;
 use crate::BuildError;
 
-/// The option without which nobody can be asked.
+/// The required option that names the server.
 pub(super) const ADDRESS: &str = "address";
 
 pub(super) struct Authenticator {

@@ -25,7 +25,7 @@ const STANDARD: [(&str, &str); 9] = [
 ];
 
 pub(super) struct NginxHeaders {
-    /// Of two with one name, the later applies.
+    /// If two have the same name, the later applies.
     templates: Vec<(HeaderName, Template)>,
     names: Names,
 }

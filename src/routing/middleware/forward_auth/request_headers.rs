@@ -1,4 +1,4 @@
-//! What the authenticator is told: headers of the client's request, and `X-Forwarded-*`.
+//! The headers that are sent to the authenticator: the client's, and `X-Forwarded-*`.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use pontoon_http::{Request, alias, fields, forwarded};
@@ -12,8 +12,8 @@ static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto"
 static FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Meant for the hop before, or said anew by the one that follows. `Proxy-Authorization` is not among them: the
-/// authenticator may be who asked for it.
+/// Headers that are hop-by-hop, or are set again for the next hop. `Proxy-Authorization` is passed on, because the authenticator
+/// may have requested it.
 const NOT_PASSED_ON: [&str; 11] = [
     "connection",
     "content-length",
@@ -28,14 +28,14 @@ const NOT_PASSED_ON: [&str; 11] = [
     "upgrade",
 ];
 
-/// How far the client's `X-Forwarded-*` are believed: option `trustForwardHeader`.
+/// How far the client's `X-Forwarded-*` are trusted: the option `trustForwardHeader`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trust {
     /// All of them.
     All,
     /// None of them.
     None,
-    /// For, Proto, Method, Host and Uri are replaced, the others go on: Traefik's way where nothing is said.
+    /// Traefik's default: For, Proto, Method, Host and Uri are replaced, and the others are forwarded.
     Unsaid,
 }
 
@@ -49,7 +49,7 @@ impl From<Option<bool>> for Trust {
     }
 }
 
-/// What the authenticator is told.
+/// Builds the headers of the request to the authenticator.
 pub(super) struct Told {
     pub(super) trust: Trust,
     /// The only headers that are passed on; `None`: all.
@@ -64,7 +64,7 @@ impl Told {
         for (name, value) in sent {
             let managed = forwarded::is_managed(name.as_str());
             if managed && alias::is_alias(name.as_str()) {
-                // What is said below would stand beside it, and nobody knows which of the two counts.
+                // It would be ambiguous next to the value that is set below.
                 continue;
             }
             let believed = self.trust == Trust::All && managed;
@@ -82,8 +82,8 @@ impl Told {
         headers
     }
 
-    /// Says who asks where no client has said it. Not so with `trustForwardHeader`: who sees the client's headers as they
-    /// came sees that there was no name.
+    /// Adds a `User-Agent` if there is none, unless `trustForwardHeader` is set and all headers are forwarded. Removes an empty
+    /// one.
     fn introduce(&self, headers: &mut HeaderMap) {
         if self.only.is_some() || self.trust == Trust::Unsaid {
             headers.entry(header::USER_AGENT).or_insert(OUR_NAME);
@@ -133,7 +133,7 @@ fn given(request: &Request, name: &HeaderName) -> Option<HeaderValue> {
     request.headers().get(name).filter(|value| !value.is_empty()).cloned()
 }
 
-/// The client's address behind those that `X-Forwarded-For` names.
+/// Appends the client's address to `X-Forwarded-For`.
 fn chain(headers: &HeaderMap, client: &HeaderValue) -> HeaderValue {
     let mut lines: Vec<&[u8]> = headers
         .get_all(&FORWARDED_FOR)
@@ -146,7 +146,7 @@ fn chain(headers: &HeaderMap, client: &HeaderValue) -> HeaderValue {
     HeaderValue::from_bytes(&lines.join(&b", "[..])).unwrap_or_else(|_error| client.clone())
 }
 
-/// Takes off what the client's `Connection` lists.
+/// Removes the headers that the client's `Connection` lists.
 fn remove_listed(headers: &mut HeaderMap, sent: &HeaderMap) {
     let lines = sent.get_all(header::CONNECTION).iter();
     for name in lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')) {

@@ -1,4 +1,4 @@
-//! What of the authenticator's answer reaches the server and the client: headers, cookies, or the answer itself.
+//! The parts of the authenticator's response that reach the server or the client: headers, cookies, or the whole response.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use ::regex::Regex;
@@ -10,7 +10,7 @@ use super::location::Base;
 use crate::claimed::{Fields, Names, claim};
 use crate::in_a_header;
 
-/// Whose message it is, where it ends and what it turns into is not for the authenticator to say.
+/// The authenticator must not change a request's destination, framing or protocol.
 const KEPT: [HeaderName; 7] = [
     header::CONNECTION,
     header::CONTENT_LENGTH,
@@ -21,16 +21,16 @@ const KEPT: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 
-/// Headers of the answer that go on to the server: options `authResponseHeaders` and `authResponseHeadersRegex`.
+/// The response headers that are copied to the request: the options `authResponseHeaders` and `authResponseHeadersRegex`.
 #[derive(Clone)]
 pub(super) struct Copied {
     pub(super) names: Names,
-    /// Looks at names as Go writes them, `X-Auth-User`.
+    /// Matches names in Go's canonical form, such as `X-Auth-User`.
     pub(super) pattern: Option<Regex>,
 }
 
 impl Copied {
-    /// Takes what the client says in these headers off the request, and puts the answer's.
+    /// Replaces the client's values of these headers with the authenticator's.
     pub(super) fn apply(
         &self,
         request: &mut Request,
@@ -64,7 +64,7 @@ impl Copied {
     }
 }
 
-/// What the options name, and what the answer has of it: a pattern may know only one of a name's spellings.
+/// The configured names, and the matching ones in the response, because a pattern may match only one spelling of a name.
 #[derive(Clone)]
 struct Ours {
     copied: Copied,
@@ -81,7 +81,7 @@ impl Fields for Ours {
     }
 }
 
-/// Cookies of the answer that go to the client: option `addAuthCookiesToResponse`.
+/// Cookies of the response that go to the client: option `addAuthCookiesToResponse`.
 pub(super) struct Cookies {
     pub(super) names: Vec<String>,
     /// Adds the unlisted ones too.
@@ -89,8 +89,8 @@ pub(super) struct Cookies {
 }
 
 impl Cookies {
-    /// The cookies of `auth_response` that the client gets. `None` where the response stays as it is: the answer sets none at
-    /// all.
+    /// The cookies of `auth_response` for the client. `None` if it sets no cookies, which leaves the client's response
+    /// unchanged.
     pub(super) fn of(&self, auth_response: &HeaderMap) -> Option<Vec<HeaderValue>> {
         if (self.names.is_empty() && !self.passes_all)
             || !auth_response.contains_key(header::SET_COOKIE)
@@ -121,7 +121,7 @@ impl Cookies {
     }
 }
 
-/// What a client gets that may not pass.
+/// Builds the response for a rejected client.
 pub(super) struct Refusal {
     /// Option `preserveLocationHeader`.
     pub(super) keeps_location: bool,
@@ -132,7 +132,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    /// The authenticator's own answer, or a redirect to where one can sign in.
+    /// The authenticator's own response, or a redirect to the sign-in page.
     pub(super) fn response(
         &self,
         auth_response: ::http::Response<Bytes>,

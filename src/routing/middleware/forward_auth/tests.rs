@@ -1,4 +1,4 @@
-//! What the authenticator is told, and what comes of its answer.
+//! Tests of the request to the authenticator, and of the handling of its response.
 
 use ::http::{HeaderMap, HeaderValue};
 use base64::Engine as _;
@@ -28,7 +28,7 @@ fn question(json: &str, request: &Request) -> ::http::Request<Bytes> {
     gate.question(&authenticator, request, Bytes::new())
 }
 
-/// What the client gets of a refusal.
+/// The response that a rejected client gets.
 fn refusal(
     json: &str,
     auth_response: ::http::Response<Bytes>,
@@ -38,7 +38,7 @@ fn refusal(
     gate.refusal.response(auth_response, request, &authenticator.base)
 }
 
-/// What the authenticator is told of a request from 192.0.2.1.
+/// The headers that the authenticator receives for a request from 192.0.2.1.
 fn auth_headers(json: &str, request: &Request) -> HeaderMap {
     question(json, request).headers().clone()
 }
@@ -144,7 +144,7 @@ fn hop_by_hop_headers_stay_here() {
     assert_eq!(names, ["accept", "proxy-authorization", "user-agent"]);
 }
 
-/// As Traefik does it: the name of Go's client stands in for a missing one, but not where `trustForwardHeader` is said.
+/// As in Traefik, Go's `User-Agent` replaces a missing one, unless `trustForwardHeader` is set.
 #[test]
 fn a_client_without_a_name_is_given_one_where_nothing_is_said_of_trust() {
     let name = |json: &str, sent: &[(&str, &str)]| {
@@ -192,7 +192,7 @@ fn map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
     headers
 }
 
-/// The request's headers after a good answer.
+/// The request's headers after successful authentication.
 fn copied(json: &str, sent: HeaderMap, auth_response: &HeaderMap) -> HeaderMap {
     let mut request = request("GET", "/", &[]);
     *request.headers_mut() = sent;
@@ -373,7 +373,7 @@ fn refuses_what_cannot_work() {
     }
 }
 
-/// The router was disabled, and its requests went to another one that asks nobody.
+/// If the router were skipped, its requests could reach one without authentication.
 #[tokio::test]
 async fn without_a_usable_address_nobody_may_pass() {
     for address in ["", "nohost", "ftp://a/", "http://[::1"] {
@@ -397,7 +397,7 @@ fn what_is_no_name_of_a_header_is_not_looked_for() {
     );
 }
 
-/// An authenticator with NTLM knows users by their connections: the next client was let in as whoever had signed in.
+/// NTLM authenticates connections, so reusing one would admit the next client as the previous user.
 #[tokio::test]
 async fn a_sign_in_by_connection_lets_nobody_else_in() {
     async fn auth_response(stream: &mut TcpStream) {

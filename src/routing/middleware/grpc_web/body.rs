@@ -1,4 +1,4 @@
-//! Bodies of gRPC-Web, and what becomes of them: base64 or not, and trailers as the last message of the body.
+//! Converts gRPC-Web bodies: optional base64, and trailers as the body's last message.
 //!
 //! gRPC's `PROTOCOL-WEB.md`.
 
@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame};
 use pontoon_http::{Body, BodyError};
 
-/// Go's: bits that stand for nothing are not looked at.
+/// Ignores trailing bits, as Go does.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
@@ -32,7 +32,7 @@ impl Decoded {
         Self { source, begun: BytesMut::new() }
     }
 
-    /// What is complete with `data`.
+    /// Decodes as much as is complete after appending `data`.
     pub(crate) fn decode(&mut self, data: &[u8]) -> Result<Bytes, BodyError> {
         self.begun.extend(data.iter().filter(|byte| !matches!(byte, b'\r' | b'\n')));
         let mut complete = self.begun.split_to(self.begun.len() / 4 * 4);
@@ -112,7 +112,7 @@ fn message(trailers: &HeaderMap) -> Bytes {
     }
     let mut message = BytesMut::with_capacity(lines.len() + 5);
     message.put_u8(TRAILERS);
-    // What is larger than 4 GiB has not passed the limits of heads.
+    // The size limit of heads keeps this below 4 GiB.
     message.put_u32(u32::try_from(lines.len()).unwrap_or(u32::MAX));
     message.extend_from_slice(&lines);
     message.freeze()
@@ -141,7 +141,7 @@ impl HttpBody for Encoded {
                     self.encode(Bytes::new(), true)
                 }
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                // Nothing that is here waits for what comes.
+                // Buffered data never waits for more input.
                 Poll::Pending if self.begun.is_empty() => return Poll::Pending,
                 Poll::Pending => self.encode(Bytes::new(), true),
             };

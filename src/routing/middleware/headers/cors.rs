@@ -1,4 +1,4 @@
-//! Cross-origin resource sharing: preflights are answered here, responses get their headers (Fetch standard).
+//! Cross-origin resource sharing (Fetch standard): responds to preflights, and adds headers to other responses.
 
 use ::http::{HeaderMap, HeaderValue, Method, header};
 use ::regex::Regex;
@@ -66,7 +66,7 @@ impl Cors {
             || !self.expressions.is_empty()
     }
 
-    /// The answer to a preflight; `None` for other requests.
+    /// The response to a preflight; `None` for other requests.
     pub(super) fn preflight(&self, request: &Request) -> Option<Response> {
         let incoming = request.headers();
         let method = incoming.get(header::ACCESS_CONTROL_REQUEST_METHOD);
@@ -104,8 +104,7 @@ impl Cors {
         Some(response)
     }
 
-    /// The value as configured. Browsers take `*` literally where credentials are allowed, so what was asked for
-    /// stands in its place there.
+    /// The configured value. With credentials, browsers take `*` literally, so the requested value is echoed instead.
     fn or_echo(
         &self,
         configured: Option<&HeaderValue>,
@@ -117,7 +116,7 @@ impl Cors {
         }
     }
 
-    /// What `Access-Control-Allow-Origin` says to a request; `None` where its origin is not allowed.
+    /// The `Access-Control-Allow-Origin` for a request; `None` if its origin is not allowed.
     pub(super) fn allowed_origin(&self, incoming: &HeaderMap) -> Option<HeaderValue> {
         let origin = incoming.get(header::ORIGIN).filter(|value| !value.is_empty());
         for allowed in &self.origins {
@@ -135,7 +134,7 @@ impl Cors {
             .then(|| origin.cloned())?
     }
 
-    /// Puts the headers of a response that is no answer to a preflight.
+    /// Sets the headers of a response other than a preflight's.
     pub(super) fn apply(&self, headers: &mut HeaderMap, origin: Option<HeaderValue>) {
         if let Some(origin) = origin {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -23,7 +23,7 @@ pub(super) fn edits<'a>(
     headers.into_iter().map(|(name, value)| edit_of(option, name, value)).collect()
 }
 
-/// False for a name that no header can have: such a header is left out. Without the middleware, its router would be
+/// False for a name that no header can have: such a header is omitted. Without the middleware, its router would be
 /// missing, and another one could take its requests past a login.
 pub(super) fn can_be_sent(option: &str, name: &str, context: &BuildContext<'_>) -> bool {
     let can = HeaderName::try_from(name).is_ok();
@@ -43,8 +43,8 @@ pub(crate) fn header_name(option: &'static str, name: &str) -> Result<HeaderName
         .map_err(|error| BuildError::option(option, format!("`{name}`: {error}")))
 }
 
-/// Line ends become blanks, and those around the value go, as Go writes it: YAML's `|` and `>` leave them in policies.
-/// The value stays out of the message: it may be a secret.
+/// Replaces line breaks with spaces and trims the value, as Go does, because YAML's `|` and `>` leave them in policies. The
+/// error omits the value, which may be a secret.
 pub(super) fn header_value(option: &'static str, value: &str) -> Result<HeaderValue, BuildError> {
     let line = value.replace(['\r', '\n'], " ");
     HeaderValue::from_bytes(line.trim_ascii().as_bytes())
@@ -55,7 +55,7 @@ pub(super) fn header_value(option: &'static str, value: &str) -> Result<HeaderVa
 /// Edits of all headers of one kind.
 pub(super) struct Custom {
     edits: Vec<Edit>,
-    /// Of requests: all names. Of responses: what is deleted.
+    /// For requests, all names; for responses, the deleted ones.
     claimed: Names,
 }
 

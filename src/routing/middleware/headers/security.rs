@@ -1,4 +1,4 @@
-//! Headers that tell browsers to be careful, and the list of hosts that are answered.
+//! Security headers for browsers, and the list of allowed hosts.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, header};
 use pontoon_http::Request;

@@ -1,4 +1,4 @@
-//! What clients and servers get of `headers`.
+//! Tests of the headers that clients and servers receive.
 
 use http_body_util::BodyExt as _;
 use pontoon_config::decode;

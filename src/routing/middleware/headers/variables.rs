@@ -62,7 +62,7 @@ impl Variables {
 }
 
 impl Values {
-    /// Sets those of the request, and returns those of the response.
+    /// Sets the request's headers, and returns the response's.
     pub(super) fn set(self, request: &mut Request) -> Fields {
         let [of_request, of_response] = self.0;
         request.headers_mut().extend(of_request);

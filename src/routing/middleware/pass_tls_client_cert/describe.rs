@@ -18,7 +18,7 @@ const SERIAL_NUMBER: Oid<'static> = oid!(2.5.4.5);
 const COMMON_NAME: Oid<'static> = oid!(2.5.4.3);
 const DOMAIN_COMPONENT: Oid<'static> = oid!(0.9.2342.19200300.100.1.25);
 
-/// What Go's `QueryEscape` leaves as it is.
+/// The characters that Go's `QueryEscape` leaves unchanged.
 const PLAIN_IN_QUERY: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
 
@@ -101,7 +101,7 @@ fn issuer(options: &Issuer, name: &X509Name<'_>) -> String {
     )
 }
 
-/// The attributes that are asked for, in this order. Of serial numbers and common names, Go keeps the last.
+/// The selected attributes, in this order. Go keeps only the last serial number and common name.
 fn parts(name: &X509Name<'_>, wanted: &[(bool, Oid<'_>, &str)]) -> String {
     let mut parts = Vec::new();
     for (_, kind, label) in wanted.iter().filter(|(is_selected, ..)| *is_selected) {

@@ -1,4 +1,4 @@
-//! Headers in which ingress-nginx tells servers of a client's certificate.
+//! The headers in which ingress-nginx passes a client's certificate to servers.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
@@ -16,7 +16,7 @@ const CERTIFICATE: HeaderName = HeaderName::from_static("ssl-client-cert");
 /// Servers believe these headers, so that no client may send them.
 pub(super) const NAMES: [HeaderName; 4] = [VERIFY, SUBJECT, ISSUER, CERTIFICATE];
 
-/// Says so in `headers`, which have none of these. `verify` is what became of the check of a certificate.
+/// Adds the headers, which `headers` must not contain yet. `verify` is the result of the certificate's verification.
 pub(super) fn add_headers(
     headers: &mut HeaderMap,
     chain: &[CertificateDer<'_>],
@@ -35,7 +35,7 @@ pub(super) fn add_headers(
     }
 }
 
-/// PEM, as it stands in a URL.
+/// URL-encoded PEM.
 fn escaped(certificate: &CertificateDer<'_>) -> String {
     let mut text = "-----BEGIN CERTIFICATE-----\n".to_owned();
     for (place, letter) in STANDARD.encode(certificate).chars().enumerate() {

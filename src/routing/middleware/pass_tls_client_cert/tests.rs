@@ -1,4 +1,4 @@
-//! What servers are told of clients' certificates.
+//! Tests of the headers that describe client certificates.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa,
@@ -21,7 +21,7 @@ fn utf8(text: &str) -> DnValue {
     DnValue::Utf8String(text.to_owned())
 }
 
-/// A client's certificate with all that can be told of it, and its authority's.
+/// A client certificate with every reportable field, and its CA's certificate.
 fn chain() -> Vec<CertificateDer<'static>> {
     let serial = DnType::CustomDnType(vec![2, 5, 4, 5]);
     let component = DnType::CustomDnType(vec![0, 9, 2342, 19_200_300, 100, 1, 25]);
@@ -159,7 +159,7 @@ async fn servers_are_told_what_nginx_tells() {
     assert!(passed(&silent, with_certificates("/", &forged, chain())).await.headers().is_empty());
 }
 
-/// A host whose options were in conflict was served with others, which check nothing, and its servers were told SUCCESS.
+/// After a conflict, a host may use options that verify nothing. Its servers must not get SUCCESS then.
 #[tokio::test]
 async fn only_the_options_that_checked_a_certificate_make_it_a_success() {
     // The connections of these tests have the options `default`.

@@ -6,14 +6,15 @@ use pontoon_config::decode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Beside a plugin's name: what the secrets hold that its options name, as a list of `{name, value}`. The API never shows it.
+/// The key beside a plugin's name that holds the secrets that its options reference, as a list of `{name, value}`. The API never
+/// shows it.
 pub const SECRETS: &str = "@secrets";
 /// How a text in the options of a plugin or an `AIService` names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
 pub const SECRET_URN: &str = "urn:k8s:secret:";
 /// Among the firewall's options: the files that its directives name, as a list of `{from, name, path}` with `text` or `error`.
 pub const FILES: &str = "@files";
 
-/// Puts what `secrets` hold in the place of their names, at any depth.
+/// Recursively replaces references to `secrets` with their values.
 pub(super) fn reveal(options: &mut Value, secrets: &Value) {
     match options {
         Value::Array(items) => items.iter_mut().for_each(|item| reveal(item, secrets)),
@@ -31,14 +32,14 @@ pub(super) fn reveal(options: &mut Value, secrets: &Value) {
 /// The options of a plugin that is built in.
 pub fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
     match options {
-        // A label that says no more than `true`.
+        // A label whose value is just `true`.
         Value::Null | Value::Bool(true) => Ok(T::default()),
         Value::String(text) if text == "true" => Ok(T::default()),
         _ => decode::json(options.to_string().as_bytes()),
     }
 }
 
-/// What `get_config` gives for the middleware of this qualified name: compact JSON with sorted keys.
+/// The result of `get_config` for the middleware with this qualified name: compact JSON with sorted keys.
 pub fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
     let keeps_types = middleware.ends_with("@rest") || middleware.ends_with("@kubernetescrd");
     let mut options = match options {

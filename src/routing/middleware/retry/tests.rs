@@ -1,4 +1,4 @@
-//! What is tried again, how often, and with what body.
+//! Tests of which requests are retried, how often, and with which body.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -8,8 +8,8 @@ use pontoon_http::Body;
 use super::*;
 use crate::testing::{built, refused, request, service};
 
-/// Runs a request with `body` against a service that answers from a list and then 200; tells the outcome, and what
-/// body each try had.
+/// Runs a request with `body` against a service that returns the listed results, and then 200. Returns the outcome and each
+/// attempt's body.
 async fn tried(
     json: &str,
     mut request: Request,
@@ -179,7 +179,7 @@ fn pauses_grow_to_the_double() {
     assert_eq!(retrier.pause_after(3).as_millis().div_ceil(10), 20);
 }
 
-/// `retry.timeout`: the clock is looked at when an answer comes. The try after the pause was missing.
+/// `retry.timeout` is checked when a response arrives, so the attempt after a backoff always runs.
 #[tokio::test]
 async fn a_pause_may_pass_the_timeout_and_an_answer_may_not() {
     let json = r#"{"attempts": 3, "initialInterval": "600ms", "timeout": "500ms"}"#;

@@ -18,17 +18,17 @@ use super::TapRequest;
 use super::record::Record;
 use crate::{BuildContext, BuildError};
 
-/// Permits for records that are sent beside a response; each stands for a kibibyte.
+/// Permits for records that are sent in the background, one per KiB.
 const WAITING_MAX: u32 = 64 * 1024;
-/// What a record takes at least, so that small ones are not without number.
+/// The minimum cost of a record, which bounds the number of small ones.
 const PERMITS_MIN: u32 = 16;
-/// Answers are read so far, that their connection can be used again.
+/// Responses are drained up to this size, so that their connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Destination {
-    /// Of the middleware, for the log.
+    /// The middleware's name, for the log.
     name: Box<str>,
-    /// Of the service, as the options have it.
+    /// The service's name, as configured.
     service_name: Box<str>,
     service: SharedHandler,
     target: Uri,
@@ -92,8 +92,8 @@ impl Destination {
         }
     }
 
-    /// Tells it beside what else happens, on the core whose connections it uses. Where too much is on its way already, the
-    /// record is lost; so is what is on its way at shutdown.
+    /// Sends a record in the background, on the core whose connections it uses. It is dropped if too much is pending, or at
+    /// shutdown.
     pub(super) fn deliver_in_background(self: &Arc<Self>, record: Record) {
         let size = u32::try_from(record.json.len() / 1024).unwrap_or(u32::MAX);
         let permits = size.clamp(PERMITS_MIN, WAITING_MAX);
@@ -126,7 +126,7 @@ impl Destination {
         }
         headers.insert("x-tap-record", HeaderValue::from_static(record.kind));
         parts.extensions.insert(KeepForwardedFor);
-        // An exchange of its own: what becomes of records must not show in the log line of the request.
+        // A separate exchange keeps the record's outcome out of the request's log line.
         let exchange = Exchange::new(record.connection, Instant::now());
         let request = Request::new(Box::new(parts), Body::from(record.json), Arc::new(exchange));
         let response = self.service.handle(request).await;

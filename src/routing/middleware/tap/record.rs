@@ -1,4 +1,4 @@
-//! What a record says, in JSON.
+//! The JSON format of records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,12 +21,12 @@ pub(super) struct Record {
     pub(super) id: String,
     pub(super) kind: &'static str,
     pub(super) json: Bytes,
-    /// Whom the client has asked.
+    /// The host that the client requested.
     pub(super) host: Option<::http::HeaderValue>,
     pub(super) connection: std::sync::Arc<pontoon_http::Connection>,
 }
 
-/// What both records of a request have.
+/// The fields that both records of a request share.
 #[derive(Clone)]
 pub(super) struct Head {
     id: String,
@@ -95,7 +95,7 @@ pub(super) struct Described {
 }
 
 impl Described {
-    /// With the headers of these names, or with all.
+    /// Includes the headers in `names`, or all if that is `None`.
     pub(super) fn of(request: &Request, names: Option<&[HeaderName]>) -> Self {
         let headers = request.headers();
         Self {

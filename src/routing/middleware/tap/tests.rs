@@ -1,4 +1,4 @@
-//! What records say, and what becomes of requests whose records are not taken.
+//! Tests of the contents of records, and of requests whose records are rejected.
 
 use parking_lot::Mutex;
 use pontoon_http::SharedHandler;
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::testing::{built, built_with, ending_in, header, refused, request, service, text};
 
-/// What the service of the records got.
+/// The requests that the destination received.
 type Got = Arc<Mutex<Vec<Request>>>;
 
-/// A service that answers all records with `status`.
+/// A service that responds to every record with `status`.
 fn taker(status: u16) -> (SharedHandler, Got) {
     let got = Got::default();
     let notes = got.clone();
@@ -34,7 +34,7 @@ fn post(body: Body) -> Request {
     request
 }
 
-/// The response of a service that says `made`, and what it got of the request's body.
+/// The response of a service that returns `made`, and the request body that it received.
 async fn send(options: &str, taker: SharedHandler, body: Body) -> (Response, String) {
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
@@ -51,7 +51,7 @@ async fn send(options: &str, taker: SharedHandler, body: Body) -> (Response, Str
     (response, text(seen.unwrap_or_default()).await)
 }
 
-/// The records, once there are so many.
+/// Waits for `count` records.
 async fn records(got: &Got, count: usize) -> Vec<(Request, Value)> {
     while got.lock().len() < count {
         tokio::task::yield_now().await;
@@ -109,7 +109,7 @@ async fn a_record_that_is_not_taken_is_logged_or_rejects() {
             let json = json!({side: {"service": "pages", "rejectOnRecordError": rejects}});
             let (response, sent) = send(&json.to_string(), taker, Body::from("abcd")).await;
             assert_eq!(response.status(), status, "{json}");
-            // Nothing reaches the service unrecorded; what has reached it is not given out.
+            // No request reaches the service unrecorded, and no unrecorded response is returned.
             assert_eq!(sent.is_empty(), rejects && side == "request", "{json}");
             let body = text(response.into_body()).await;
             assert_eq!(body, if rejects { "Internal Server Error\n" } else { "ab" });

@@ -82,7 +82,7 @@ impl Model {
         }
     }
 
-    /// A new leader looks at everything, so this also finds what the incremental selection has missed.
+    /// A new leader checks everything, so this also finds what the incremental selection has missed.
     pub(super) fn check_new_leader(&mut self) {
         self.run(1);
         while !self.leader.jobs.is_empty() || self.leader.wake < self.now.seconds + 30 {

@@ -1,4 +1,4 @@
-//! `BackendTLSPolicy`: how backends are spoken to over TLS.
+//! `BackendTLSPolicy`: the TLS settings for connections to backends.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(crate) struct Validation {
     #[serde(rename = "wellKnownCACertificates")]
     pub well_known: String,
     pub(crate) hostname: String,
-    /// Where there are some, the certificate must have one of them, and need not have `hostname`.
+    /// If set, the certificate must have one of these names, and need not have `hostname`.
     pub(crate) subject_alt_names: Vec<AltName>,
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,

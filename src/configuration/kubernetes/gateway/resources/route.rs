@@ -1,4 +1,4 @@
-//! What routes say. The kinds have the same shape, so they share their types.
+//! The specs of routes. All kinds have the same shape, so they share their types.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use super::ObjectRef;
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RouteSpec {
-    /// As they were written: their text stands in the status, too.
+    /// Kept verbatim, because the status repeats them.
     pub(crate) parent_refs: Vec<Value>,
     pub(crate) hostnames: Vec<String>,
     pub(crate) rules: Vec<RouteRule>,
@@ -41,7 +41,7 @@ pub(crate) struct RouteRule {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct SessionPersistence {
     pub(crate) session_name: String,
-    /// `Cookie` where nothing stands.
+    /// Defaults to `Cookie`.
     #[serde(rename = "type")]
     pub kind: String,
     /// For cookies that outlive the browser.
@@ -52,17 +52,17 @@ pub(crate) struct SessionPersistence {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct CookieConfig {
-    /// `Session` where nothing stands, or `Permanent`.
+    /// `Session` (the default) or `Permanent`.
     pub(crate) lifetime_type: String,
 }
 
-/// Durations such as `1m30s`. Zero: no limit. Absent: as the entry point says.
+/// Durations such as `1m30s`. Zero disables the timeout; the default is the entry point's.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Timeouts {
-    /// For the client to have its answer.
+    /// The timeout until the client has its response.
     pub request: String,
-    /// For each try to get one from a backend.
+    /// The timeout of each attempt at a backend.
     pub(crate) backend_request: String,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Timeouts {
 #[serde(default)]
 pub(crate) struct Retry {
     pub(crate) codes: Vec<u16>,
-    /// Tries after the first. Absent: one.
+    /// The number of retries. Default: 1.
     pub(crate) attempts: Option<u32>,
     pub(crate) backoff: String,
 }
@@ -135,7 +135,7 @@ pub(crate) struct PathModifier {
     pub(crate) replace_prefix_match: String,
 }
 
-/// Who gets copies of requests, and of how many. Absent: of all.
+/// The mirror backend and its share of the requests. Default: all.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Mirror {
