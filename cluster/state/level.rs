@@ -16,9 +16,10 @@ use crate::records::Kind;
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
 /// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans; shared logins; ends of maintenance; named ban lists; gzipped country databases; the status of resolvers; owners of AI objects |
+/// | 6 | 0.4 | the marks of sets that a limited token has written |
 ///
 /// What a release adds has one level, however many things it is; name them here.
-pub const OWN: u32 = 5;
+pub const OWN: u32 = 6;
 
 /// From this level on people's changes and those of providers are remembered apart, each with the time that the leader's wall
 /// clock showed. Before, all peers have to keep what older releases keep.
@@ -72,6 +73,9 @@ pub const SHARED_LOGINS: u32 = 5;
 
 /// From this level on all peers open the sealed ids of the AI gateway, and have [`Kind::AiObjects`].
 pub const AI_OBJECTS: u32 = 5;
+
+/// From this level on a set is marked when a limited token writes it. Earlier peers would neither obey nor delete the mark.
+pub const LIMITED_SETS: u32 = 6;
 
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {

@@ -6,7 +6,7 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_sets::{edits, last_write};
 use serde_json::json;
 
-use super::sets::{Derived, foreign, recorded};
+use super::sets::{Derived, foreign};
 use super::{PendingWrite, Strict, WriteOutcome};
 use crate::history::{is_bookkeeping, source_of};
 use crate::parts::{ApiState, RequestHead, number};
@@ -53,7 +53,7 @@ impl ApiState {
                     }
                     let hint = "Apply the set's earlier files with `--take-over` instead.";
                     let edits = edits::restore_set(&now.entries, &then, &later, set);
-                    recorded(head, now, set, edits.map_err(|it| foreign(&it, hint))?)
+                    self.recorded(head, now, set, edits.map_err(|it| foreign(&it, hint))?)
                 }
                 Scope::DirectWrites => edits::restore_unless_applied(&now.entries, &then, &later),
                 Scope::Document => edits::restore_all(&now.entries, &then),

@@ -81,7 +81,7 @@ impl ApiState {
             // Repeating a failed pipeline must not dismiss the rollback that its watch has proposed.
             let is_repeated =
                 is_watched && edits.is_empty() && watch::unresolved(&now.entries, set).is_some();
-            Ok(if is_repeated { edits } else { recorded(head, now, set, edits) })
+            Ok(if is_repeated { edits } else { self.recorded(head, now, set, edits) })
         };
         let strict = Strict::Set(&wanted);
         self.write_derived(pending, &Derived { set: Some(set), strict, watch, edits: &derive })
@@ -103,9 +103,29 @@ impl ApiState {
         self.write_derived(pending, &write).await
     }
 
+    /// `edits` with the record of who has written the set.
+    pub(super) fn recorded(
+        &self,
+        head: &RequestHead,
+        now: &Document,
+        set: &str,
+        mut edits: Edits,
+    ) -> Edits {
+        if head.limits.is_some() && self.level() >= level::LIMITED_SETS {
+            edits::limit(&now.entries, set, &mut edits);
+        }
+        let write = LastWrite { author: head.author.clone(), time_ms: clock::now_ms() };
+        edits::record(now, set, &write, &mut edits);
+        edits
+    }
+
+    fn level(&self) -> u32 {
+        self.parts.store.cluster().map_or(level::OWN, pontoon_cluster::Cluster::level)
+    }
+
     pub(super) fn check_set(&self, name: &str) -> Result<(), Problem> {
         pontoon_sets::check_name(name).map_err(|error| Problem::bad_request(error.to_string()))?;
-        let level = self.parts.store.cluster().map_or(level::OWN, pontoon_cluster::Cluster::level);
+        let level = self.level();
         if level >= level::SETS {
             return Ok(());
         }
@@ -208,16 +228,6 @@ impl ApiState {
         }));
         Ok(Checked { difference, metadata, transferred, warnings })
     }
-}
-
-/// `edits` with the record of who has written the set.
-pub(super) fn recorded(head: &RequestHead, now: &Document, set: &str, mut edits: Edits) -> Edits {
-    if head.limits.is_some() {
-        edits::limit(&now.entries, set, &mut edits);
-    }
-    let write = LastWrite { author: head.author.clone(), time_ms: clock::now_ms() };
-    edits::record(now, set, &write, &mut edits);
-    edits
 }
 
 /// 409 for objects that belong to somebody else.

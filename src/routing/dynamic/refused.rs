@@ -51,7 +51,6 @@ impl Refusable for tcp::options::Router {
             service: fields.read("service"),
             tls: fields.tls(),
             mistake: Some(mistake.into()),
-            ..Self::default()
         }
     }
 }

@@ -216,7 +216,7 @@ async fn opens_whole(archive: &str) {
     let document = ask(&peers, 0, &peers.admin, "/api/config").await;
     compare("the document of then", &expected["before"], &document);
     eventually("this release's level", || async {
-        (peers.status(0).await["level"] == 5).then_some(())
+        (peers.status(0).await["level"] == 6).then_some(())
     })
     .await;
 }

@@ -15,7 +15,8 @@ fn here(json: &str) -> Here {
     if options.address.is_empty() {
         options.address = "http://auth.test:8000/check?x=1".to_owned();
     }
-    let authenticator = Authenticator::new(&options.address, options.transport().unwrap(), None);
+    let transport = Transport::of_client(&Default::default(), IDLE_CONNECTIONS_MAX).unwrap();
+    let authenticator = Authenticator::new(&options.address, transport, None);
     Here { gate: options.gate("auth@file").unwrap(), authenticator: authenticator.unwrap() }
 }
 

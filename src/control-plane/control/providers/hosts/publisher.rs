@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_cluster::{Cluster, PeerStatus};
+use pontoon_cluster::Cluster;
 use pontoon_provider::docker::RunsOn;
 use pontoon_provider::replicas::inventory::{self, Decoded, Engine};
 use pontoon_provider::replicas::{Host, own};
@@ -48,8 +48,7 @@ pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: 
 /// While `cluster.holdLevel` keeps the level below that of inventories, peers of 0.3.0 write the merged documents themselves.
 fn all_read_inventories(cluster: &Cluster) -> bool {
     let peers = cluster.status().peers;
-    let is_uniform = |first: &PeerStatus| peers.iter().all(|it| it.release == first.release);
-    cluster.level() >= LEVEL || peers.first().is_some_and(is_uniform)
+    cluster.level() >= LEVEL || peers.iter().map(|it| it.level).min() > Some(LEVEL)
 }
 
 struct OwnEngine {
