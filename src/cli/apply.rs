@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pontoon_config::decode::Error;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::value;
 use pontoon_dynamic::references;
-use pontoon_sets::watch::{WatchReport, WatchState};
+use pontoon_sets::watch::{Assessment, WatchReport, WatchState};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ const EXAMPLES: &str = "Examples:
 Objects of the set that the files no longer have are deleted. Nothing else is.
 
 Exit status:
-  0  applied, even if there was too little traffic to judge;
+  0  applied, even if there was too little traffic to judge (see --require-evidence);
      with --dry-run: nothing would change
   1  the watch has found failures, or was superseded;
      with --dry-run: something would change
@@ -59,9 +60,15 @@ pub(super) struct Arguments {
     /// URL that each peer requests from itself every second of the watch; can be repeated
     #[arg(long, value_name = "URL", requires = "watch")]
     probe: Vec<String>,
-    /// Apply nothing if reading the files gives warnings, such as for an unknown section
+    /// Exit with 1 if the watch cannot judge a site, because it has too little traffic or was failing before; the change stays
+    #[arg(long, requires = "watch")]
+    require_evidence: bool,
+    /// Apply nothing if reading the files gives warnings, such as for an unknown section or an unset variable
     #[arg(long)]
     strict: bool,
+    /// Apply even if that disables routers outside the set, or a misspelled section deletes working ones
+    #[arg(long)]
+    force: bool,
     /// Wait until every reachable peer has applied the change
     #[arg(long)]
     wait_all: bool,
@@ -82,9 +89,10 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 impl Arguments {
     fn apply(&self) -> anyhow::Result<bool> {
-        let (name, document) = (&self.name, self.read()?);
+        let (name, (document, ignored)) = (&self.name, self.read()?);
         let mut call = Call::json("PUT", format!("/api/sets/{name}?{}", self.query()), &document);
         call.headers.push((IDEMPOTENCY_KEY, format!("{:032x}", rand::random::<u128>())));
+        call.headers.extend((!ignored.is_empty()).then(|| ("pontoon-ignored", ignored.join(","))));
         let response = &self.api.json(&call)?;
         diff::print(response);
         output::caveats(response);
@@ -105,12 +113,24 @@ impl Arguments {
         for line in sets::describe(&report) {
             output::line(&output::one_line(&line));
         }
-        Ok(matches!(report.state, WatchState::Passed | WatchState::Inconclusive))
+        let is_accepted = matches!(report.state, WatchState::Passed | WatchState::Inconclusive);
+        let unjudged = report.evidence.iter().find(|it| it.assessment != Assessment::Working);
+        if let Some(unjudged) = unjudged.filter(|_| is_accepted && self.require_evidence) {
+            let subject = output::one_line(&unjudged.subject);
+            output::line(&format!("--require-evidence: nothing shows that the {subject} works"));
+            return Ok(false);
+        }
+        Ok(is_accepted)
     }
 
+    /// Returns the document, and the escaped names in its misspelled sections.
+    ///
     /// Findings are printed without their lines, which may hold the secrets that templates have put there.
-    fn read(&self) -> anyhow::Result<Value> {
-        let Installation { files, findings, .. } = Installation::read(&self.paths);
+    fn read(&self) -> anyhow::Result<(Value, Vec<String>)> {
+        let Installation { files, mut findings, .. } = Installation::read(&self.paths);
+        findings.warnings.extend(files.unset.iter().map(|name| {
+            Error::unplaced(format!("the variable `{name}` is not set: set it, or add `| default`"))
+        }));
         for (severity, all) in [("error", &findings.errors), ("warning", &findings.warnings)] {
             for finding in all {
                 output::note(&format!("{severity}: {}", output::one_line(&finding.line())));
@@ -124,11 +144,12 @@ impl Arguments {
         let (mut document, objects) =
             (serde_json::to_value(&files.configuration)?, files.configuration.entries());
         localize(&mut document, &objects);
-        Ok(document)
+        Ok((document, files.ignored_names().iter().map(|name| escape(name)).collect()))
     }
 
     fn query(&self) -> String {
         let mut parameters = vec![format!("dryRun={}&takeOver={}", self.dry_run, self.take_over)];
+        parameters.extend(self.force.then(|| "force=true".to_owned()));
         parameters.extend(self.wait_all.then(|| "wait=all".to_owned()));
         parameters.extend(self.watch.map(|it| format!("watch={}", escape(&it.to_string()))));
         parameters.extend(self.probe.iter().map(|url| format!("probe={}", escape(url))));

@@ -1,21 +1,24 @@
-//! Compares two compilations: which routers a change affects, and whether it leaves requests with fewer guards.
+//! Compares two compilations: which routers and hosts a change affects, and whether it leaves requests with fewer guards.
+
+mod hosts;
+mod succession;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_middleware::guard::Access;
 use pontoon_router::Syntax;
 use serde::{Deserialize, Serialize};
 
+use self::succession::{Succession, listens_like};
 use super::change::{Changes, Key, Kind};
 use super::routers::compiled::Kept;
 use super::source::{INTERNAL, Objects, qualify, split};
 use super::tls::DEFAULT;
 use super::{Compiled, Settings, Source, Status};
 
-/// A rule with one of these restricts access, as a guard does.
-const RESTRICTIONS: [&str; 5] = ["clientip", "country", "header", "query", "!"];
-/// Matchers that cannot be evaluated again once a request has ended.
-const TRANSIENT_MATCHERS: [&str; 4] = ["header(", "headers", "headerregexp(", "model("];
+pub use self::hosts::{HostGroup, Role, touched_hosts};
+pub use self::succession::reopened_route;
 
 /// An HTTP router, as it is written, that exists after a change and is affected by it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +26,9 @@ const TRANSIENT_MATCHERS: [&str; 4] = ["header(", "headers", "headerregexp(", "m
 pub struct AffectedRouter {
     /// Its names before and after the change. Entry points make copies with other names.
     pub names: Vec<Arc<str>>,
-    /// Empty if it still matches the requests that it matched before.
+    /// The hosts that it names before and after the change.
+    pub hosts: BTreeSet<String>,
+    /// Empty unless it has moved to another host or entry point, or has no host by which to recognize its requests.
     pub former_routes: Vec<FormerRoute>,
 }
 
@@ -56,40 +61,68 @@ pub fn affected_routers(
             origins.extend(parents(router).map(Arc::from));
         }
     }
+    let succession = Succession::new(before, after);
+    let former_names: BTreeMap<_, _> =
+        succession.renamed.iter().map(|(old, new)| (new, old)).collect();
     let affected = origins.into_iter().filter_map(|origin| {
-        let (old, new) = (before.memory.routers.of(&origin), after.memory.routers.of(&origin));
-        let current = new.first()?;
-        let names: BTreeSet<_> = old.iter().chain(&new).map(|it| it.name.clone()).collect();
+        let old = before.memory.routers.of(former_names.get(&origin).copied().unwrap_or(&origin));
+        let new = after.memory.routers.of(&origin);
+        let kept = exact_hosts(new.first()?);
+        let has_moved = |old: &Kept| {
+            exact_hosts(old).iter().any(|host| !kept.contains(host))
+                || !new.iter().any(|new| listens_like(new, old))
+        };
         let former_routes = old
             .iter()
             .filter(|old| !matches_alike(old, after))
-            .filter_map(|old| former_route(old, current, settings))
+            .filter(|old| is_open(old) || (has_moved(old) && !succession.is_narrowed(old)))
+            .filter_map(|old| former_route(old, settings))
             .collect();
-        Some((origin, AffectedRouter { names: names.into_iter().collect(), former_routes }))
+        let names: BTreeSet<_> = old.iter().chain(&new).map(|it| it.name.clone()).collect();
+        let hosts = old.iter().chain(&new).flat_map(|it| exact_hosts(it)).collect();
+        Some((origin, AffectedRouter { names: names.into_iter().collect(), hosts, former_routes }))
     });
     affected.collect()
 }
 
-fn former_route(old: &Kept, new: &Kept, settings: &Settings) -> Option<FormerRoute> {
+fn former_route(old: &Kept, settings: &Settings) -> Option<FormerRoute> {
     let options = &old.report.options;
-    if old.entry.is_none() || !options.parent_refs.is_empty() {
-        return None;
-    }
-    let lowercase = options.rule.to_ascii_lowercase();
-    let rule = if TRANSIENT_MATCHERS.iter().any(|matcher| lowercase.contains(matcher)) {
-        let kept = hosts(new);
-        let lost = hosts(old).into_iter().filter(|host| !kept.contains(host));
-        lost.map(|host| format!("Host(`{host}`)")).collect::<Vec<_>>().join(" || ")
-    } else {
-        options.rule.to_string()
-    };
-    (!rule.is_empty()).then(|| FormerRoute {
-        rule,
+    (old.entry.is_some() && options.parent_refs.is_empty()).then(|| FormerRoute {
+        rule: options.rule.to_string(),
         is_v2: Syntax::of(&options.rule_syntax, settings.default_syntax) == Syntax::V2,
         entry_points: old.report.using.iter().map(ToString::to_string).collect(),
         is_tls: options.tls.is_some(),
         priority: old.report.priority,
     })
+}
+
+/// The users' routers that receive requests.
+fn active(compiled: &Compiled) -> impl Iterator<Item = &Kept> {
+    let routers = compiled.memory.routers.iter().map(Arc::as_ref);
+    routers.filter(|it| it.entry.is_some() && it.provider() != INTERNAL)
+}
+
+fn service_name(router: &Kept) -> String {
+    qualify(&router.report.options.service, router.provider())
+}
+
+fn service_options<'a>(
+    compiled: &'a Compiled,
+    router: &Kept,
+) -> Option<&'a pontoon_service::Options> {
+    let qualified = service_name(router);
+    let (name, provider) = split(&qualified);
+    compiled.memory.sources.get(provider)?.services.get(name).map(Arc::as_ref)
+}
+
+fn exact_hosts(router: &Kept) -> Vec<String> {
+    hosts(router).into_iter().filter(|host| !host.contains('*')).collect()
+}
+
+/// Whether it also takes requests for hosts that it does not name.
+fn is_open(router: &Kept) -> bool {
+    !router.rule.as_ref().is_some_and(|rule| rule.requires_host())
+        || hosts(router).iter().any(|host| host.contains('*'))
 }
 
 /// Whether `other` has a router of this name that gets the same requests.
@@ -99,6 +132,7 @@ fn matches_alike(router: &Kept, other: &Compiled) -> bool {
         router.entry.is_some() == other.entry.is_some()
             && (one.priority, &one.using) == (two.priority, &two.using)
             && one.options.rule == two.options.rule
+            && one.options.parent_refs == two.options.parent_refs
             && one.options.rule_syntax == two.options.rule_syntax
             && one.options.tls.is_some() == two.options.tls.is_some()
     })
@@ -137,21 +171,20 @@ pub fn disabled_router(before: &Compiled, after: &Compiled) -> Option<Arc<str>> 
 
 /// Describes a guard that `after` lacks, has with other options, or lets requests bypass. Which of two versions of a guard is
 /// stricter cannot be known, so each difference counts.
-pub fn lost_guard(before: &Compiled, after: &Compiled) -> Option<String> {
+pub fn lost_guard(before: &Compiled, after: &Compiled, settings: &Settings) -> Option<String> {
     let empty = Arc::<Source>::default();
     let changed = before.memory.sources.iter().find_map(|(provider, old)| {
         let new = after.memory.sources.get(provider).unwrap_or(&empty);
-        Some(format!("{}@{provider}", changed_guard(old, new)?))
+        Some(format!("{}@{provider}", changed_guard(old, new, settings)?))
     });
-    changed.or_else(|| bypassed_guard(before, after))
+    changed.or_else(|| bypassed_guard(before, after, settings))
 }
 
-fn changed_guard(old: &Source, new: &Source) -> Option<String> {
-    let middleware = changed(&old.middlewares, &new.middlewares, |old, _| is_guard(old));
+fn changed_guard(old: &Source, new: &Source, settings: &Settings) -> Option<String> {
+    let middleware = changed(&old.middlewares, &new.middlewares, |old, _| is_guard(old, settings));
     let tcp_router = changed(&old.tcp_routers, &new.tcp_routers, |old, new| {
         let is_guarded = !old.middlewares.is_empty()
-            || old.tls.as_ref().is_some_and(|tls| !matches!(&*tls.options, "" | DEFAULT))
-            || !restrictions(&old.rule).is_empty();
+            || old.tls.as_ref().is_some_and(|tls| !matches!(&*tls.options, "" | DEFAULT));
         let has_only_another_service = new.is_some_and(|new| {
             *old == pontoon_tcp::options::Router { service: old.service.clone(), ..new.clone() }
         });
@@ -178,27 +211,31 @@ fn changed<T: PartialEq>(
     })
 }
 
-fn is_guard(options: &pontoon_middleware::Options) -> bool {
-    options.kinds() != ["chain"] && options.is_guard()
+fn is_guard(options: &pontoon_middleware::Options, settings: &Settings) -> bool {
+    options.kinds() != ["chain"] && options.access(&settings.plugins) != Access::Open
 }
 
 /// A router that receives requests, with all that protects it.
 struct Protected<'a> {
     router: &'a Kept,
     hosts: Vec<String>,
+    is_open: bool,
     guards: BTreeSet<String>,
     /// The other compilation gives it other requests.
     has_moved: bool,
 }
 
 impl<'a> Protected<'a> {
-    fn all(compiled: &'a Compiled, other: &Compiled) -> BTreeMap<&'a str, Self> {
-        let routers = compiled.memory.routers.iter();
-        let active = routers.filter(|it| it.entry.is_some() && it.provider() != INTERNAL);
-        let protected = active.map(|router| Self {
+    fn all(
+        compiled: &'a Compiled,
+        other: &Compiled,
+        settings: &Settings,
+    ) -> BTreeMap<&'a str, Self> {
+        let protected = active(compiled).map(|router| Self {
             router,
             hosts: hosts(router),
-            guards: guards(compiled, router),
+            is_open: is_open(router),
+            guards: guards(compiled, router, settings),
             has_moved: !matches_alike(router, other),
         });
         protected.map(|it| (&*it.router.name, it)).collect()
@@ -206,24 +243,20 @@ impl<'a> Protected<'a> {
 
     /// False only if no request can match both.
     fn overlaps(&self, other: &Self) -> bool {
-        let is_open = |it: &Self| {
-            it.hosts.is_empty()
-                || it.hosts.iter().any(|host| host.contains('*'))
-                || it.router.report.options.rule.to_ascii_lowercase().contains("hostregexp")
-        };
         let (one, two) = (&self.router.report, &other.router.report);
         let is_layered = !one.options.parent_refs.is_empty() || !two.options.parent_refs.is_empty();
         let shares_listener = one.options.tls.is_some() == two.options.tls.is_some()
             && one.using.iter().any(|name| two.using.contains(name));
         (is_layered || shares_listener)
-            && (is_open(self)
-                || is_open(other)
+            && (self.is_open
+                || other.is_open
                 || self.hosts.iter().any(|it| other.hosts.contains(it)))
     }
 }
 
-fn bypassed_guard(before: &Compiled, after: &Compiled) -> Option<String> {
-    let (old, new) = (Protected::all(before, after), Protected::all(after, before));
+fn bypassed_guard(before: &Compiled, after: &Compiled, settings: &Settings) -> Option<String> {
+    let (old, new) =
+        (Protected::all(before, after, settings), Protected::all(after, before, settings));
     let all: Vec<&Protected<'_>> = new.values().collect();
     let moved: Vec<_> = all.iter().copied().filter(|it| it.has_moved).collect();
     old.values().filter(|old| !old.guards.is_empty()).find_map(|old| {
@@ -239,12 +272,11 @@ fn bypassed_guard(before: &Compiled, after: &Compiled) -> Option<String> {
 }
 
 /// The guards of a router and of its parents, including those in chains and services.
-fn guards(compiled: &Compiled, router: &Kept) -> BTreeSet<String> {
+fn guards(compiled: &Compiled, router: &Kept, settings: &Settings) -> BTreeSet<String> {
     let (mut found, mut keys) = (BTreeSet::new(), Vec::<Key>::new());
     let (mut routers, mut seen) = (vec![router], BTreeSet::new());
     while let Some(router) = routers.pop() {
         keys.extend(router.uses());
-        found.extend(restrictions(&router.report.options.rule));
         let tls = router.tls().filter(|_| router.asks_other_tls());
         found.extend(tls.map(|name| format!("the TLS options {name}")));
         for parent in parents(router).filter(|parent| seen.insert(parent.clone())) {
@@ -255,7 +287,9 @@ fn guards(compiled: &Compiled, router: &Kept) -> BTreeSet<String> {
     while let Some(key) = keys.pop() {
         let (name, provider) = split(&key.name);
         let options = compiled.memory.sources.get(provider).and_then(|it| it.middlewares.get(name));
-        if key.kind == Kind::Middleware && options.is_some_and(|options| is_guard(options)) {
+        if key.kind == Kind::Middleware
+            && options.is_some_and(|options| is_guard(options, settings))
+        {
             found.insert(format!("the middleware {}", key.name));
         }
         if seen.insert(key.clone()) {
@@ -263,16 +297,6 @@ fn guards(compiled: &Compiled, router: &Kept) -> BTreeSet<String> {
         }
     }
     found
-}
-
-/// The conditions of a rule that restrict access.
-fn restrictions(rule: &str) -> Vec<String> {
-    let conditions = rule.split("&&").flat_map(|part| part.split("||"));
-    conditions
-        .map(|condition| condition.trim().trim_start_matches(['(', ' ']))
-        .filter(|it| RESTRICTIONS.iter().any(|start| it.to_ascii_lowercase().starts_with(start)))
-        .map(|condition| format!("the condition {condition}"))
-        .collect()
 }
 
 #[cfg(test)]

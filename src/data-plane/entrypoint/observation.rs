@@ -18,6 +18,7 @@ use pontoon_http::{
     boxed,
 };
 use pontoon_observe::trace::{Recorded, Traces};
+use pontoon_observe::visits::{self, Visit};
 use pontoon_observe::{Observer, Protocol, Summary, Tls, grpc_status, requests};
 use pontoon_plan::{Observed, Routed};
 use tokio::time::Instant;
@@ -74,6 +75,8 @@ struct Inner {
     internal: bool,
     /// Names the credentials in its query.
     needs: Needs,
+    /// Present until the response, while a change is watched.
+    visit: Option<Arc<Visit>>,
 }
 
 impl Observation {
@@ -137,6 +140,9 @@ impl Observation {
             return;
         };
         (inner.uri, inner.host) = (Some(parts.uri.clone()), host);
+        if visits::has_listeners() {
+            inner.visit = Some(Visit::begin(&inner.exchange, parts));
+        }
         if inner.wants_headers {
             inner.exchange.record().note_request(&parts.headers);
         }
@@ -207,6 +213,9 @@ impl Observation {
         let is_head = self.inner.as_ref().is_some_and(|inner| inner.method == Method::HEAD);
         if let Some(inner) = &mut self.inner {
             inner.status = response.status().as_u16();
+            if let Some(visit) = inner.visit.take() {
+                visit.end(Some(&response), inner.failure.as_deref());
+            }
             if inner.protocol.has_grpc_status() {
                 inner.grpc_status = grpc_status(response.headers());
             }
@@ -302,6 +311,7 @@ impl Inner {
             ingress: None,
             internal: false,
             needs: Needs::NONE,
+            visit: None,
         }
     }
 
@@ -400,6 +410,9 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.status == 0 {
+            if let Some(visit) = self.visit.take() {
+                visit.end(None, None);
+            }
             let message = "the client closed the connection before the response";
             self.failure = Some(Box::new(Failure::new(FailureKind::ClientClosed, message)));
         }

@@ -14,6 +14,7 @@ use futures_util::future::Either;
 use pontoon_base::timer::Timer;
 use pontoon_http::socket::Socket;
 use pontoon_http::{Drain, h1, h2, pinned};
+use pontoon_observe::visits;
 use pontoon_plan::Streams;
 use pontoon_tcp::{self as tcp, Admission, Ending};
 use pontoon_tls as tls;
@@ -141,7 +142,9 @@ async fn https(
 ) -> Result<ServeFuture, SetupError> {
     let local = ends.local.ip();
     let tls::Accepted { stream, session, http2: is_http2 } =
-        tls::accept(stream, &entry.tls(local), entry.proofs.as_deref(), local).await?;
+        tls::accept(stream, &entry.tls(local), entry.proofs.as_deref(), local)
+            .await
+            .inspect_err(report_handshake)?;
     let requests = ConnectionHandler::new(RequestHandler::new(entry, ends, Some(session)), direct);
     Ok(if is_http2 {
         http2(stream, requests, drain)
@@ -149,6 +152,13 @@ async fn https(
         // It is moved with each request, and has a kilobyte.
         http1(Box::new(stream), Bytes::new(), requests, drain)
     })
+}
+
+#[cold]
+fn report_handshake(error: &tls::AcceptError) {
+    if let Some(name) = error.server_name().filter(|_| visits::has_listeners()) {
+        visits::handshake_failed(name, error.rejects_client(), error);
+    }
 }
 
 /// What a client speaks over HTTP.

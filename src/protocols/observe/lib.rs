@@ -17,6 +17,7 @@ pub mod requests;
 mod testing;
 pub mod trace;
 pub mod traffic;
+pub mod visits;
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -28,9 +28,31 @@ pub enum AcceptError {
     Unrecognized(String),
     #[error("TLS handshake: {0}")]
     Handshake(#[source] io::Error),
+    #[error("TLS handshake: {source}")]
+    Named { server_name: Arc<str>, source: io::Error },
     /// No mistake: the connection had no other purpose.
     #[error("served a TLS-ALPN-01 challenge for `{0}`")]
     Proved(String),
+}
+
+impl AcceptError {
+    /// The name that the client has asked for, if [`accept`] has failed after reading it.
+    pub fn server_name(&self) -> Option<&str> {
+        match self {
+            Self::Refused(name) | Self::Unrecognized(name) => Some(name),
+            Self::Named { server_name, .. } => Some(server_name),
+            Self::Hello(_) | Self::Unusable(_) | Self::Handshake(_) | Self::Proved(_) => None,
+        }
+    }
+
+    /// Whether the client has shown no certificate that `clientAuth` accepts.
+    pub fn rejects_client(&self) -> bool {
+        let Self::Named { source, .. } = self else { return false };
+        matches!(
+            source.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()),
+            Some(rustls::Error::NoCertificatesPresented | rustls::Error::InvalidCertificate(_))
+        )
+    }
 }
 
 /// The alert `unrecognized_name` (RFC 6066 §3), fatal, in a record of its own: nothing has been agreed on yet.
@@ -92,7 +114,13 @@ where
     if let Some(pending) = pending {
         Box::pin(pending.wait()).await;
     }
-    let stream = shake(start, config).await?;
+    let stream =
+        shake(start, config).await.map_err(|error| match (error, server_name.clone()) {
+            (AcceptError::Handshake(source), Some(server_name)) => {
+                AcceptError::Named { server_name, source }
+            }
+            (error, _) => error,
+        })?;
     let connection = stream.get_ref().1;
     let http2 = connection.alpn_protocol() == Some(b"h2");
     let session = Session {

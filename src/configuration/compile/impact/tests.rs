@@ -36,6 +36,10 @@ fn router(rule: &str, middlewares: &[&str]) -> Value {
     json!({"rule": rule, "service": "app", "middlewares": middlewares, "entryPoints": ["web"]})
 }
 
+fn objection(current: &Compiled, former: &Compiled) -> Option<String> {
+    lost_guard(current, former, &settings()).or_else(|| reopened_route(current, former))
+}
+
 fn server(port: u16) -> Value {
     json!({"loadBalancer": {"servers": [{"url": format!("http://127.0.0.1:{port}")}]}})
 }
@@ -53,8 +57,8 @@ fn a_change_affects_the_routers_that_reach_its_objects() {
             json!({"shop@file": ["Host(`shop`)"]}),
         ),
         (
-            json!({"http/routers/wiki": router("Host(`typo`)", &[])}),
-            json!({"wiki@file": ["Host(`wiki`)"]}),
+            json!({"http/routers/wiki": router("Host(`typo`) && Header(`A`, `b`)", &[])}),
+            json!({"wiki@file": ["Host(`wiki`) && Header(`A`, `b`)"]}),
         ),
         (json!({"http/routers/shop": null, "http/services/unused": server(3)}), json!({})),
     ] {
@@ -78,13 +82,16 @@ fn undoing_a_protection_loses_a_guard() {
         json!({"http/routers/new": router("Host(`shop`) && Path(`/metrics`)", &["office"])}),
         json!({"http/routers/admin": router("Host(`shop`) && PathPrefix(`/a`)", &["office"])}),
         json!({"http/routers/leak": null}),
+        json!({"http/routers/wiki": null}),
+        json!({"http/routers/shop": null, "http/routers/new": router("Host(`shop`) && Method(`GET`)", &[])}),
+        json!({"http/services/app": {"respond": {"status": 404}}}),
         json!({"http/middlewares/chain": {"chain": {"middlewares": ["office"]}}}),
         json!({"http/middlewares/office": {"ipAllowList": {"sourceRange": ["10.0.0.0/24"]}}}),
         json!({"tcp/middlewares/office": {"ipAllowList": {"sourceRange": ["10.0.0.0/24"]}}}),
         json!({"tls/options/default": {"minVersion": "VersionTLS13"}}),
     ] {
         let [before, after] = change(&entries);
-        assert!(lost_guard(&after, &before).is_some(), "{entries}");
+        assert!(objection(&after, &before).is_some(), "{entries}");
     }
 }
 
@@ -97,6 +104,6 @@ fn undoing_a_mistake_beside_a_guard_loses_none() {
         json!({"http/routers/admin": router("Host(`shop`) && PathPrefix(`/admin`)", &[])}),
     ] {
         let [before, after] = change(&entries);
-        assert_eq!(lost_guard(&after, &before), None, "{entries}");
+        assert_eq!(objection(&after, &before), None, "{entries}");
     }
 }

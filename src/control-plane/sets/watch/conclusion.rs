@@ -9,11 +9,11 @@ use pontoon_cluster::{
     Change, Command, Document, Expected, PEOPLE, PatchDocument, Replica, Reply, Revision,
     is_internal,
 };
-use pontoon_compile::impact::{disabled_router, lost_guard};
+use pontoon_compile::impact::{disabled_router, lost_guard, reopened_route};
 use tracing::{error, info, warn};
 
-use super::judgement::Assessment;
-use super::record::{Evidence, Watch, WatchReport, WatchState, verdict_key};
+use super::findings::Judged;
+use super::record::{Assessment, Evidence, Watch, WatchReport, WatchState, verdict_key};
 use super::runner::Watcher;
 use crate::edits::{Edits, sign, touched_objects};
 use crate::metadata::{WRITER, encode, owner_key};
@@ -22,6 +22,7 @@ use crate::{LastWrite, last_write, owned_key};
 /// The author of an automatic rollback in the history.
 const AUTHOR: &str = "watch";
 const EVIDENCE_MAX: usize = 50;
+const DELETED_HOSTS_MAX: usize = 10;
 
 /// A watched change, and what has happened to its objects since.
 pub(super) struct Situation {
@@ -74,20 +75,22 @@ impl Situation {
 }
 
 impl Watcher {
-    /// The report for `evidence`, which has the worst first, and the edits of the rollback if there is one.
+    /// The report for `judged`, which has the worst first, and the edits of the rollback if there is one.
     pub(super) async fn decide(
         &self,
         watch: &Watch,
         revision: Revision,
         situation: &Situation,
-        mut evidence: Vec<Evidence>,
+        judged: Vec<Judged>,
     ) -> Option<(WatchReport, Edits)> {
+        let rolls_back = judged.iter().any(|it| it.finding.calls_for_rollback());
+        let mut evidence: Vec<Evidence> = judged.into_iter().map(|it| it.evidence).collect();
         let has = |assessment| evidence.iter().any(|it| it.assessment == assessment);
         let works = evidence
             .iter()
             .any(|it| it.assessment == Assessment::Working && it.after.successes > 0);
         let mut edits = Edits::new();
-        let (state, reason) = if has(Assessment::Failing) {
+        let (state, reason) = if rolls_back {
             match self.rollback(watch, situation).await? {
                 Ok(reversal) => {
                     edits = reversal;
@@ -98,6 +101,9 @@ impl Watcher {
                 }
                 Err(objection) => (WatchState::RollbackProposed, objection),
             }
+        } else if has(Assessment::Failing) {
+            let reason = "requests fare worse than before, which may be intended";
+            (WatchState::RollbackProposed, reason.to_owned())
         } else if let Some(overlap) = situation.describe_overlap() {
             (WatchState::Superseded, overlap)
         } else if has(Assessment::FailedBefore) {
@@ -120,6 +126,11 @@ impl Watcher {
         } else {
             (WatchState::Inconclusive, "there was too little traffic to judge".to_owned())
         };
+        let reason = if state == WatchState::RolledBack {
+            reason
+        } else {
+            with_deleted_hosts(reason, watch)
+        };
         let omitted = evidence.len().saturating_sub(EVIDENCE_MAX);
         evidence.truncate(EVIDENCE_MAX);
         Some((WatchReport { evidence, omitted, ..watch.report(revision, state, &reason) }, edits))
@@ -141,14 +152,16 @@ impl Watcher {
             return Some(Err(objection));
         }
         let mut edits = situation.reversal(change);
-        let objection = self.compare(&edits, |before, after, _| {
-            let guard = lost_guard(before, after);
-            guard.map(|it| format!("a rollback would remove or alter a guard: {it}")).or_else(
-                || {
+        let objection = self.compare(&edits, |before, after, settings| {
+            let guard = lost_guard(before, after, settings);
+            let route = || reopened_route(before, after).map(|it| format!("a rollback would {it}"));
+            guard
+                .map(|it| format!("a rollback would remove or alter a guard: {it}"))
+                .or_else(route)
+                .or_else(|| {
                     disabled_router(before, after)
                         .map(|it| format!("a rollback would disable the router {it}"))
-                },
-            )
+                })
         });
         if let Some(objection) = objection.await? {
             return Some(Err(objection));
@@ -204,4 +217,13 @@ impl Watcher {
             Err(error) => warn!(set, %revision, %error, "cannot end a watch yet"),
         }
     }
+}
+
+fn with_deleted_hosts(reason: String, watch: &Watch) -> String {
+    let mut hosts = watch.deleted_hosts();
+    if hosts.len() > DELETED_HOSTS_MAX {
+        hosts.truncate(DELETED_HOSTS_MAX);
+        hosts.push("and more");
+    }
+    if hosts.is_empty() { reason } else { format!("{reason}; deleted hosts: {}", hosts.join(", ")) }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use pontoon_base::clock;
 use pontoon_compile::Compiled;
-use pontoon_compile::impact::affected_routers;
+use pontoon_compile::impact::{AffectedRouter, HostGroup, affected_routers, touched_hosts};
 use pontoon_http::outcomes;
 use pontoon_http::url::redact;
 use pontoon_observe::traffic::{RouterCounts, Traffic};
 use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
 
-use super::judgement::{Baseline, Counts};
+use super::counts::{Baseline, Counts};
 use super::probe::Probe;
-use super::record::{Site, Subject, Watch};
+use super::record::{Group, Site, Subject, Watch};
 use super::runner::Watcher;
 use super::tally::failures_of;
 use crate::Entries;
@@ -25,7 +25,7 @@ use crate::metadata::{WATCHES, below};
 const DURATION_MAX: Duration = Duration::from_hours(1);
 const DURATION_MIN: Duration = Duration::from_secs(1);
 const PROBES_MAX: usize = 16;
-/// The counts of all sites must fit into one call between peers.
+/// The counts of all sites and hosts must fit into one call between peers.
 const SITES_MAX: usize = 2000;
 const WATCHES_MAX: usize = 64;
 
@@ -67,6 +67,9 @@ pub enum Error {
 pub(super) struct Past {
     baseline: Baseline,
     is_failing: bool,
+    /// Peers of 0.3.0 do not, so their past would look like lost successes.
+    #[serde(default)]
+    counts_hosts: bool,
 }
 
 impl Watcher {
@@ -87,8 +90,10 @@ impl Watcher {
             if below(entries, WATCHES).count() >= WATCHES_MAX {
                 return Err(Error::TooManyWatches);
             }
+            let (sites, groups) = self.subjects(edits, request.probes).await?;
             Ok(Watch {
-                sites: self.sites(edits, request.probes).await?,
+                sites,
+                groups,
                 set: request.set.to_owned(),
                 author: request.author.to_owned(),
                 started_ms: clock::now_ms(),
@@ -98,17 +103,29 @@ impl Watcher {
         })
     }
 
-    async fn sites(&self, edits: &Edits, probes: &[String]) -> Result<Vec<Site>, Error> {
+    async fn subjects(
+        &self,
+        edits: &Edits,
+        probes: &[String],
+    ) -> Result<(Vec<Site>, Vec<Group>), Error> {
         let compared = self.compare(edits, |before, after, settings| {
-            let routers = affected_routers(before, after, settings).into_iter();
+            let routers = affected_routers(before, after, settings);
+            let groups = touched_hosts(before, after, &routers);
             let mut subjects = changed_streams(before, after);
-            subjects.extend(routers.map(|(name, router)| Subject::Router { name, router }));
-            (subjects, before.clone(), after.clone())
+            subjects
+                .extend(routers.into_iter().map(|(name, router)| Subject::Router { name, router }));
+            (subjects, groups, before.clone(), after.clone())
         });
-        let (subjects, before, after) = compared.await.ok_or(Error::Unavailable)?;
+        let (subjects, mut groups, before, after) = compared.await.ok_or(Error::Unavailable)?;
         if subjects.len() > SITES_MAX {
             return Err(Error::TooManySites(subjects.len()));
         }
+        // Hosts that find no room are still judged by their routers.
+        let mut room = SITES_MAX - subjects.len();
+        groups.retain(|group| {
+            let size = group.hosts.len().max(group.former_routers.len());
+            room.checked_sub(size).inspect(|left| room = *left).is_some()
+        });
         let addresses = self.environment.addresses.borrow().clone();
         let mut prepared = Vec::new();
         for url in probes {
@@ -119,31 +136,51 @@ impl Watcher {
                     .map_err(|problem| Error::Probe { url: redact(url).into_owned(), problem })
             });
         }
-        let mut sites = self.measure(subjects).await;
-        for (probe, counts) in try_join_all(prepared).await? {
-            let baseline = Baseline { counts, ..Baseline::default() };
+        let (mut sites, groups) = self.measure(subjects, groups).await;
+        for (probe, baseline) in try_join_all(prepared).await? {
             sites.push(Site {
                 subject: Subject::Probe(probe),
                 baseline,
                 failing_peers: Vec::new(),
             });
         }
-        Ok(sites)
+        Ok((sites, groups))
     }
 
-    async fn measure(&self, subjects: Vec<Subject>) -> Vec<Site> {
+    async fn measure(
+        &self,
+        mut subjects: Vec<Subject>,
+        groups: Vec<HostGroup>,
+    ) -> (Vec<Site>, Vec<Group>) {
+        let count = subjects.len();
+        subjects.extend(groups.iter().map(|group| {
+            let names = group.former_routers.iter().cloned().collect();
+            Subject::Router {
+                name: Arc::default(),
+                router: AffectedRouter { names, ..AffectedRouter::default() },
+            }
+        }));
         let others = TOPIC.gather(self.environment.replica.cluster(), &subjects).await;
         let peers = others.with_local(&self.name(), past(&self.environment.traffic, &subjects));
         let new =
             |subject| Site { subject, baseline: Baseline::default(), failing_peers: Vec::new() };
-        let mut sites: Vec<Site> = subjects.into_iter().map(new).collect();
+        let mut sites: Vec<Site> = subjects.into_iter().take(count).map(new).collect();
+        let new = |members| Group { members, baseline: Baseline::default(), was_failing: false };
+        let mut groups: Vec<Group> = groups.into_iter().map(new).collect();
         for (peer, pasts) in peers.value {
-            for (site, past) in sites.iter_mut().zip(pasts) {
+            for (site, past) in sites.iter_mut().zip(&pasts) {
                 site.baseline = site.baseline.plus(past.baseline);
                 site.failing_peers.extend(past.is_failing.then(|| peer.clone()));
             }
+            for (group, past) in
+                groups.iter_mut().zip(pasts.iter().skip(count).filter(|it| it.counts_hosts))
+            {
+                group.baseline = group.baseline.plus(past.baseline);
+                group.was_failing |= past.is_failing;
+            }
         }
-        sites
+        groups.retain(|it| it.baseline.counts.successes > 0 || !it.members.has_only_neighbors());
+        (sites, groups)
     }
 }
 
@@ -157,12 +194,15 @@ pub(super) fn past(traffic: &Traffic, subjects: &[Subject]) -> Vec<Past> {
             rejections: 0,
         },
         successes_per_second: f64::from(counts.successes) / f64::from(counts.seconds.max(1)),
+        redirects: counts.redirects.into(),
+        duration_ms_p99: counts.duration_ms_p99,
     };
     let failing = outcomes::failing();
     let counts = traffic.router_counts(subjects.iter().map(Subject::router_names));
     let pasts = subjects.iter().zip(counts).map(|(subject, counts)| Past {
         baseline: counts.into_iter().map(baseline).fold(Baseline::default(), Baseline::plus),
         is_failing: !failures_of(subject, &failing).is_empty(),
+        counts_hosts: true,
     });
     pasts.collect()
 }

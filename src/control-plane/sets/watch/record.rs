@@ -4,12 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use pontoon_cluster::{Entry, PEOPLE, Replica, Revision};
-use pontoon_compile::impact::AffectedRouter;
+use pontoon_compile::impact::{AffectedRouter, HostGroup, Role};
 use pontoon_http::url::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::judgement::{Assessment, Baseline, Counts};
+use super::counts::{Baseline, Counts};
+use super::judgement::Finding;
 use super::probe::Probe;
 use crate::Entries;
 use crate::edits::Edits;
@@ -24,11 +25,23 @@ pub struct Watch {
     pub(super) started_ms: u64,
     pub(super) duration_ms: u64,
     pub(super) sites: Vec<Site>,
+    /// Peers of 0.3.0 ignore these, and could not read another kind of site.
+    pub(super) groups: Vec<Group>,
     /// An option whose former credential a rollback would restore.
     pub(super) replaced_credential: Option<String>,
 }
 
-/// Something that is judged by itself.
+/// Hosts with their common past.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Group {
+    pub(super) members: HostGroup,
+    pub(super) baseline: Baseline,
+    /// One of their routers was failing on some peer when the change was made.
+    pub(super) was_failing: bool,
+}
+
+/// A router, a service or a probe.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Site {
@@ -87,11 +100,21 @@ pub struct WatchReport {
     pub missing_peers: Vec<String>,
 }
 
-/// What one router, service or probe has received on all peers.
+/// What the counts say about one site or probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Assessment {
+    Failing,
+    FailedBefore,
+    TooLittleTraffic,
+    Working,
+}
+
+/// What one host, router, service or probe has received on all peers.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Evidence {
-    /// Such as `router shop@cluster`.
+    /// Such as `host shop.example` or `router shop@cluster`.
     pub subject: String,
     pub assessment: Assessment,
     pub before: Counts,
@@ -104,6 +127,13 @@ impl Watch {
     /// Adds the watch to the edits that it is about. `base` is the revision of the document before them.
     pub fn attach(&self, base: Revision, edits: &mut Edits) {
         edits.insert(format!("{WATCHES}{}/{base}", self.set), Some(encode(self)));
+    }
+
+    /// The hosts whose routers the change has deleted.
+    pub(super) fn deleted_hosts(&self) -> Vec<&str> {
+        let hosts = self.groups.iter().flat_map(|group| &group.members.hosts);
+        let deleted = hosts.filter(|(_, role)| matches!(role, Role::Deleted | Role::Replaced));
+        deleted.map(|(name, _)| name.as_str()).collect()
     }
 
     pub(super) fn decode(entry: &Entry) -> Option<Self> {
@@ -137,6 +167,17 @@ impl Subject {
         match self {
             Self::Router { router, .. } => &router.names,
             Self::Stream { .. } | Self::Probe(_) => &[],
+        }
+    }
+}
+
+impl From<Finding> for Assessment {
+    fn from(finding: Finding) -> Self {
+        match finding {
+            Finding::Errors | Finding::Outage | Finding::Loss => Self::Failing,
+            Finding::FailedBefore => Self::FailedBefore,
+            Finding::Quiet => Self::TooLittleTraffic,
+            Finding::Working => Self::Working,
         }
     }
 }

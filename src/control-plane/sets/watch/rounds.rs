@@ -4,30 +4,26 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::judgement::{Assessment, Counts, Period, assess_probe, assess_site};
-use super::record::{Evidence, Site, Subject, Watch};
+use super::findings::{Judged, judge};
+use super::judgement::{Finding, Period};
+use super::record::Watch;
 use super::tally::{PeerCounts, SiteCounts};
 
 /// Connections and health checks settle within this time, so no watch ends earlier unless it is shorter.
 const SETTLING: Duration = Duration::from_secs(3);
+/// A loss ends no watch earlier than this, because it may yet turn out to call for a rollback.
+const LOSS_SETTLING: Duration = Duration::from_secs(10);
 /// The last rounds are also judged alone, so that a long watch notices a late failure as soon as a short one.
 const RECENT_ROUNDS: usize = 10;
-
-/// The totals of all peers at one moment.
-#[derive(Clone, Default)]
-struct Totals {
-    elapsed: Duration,
-    sites: Vec<SiteCounts>,
-}
 
 #[derive(Default)]
 pub(super) struct Rounds {
     /// The last report of each peer, which outlives it.
     peers: BTreeMap<String, PeerCounts>,
     /// What was counted up to here is not judged.
-    origin: Totals,
-    /// Oldest first.
-    recent: VecDeque<Totals>,
+    origin: PeerCounts,
+    /// The totals of all peers, oldest first.
+    recent: VecDeque<PeerCounts>,
 }
 
 impl Rounds {
@@ -40,13 +36,21 @@ impl Rounds {
             }
         }
         let sites = vec![SiteCounts::default(); watch.sites.len()];
-        let mut totals = Totals { elapsed: Duration::ZERO, sites };
+        let mut totals = PeerCounts { sites, ..PeerCounts::default() };
         for (peer, report) in &self.peers {
-            totals.elapsed = totals.elapsed.max(Duration::from_millis(report.elapsed_ms));
+            totals.elapsed_ms = totals.elapsed_ms.max(report.elapsed_ms);
             for ((sum, site), own) in totals.sites.iter_mut().zip(&watch.sites).zip(&report.sites) {
-                if !site.failing_peers.contains(peer) || own.counts.errors < own.counts.successes {
-                    sum.add(own.counts, || own.example.clone());
+                let counts = own.sample.counts;
+                if !site.failing_peers.contains(peer) || counts.errors < counts.successes {
+                    sum.add(own.sample, || own.example.clone());
                 }
+            }
+            for (host, own) in &report.hosts {
+                totals
+                    .hosts
+                    .entry(host.clone())
+                    .or_default()
+                    .add(own.sample, || own.example.clone());
             }
         }
         self.recent.push_back(totals);
@@ -61,63 +65,50 @@ impl Rounds {
         self.recent = [self.origin.clone()].into();
     }
 
-    /// The evidence for each site, once one fails or the time is over.
-    pub(super) fn verdict(&self, watch: &Watch) -> Option<Vec<Evidence>> {
+    /// The evidence, with the worst first, once something fails or the time is over.
+    pub(super) fn verdict(&self, watch: &Watch) -> Option<Vec<Judged>> {
         let (oldest, now) = (self.recent.front()?, self.recent.back()?);
-        let is_over = now.elapsed >= Duration::from_millis(watch.duration_ms);
-        let mut evidence = Vec::new();
-        for (index, (site, total)) in watch.sites.iter().zip(&now.sites).enumerate() {
-            let since = |start: &Totals, is_final| Period {
-                counts: total
-                    .counts
-                    .minus(start.sites.get(index).map_or_else(Counts::default, |it| it.counts)),
-                duration: now.elapsed.saturating_sub(start.elapsed),
-                is_final,
-            };
-            let (whole, recent) = (since(&self.origin, is_over), since(oldest, false));
-            let fails_lately =
-                recent.duration >= SETTLING && assess(site, recent) == Assessment::Failing;
-            let former_failure = match &site.subject {
-                Subject::Probe(probe) => probe.former_failure.clone(),
-                Subject::Router { .. } | Subject::Stream { .. } => None,
-            };
-            evidence.push(Evidence {
-                subject: site.subject.to_string(),
-                assessment: if fails_lately { Assessment::Failing } else { assess(site, whole) },
-                before: site.baseline.counts,
-                after: whole.counts,
-                example: total.example.clone().or(former_failure),
-            });
+        let is_over = now.elapsed_ms >= watch.duration_ms;
+        let since = |start, is_final| {
+            let counts = difference(now, start);
+            let duration = Duration::from_millis(counts.elapsed_ms);
+            let all = judge(watch, &counts, Period { duration, is_final });
+            (all.first().map_or(Finding::Quiet, |it| it.finding), duration, all)
+        };
+        let (worst, duration, whole) = since(&self.origin, is_over);
+        if worst.calls_for_rollback() && duration >= SETTLING {
+            return Some(whole);
         }
-        evidence.sort_by_key(|it| it.assessment);
-        let has_settled = now.elapsed.saturating_sub(self.origin.elapsed) >= SETTLING;
-        let fails = evidence.first().is_some_and(|it| it.assessment == Assessment::Failing);
-        (is_over || (fails && has_settled)).then_some(evidence)
+        let (worst_lately, recent_duration, recent) = since(oldest, false);
+        if worst_lately.calls_for_rollback() && recent_duration >= SETTLING {
+            return Some(recent);
+        }
+        (is_over || (worst.fails() && duration >= LOSS_SETTLING)).then_some(whole)
     }
 }
 
-fn assess(site: &Site, period: Period) -> Assessment {
-    let assessment = match &site.subject {
-        Subject::Router { .. } => assess_site(site.baseline, period),
-        Subject::Probe(probe) if probe.former_failure.is_some() => Assessment::FailedBefore,
-        Subject::Probe(_) | Subject::Stream { .. } => assess_probe(period.counts),
-    };
-    if assessment == Assessment::TooLittleTraffic && !site.failing_peers.is_empty() {
-        return Assessment::FailedBefore;
+fn difference(now: &PeerCounts, start: &PeerCounts) -> PeerCounts {
+    let mut counts = now.clone();
+    counts.elapsed_ms = now.elapsed_ms.saturating_sub(start.elapsed_ms);
+    let hosts =
+        counts.hosts.iter_mut().filter_map(|(name, own)| Some((own, start.hosts.get(name)?)));
+    for (own, earlier) in counts.sites.iter_mut().zip(&start.sites).chain(hosts) {
+        own.sample = own.sample.minus(earlier.sample);
     }
-    assessment
+    counts
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::judgement::Baseline;
+    use super::super::counts::{Baseline, Counts, Sample};
+    use super::super::record::{Assessment, Site, Subject};
     use super::*;
 
     fn watch(failing_peers: &[&str]) -> Watch {
         let counts = Counts { successes: 100, ..Counts::default() };
         let site = Site {
             subject: Subject::Router { name: "shop@cluster".into(), router: Default::default() },
-            baseline: Baseline { counts, successes_per_second: 10.0 },
+            baseline: Baseline { counts, successes_per_second: 10.0, ..Baseline::default() },
             failing_peers: failing_peers.iter().map(ToString::to_string).collect(),
         };
         Watch { duration_ms: 600_000, sites: vec![site], ..Watch::default() }
@@ -131,9 +122,11 @@ mod tests {
         [second, successes, errors]: [u64; 3],
     ) -> Option<Assessment> {
         let counts = Counts { successes, errors, ..Counts::default() };
-        let sites = vec![SiteCounts { counts, example: None }];
-        rounds.add(watch, vec![(peer.to_owned(), PeerCounts { elapsed_ms: second * 1000, sites })]);
-        rounds.verdict(watch).map(|evidence| evidence[0].assessment)
+        let sites =
+            vec![SiteCounts { sample: Sample { counts, ..Sample::default() }, example: None }];
+        let report = PeerCounts { elapsed_ms: second * 1000, sites, hosts: BTreeMap::new() };
+        rounds.add(watch, vec![(peer.to_owned(), report)]);
+        rounds.verdict(watch).map(|all| all[0].evidence.assessment)
     }
 
     #[test]

@@ -14,6 +14,7 @@ use pontoon_cluster::{PEOPLE, Replica, Revision, is_internal};
 use pontoon_compile::{Compiled, Settings, compile};
 use pontoon_control::plan::follow::View;
 use pontoon_observe::traffic::Traffic;
+use pontoon_observe::visits::Subscription;
 use pontoon_peers::Topic;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -101,7 +102,7 @@ impl Watcher {
 
     /// Starts to count for the watches whose change has become active on this peer.
     fn start_tallies(&self, active: Revision) -> Vec<(String, Revision, Arc<Tally>)> {
-        let Environment { replica, view, traffic, .. } = &self.environment;
+        let Environment { replica, view, .. } = &self.environment;
         let Some(document) = replica.document(PEOPLE) else { return Vec::new() };
         let (mut tallies, mut started) = (self.tallies.lock(), Vec::new());
         for (name, entry) in below(&document.entries, WATCHES) {
@@ -109,7 +110,7 @@ impl Watcher {
                 && !tallies.contains_key(&entry.revision)
                 && let Some(watch) = Watch::decode(entry)
             {
-                let tally = Tally::start(watch, traffic, view.clone());
+                let tally = Arc::new(Tally::new(watch, view.clone()));
                 tallies.insert(entry.revision, tally.clone());
                 started.push((format!("{WATCHES}{name}"), entry.revision, tally));
             }
@@ -120,9 +121,12 @@ impl Watcher {
     /// Ends when the entry of the watch is gone.
     async fn follow(&self, key: String, revision: Revision, tally: Arc<Tally>) {
         let replica = &self.environment.replica;
+        let _subscription = Subscription::new(tally.clone());
         let mut probes = FuturesUnordered::new();
         for (index, site) in tally.watch.sites.iter().enumerate() {
-            if let Subject::Probe(probe @ Probe { former_failure: None, .. }) = &site.subject {
+            if let Subject::Probe(probe) = &site.subject
+                && probe.is_sent()
+            {
                 probes.push(self.probe(probe, index, &tally));
             }
         }
@@ -149,8 +153,10 @@ impl Watcher {
     async fn probe(&self, probe: &Probe, site: usize, tally: &Tally) {
         loop {
             let addresses = self.environment.addresses.borrow().clone();
-            let (counts, failure) = probe.send(&addresses).await;
-            tally.add(site, counts, || failure);
+            let active = self.environment.view.load();
+            if let Some((outcome, example)) = probe.send(&active.compiled, &addresses).await {
+                tally.add(site, outcome, || example);
+            }
             sleep(INTERVAL).await;
         }
     }

@@ -1,81 +1,97 @@
-//! Counts the requests of the watched sites on one peer, from the moment at which the change is active there.
+//! Counts the requests of the watched hosts and routers on one peer, from the moment at which the change is active there.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
 
-use http::HeaderMap;
+use http::Method;
 use http::header::HOST;
 use pontoon_base::clock;
 use pontoon_base::cores::PerCore;
-use pontoon_compile::impact::FormerRoute;
+use pontoon_compile::impact::{FormerRoute, Role};
+use pontoon_compile::source::{INTERNAL, split};
 use pontoon_control::plan::follow::View;
 use pontoon_http::outcomes::{self, Failing};
 use pontoon_http::url::redact_in_text;
-use pontoon_http::{Failure, FailureKind};
+use pontoon_http::{Failure, FailureKind, Response};
 use pontoon_middleware::maintenance;
-use pontoon_observe::Summary;
-use pontoon_observe::traffic::{FailureListener, RouterCounts, Traffic};
-use pontoon_router::{Entry, Rule, Syntax, Table, Target};
+use pontoon_observe::visits::{self, Listener, Visit};
+use pontoon_router::{Entry, Rule, Syntax, Table, Target, canonical_host};
+use pontoon_upstream::redirected_to;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::judgement::Counts;
-use super::record::{Subject, Watch};
+use super::counts::{Baseline, Counts, Outcome, Sample};
+use super::probe::UNCOUNTED;
+use super::record::{Group, Subject, Watch};
+use super::redirects::{Match, Redirects, Url};
 
 const EXAMPLE_BYTES_MAX: usize = 200;
 
-/// What one peer has counted so far, for each site of the watch.
+/// What has been counted so far: for each site of the watch, and for the hosts that had requests.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct PeerCounts {
     pub(super) elapsed_ms: u64,
     pub(super) sites: Vec<SiteCounts>,
+    pub(super) hosts: BTreeMap<String, SiteCounts>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct SiteCounts {
-    pub(super) counts: Counts,
+    #[serde(flatten)]
+    pub(super) sample: Sample,
     pub(super) example: Option<String>,
 }
 
 impl SiteCounts {
-    /// An error is a better example than a 4xx.
-    pub(super) fn add(&mut self, counts: Counts, example: impl FnOnce() -> Option<String>) {
-        if self.example.is_none() || (self.counts.errors == 0 && counts.errors > 0) {
+    /// Keeps the first example of the worst kind.
+    pub(super) fn add(&mut self, sample: Sample, example: impl FnOnce() -> Option<String>) {
+        let severity = |it: Sample| (it.counts.errors + it.loops + it.hangs > 0, it.failures() > 0);
+        if self.example.is_none() || severity(sample) > severity(self.sample) {
             self.example = example().map(|text| {
                 let mut text = redact_in_text(&text).into_owned();
                 text.truncate(text.floor_char_boundary(EXAMPLE_BYTES_MAX));
                 text
             });
         }
-        self.counts = self.counts.plus(counts);
+        self.sample = self.sample.plus(sample);
     }
 }
 
 /// The routes that sites had before the change, by entry point: without TLS, and with it.
 type FormerTables = HashMap<String, [Table<usize>; 2]>;
 
-type BySite = HashMap<usize, SiteCounts>;
+/// By the index of a site; the slots of hosts follow.
+type Slots = HashMap<usize, SiteCounts>;
+
+/// What a request has got, by the baseline of the subject that it is counted for. `None` if it does not count.
+type Classify<'a> = &'a dyn Fn(&Baseline) -> Option<Outcome>;
+type Describe<'a> = &'a dyn Fn(Outcome) -> Option<String>;
+
+#[derive(Clone, Copy)]
+struct Host {
+    slot: usize,
+    group: usize,
+    role: Role,
+}
 
 pub(super) struct Tally {
     pub(super) watch: Watch,
-    traffic: Arc<Traffic>,
     view: View,
     started: Instant,
-    initial_successes: Vec<u64>,
     /// The site of each router.
     routers: HashMap<Arc<str>, usize>,
+    hosts: HashMap<String, Host>,
     former: FormerTables,
-    /// Failed requests and all probes, by site.
-    counted: PerCore<BySite>,
-    /// Failed requests that have lost their site to a fallback router, by that router.
-    diverted: PerCore<HashMap<Arc<str>, BySite>>,
+    redirects: Redirects,
+    counted: PerCore<Slots>,
 }
 
 impl Tally {
-    /// It counts until it is dropped.
-    pub(super) fn start(watch: Watch, traffic: &Arc<Traffic>, view: View) -> Arc<Self> {
+    pub(super) fn new(watch: Watch, view: View) -> Self {
         let (mut routers, mut former) = (HashMap::new(), FormerTables::new());
         for (index, site) in watch.sites.iter().enumerate() {
             let Subject::Router { name, router } = &site.subject else { continue };
@@ -84,132 +100,225 @@ impl Tally {
                 add_route(&mut former, name, route, index);
             }
         }
-        let tally = Arc::new(Self {
-            initial_successes: successes(traffic, &watch),
-            watch,
-            traffic: traffic.clone(),
-            view,
-            started: Instant::now(),
-            routers,
-            former,
-            counted: PerCore::new(HashMap::new),
-            diverted: PerCore::new(HashMap::new),
-        });
-        let listener: Weak<dyn FailureListener> = Arc::<Self>::downgrade(&tally);
-        traffic.add_listener(&listener);
-        tally
+        let mut hosts = HashMap::new();
+        for (group, Group { members, .. }) in watch.groups.iter().enumerate() {
+            for (name, role) in &members.hosts {
+                let slot = watch.sites.len() + hosts.len();
+                hosts.insert(name.clone(), Host { slot, group, role: *role });
+            }
+        }
+        let (redirects, counted) = (Redirects::new(), PerCore::new(Slots::new));
+        Self { watch, view, started: Instant::now(), routers, hosts, former, redirects, counted }
     }
 
     pub(super) fn add(
         &self,
-        site: usize,
-        counts: Counts,
+        slot: usize,
+        outcome: Outcome,
         example: impl FnOnce() -> Option<String>,
     ) {
-        self.counted.local().entry(site).or_default().add(counts, example);
+        self.counted.local().entry(slot).or_default().add(outcome.into(), example);
     }
 
+    /// A request that hangs counts as such only until it gets its response.
     pub(super) fn counts(&self) -> PeerCounts {
-        let mut sites = vec![SiteCounts::default(); self.watch.sites.len()];
-        let mut all = self.lost_to_fallbacks();
-        self.counted.each(|core| all.push(core.clone()));
-        for (index, counted) in all.into_iter().flatten() {
-            if let Some(site) = sites.get_mut(index) {
-                site.add(counted.counts, || counted.example);
+        let mut slots = Slots::new();
+        self.counted.each(|core| {
+            for (slot, own) in core {
+                slots.entry(*slot).or_default().add(own.sample, || own.example.clone());
             }
+        });
+        for visit in visits::pending() {
+            let waited = visit.exchange.started.elapsed();
+            let classify = |it: &Baseline| (waited >= it.patience()).then_some(Outcome::Hang);
+            self.count(&mut slots, &visit, &classify, &|_| Some(unanswered(waited)));
         }
-        let totals = successes(&self.traffic, &self.watch).into_iter().zip(&self.initial_successes);
         let failing = outcomes::failing();
-        for ((counted, site), (total, initial)) in
-            sites.iter_mut().zip(&self.watch.sites).zip(totals)
-        {
-            counted.counts.successes += total.checked_sub(*initial).unwrap_or(total);
+        let sites = self.watch.sites.iter().enumerate().map(|(index, site)| {
+            let mut counted = slots.remove(&index).unwrap_or_default();
             if let Subject::Stream { servers, .. } = site.subject {
                 // While one server works, connections are retried there.
                 let failures = failures_of(&site.subject, &failing);
                 for server in failures.iter().filter(|_| failures.len() >= servers) {
                     let counts = Counts { errors: server.failures.into(), ..Counts::default() };
-                    counted.add(counts, || Some(server.last.message.to_string()));
+                    let example = || Some(server.last.message.to_string());
+                    counted.add(Sample { counts, ..Sample::default() }, example);
                 }
             }
-        }
-        PeerCounts { elapsed_ms: clock::milliseconds(self.started.elapsed()), sites }
+            counted
+        });
+        let sites = sites.collect();
+        let hosts = self.hosts.iter();
+        let hosts = hosts.filter_map(|(name, it)| Some((name.clone(), slots.remove(&it.slot)?)));
+        let elapsed_ms = clock::milliseconds(self.started.elapsed());
+        PeerCounts { elapsed_ms, sites, hosts: hosts.collect() }
     }
 
-    /// A fallback that serves most of its requests may have been given those of a site on purpose, so only the others count.
-    fn lost_to_fallbacks(&self) -> Vec<BySite> {
-        let mut all: Vec<(Arc<str>, BySite)> = Vec::new();
-        self.diverted.each(|core| all.extend(core.clone()));
-        let counts =
-            self.traffic.router_counts(all.iter().map(|(router, _)| std::slice::from_ref(router)));
-        let fails =
-            |it: &RouterCounts| it.successes < it.server_errors.saturating_add(it.client_errors);
-        let failing = all.into_iter().zip(counts).filter(|(_, counts)| counts.iter().any(fails));
-        failing.map(|((_, sites), _)| sites).collect()
+    /// Counts a request for its routers, for the router that it has lost, and for its host.
+    fn count(
+        &self,
+        slots: &mut Slots,
+        visit: &Visit,
+        classify: Classify<'_>,
+        describe: Describe<'_>,
+    ) {
+        // A request keeps the plan that it started with.
+        if visit.exchange.started < self.started || visit.headers.contains_key(UNCOUNTED) {
+            return;
+        }
+        let mut add = |slot: usize, outcome: Outcome| {
+            slots.entry(slot).or_default().add(outcome.into(), || describe(outcome));
+        };
+        let record = visit.exchange.record();
+        let routers = record.above.iter().map(|(router, _)| router).chain(&record.router);
+        let first = routers.clone().next();
+        let own = first.and_then(|router| self.routers.get(router)).copied();
+        let lost = self.former_site(visit, first).filter(|site| Some(*site) != own);
+        for site in routers.filter_map(|router| self.routers.get(router).copied()).chain(lost) {
+            match self.watch.sites.get(site).and_then(|it| classify(&it.baseline)) {
+                Some(Outcome::ClientError) if first.is_none() => add(site, Outcome::Error),
+                // The next request may be for another router.
+                Some(Outcome::Redirect) => add(site, Outcome::Page),
+                Some(outcome) => add(site, outcome),
+                None => {}
+            }
+        }
+        let Some((host, group)) = self.host(&host_of(visit)) else { return };
+        let Some(outcome) = classify(&group.baseline) else { return };
+        let members = &group.members;
+        let is_named = first.is_some_and(|it| {
+            members.former_routers.contains(it) || members.added_routers.contains(it)
+        });
+        let is_internal = first.is_some_and(|router| split(router).1 == INTERNAL);
+        // The baseline has only the requests of routers that name the host.
+        if !is_named && (is_internal || !members.is_rerouted) {
+            return;
+        }
+        match (host.role, outcome) {
+            (Role::Deleted, _) => add(host.slot, Outcome::Rejection),
+            // The change cannot be the cause.
+            (Role::Neighbor, _) if own.is_none() => add(host.slot, Outcome::Page),
+            // Like a 404, it then counts only if successes are missing.
+            (_, Outcome::Error) if !is_named => add(host.slot, Outcome::ClientError),
+            _ => add(host.slot, outcome),
+        }
+    }
+
+    fn host(&self, name: &str) -> Option<(Host, &Group)> {
+        let host = self.hosts.get(name)?;
+        Some((*host, self.watch.groups.get(host.group)?))
     }
 
     /// The site that would have served a request which now finds no router, or one with a lower priority.
-    fn former_site(&self, summary: &Summary<'_>, failure: &Failure) -> Option<usize> {
-        let tables = self.former.get(&**summary.entry_point)?;
-        let headers: HeaderMap =
-            summary.host.map(|host| (HOST, host.clone())).into_iter().collect();
+    fn former_site(&self, visit: &Visit, router: Option<&Arc<str>>) -> Option<usize> {
+        let connection = &visit.exchange.connection;
+        let tables = self.former.get(&*connection.entry_point)?;
         let target =
-            Target::new(summary.method, summary.uri?, &headers, summary.client.ip()).ok()?;
-        let route = tables.get(usize::from(summary.tls.is_some()))?.find(&target)?;
-        let is_lost = match summary.router {
-            None => failure.kind == FailureKind::NoRouter,
-            Some(router) => {
-                let plan = self.view.load();
-                summary.above.is_empty()
-                    && plan.compiled.report.routers.get(router)?.priority < route.priority
+            Target::new(&visit.method, &visit.uri, &visit.headers, connection.remote.ip()).ok()?;
+        let route = tables.get(usize::from(connection.tls.is_some()))?.find(&target)?;
+        let Some(router) = router else { return Some(route.value) };
+        let priority = self.view.load().compiled.report.routers.get(router)?.priority;
+        (priority < route.priority).then_some(route.value)
+    }
+
+    /// Notes where a response leads. `None` if it is no redirect.
+    fn follow(&self, visit: &Visit, response: &Response) -> Option<(Outcome, Url)> {
+        let (host, is_tls) = (host_of(visit), visit.exchange.connection.tls.is_some());
+        // A form may redirect to its own URL.
+        let from = matches!(visit.method, Method::GET | Method::HEAD)
+            .then(|| self.redirects.key(is_tls, &host, &visit.uri));
+        let Some(location) = redirected_to(response.status(), response.headers()) else {
+            self.redirects.forget(from?);
+            return None;
+        };
+        let url = Url::redirected(is_tls, &visit.headers, &visit.uri, location)?;
+        let to = self.redirects.key(url.is_tls, &url.host(), &url.uri);
+        let is_other_site = || {
+            let compiled = &self.view.load().compiled;
+            let mut names = compiled.plan.entry_points.keys();
+            url.host() != host && names.any(|it| url.match_at(compiled, it) == Some(Match::ByHost))
+        };
+        let outcome = if from.is_some_and(|from| self.redirects.note(from, to)) {
+            Outcome::Loop
+        } else if visit.exchange.is_identified() && visit.exchange.record().asked.is_none() {
+            // A guard sends the visitor to its login.
+            Outcome::Rejection
+        } else if is_other_site() {
+            Outcome::Page
+        } else {
+            Outcome::Redirect
+        };
+        Some((outcome, url))
+    }
+}
+
+impl Listener for Tally {
+    fn ended(&self, visit: &Visit, response: Option<&Response>, failure: Option<&Failure>) {
+        let slots = &mut self.counted.local();
+        let Some(response) = response else {
+            let waited = visit.exchange.started.elapsed();
+            // Clients have less patience than the watch, but also leave for reasons of their own.
+            let classify = |it: &Baseline| {
+                Some(if waited >= it.patience() / 4 { Outcome::Hang } else { Outcome::ClientError })
+            };
+            return self.count(slots, visit, &classify, &|_| Some(unanswered(waited)));
+        };
+        let (status, redirect) = (response.status().as_u16(), self.follow(visit, response));
+        let outcome = match (failure, &redirect) {
+            (Some(failure), _) => classify(status, failure),
+            (None, Some((outcome, _))) => *outcome,
+            (None, None) => Outcome::Page,
+        };
+        let describe = |outcome| match outcome {
+            Outcome::Page | Outcome::Rejection => None,
+            Outcome::Loop => Some(format!("{status}, in a loop of redirects")),
+            Outcome::Redirect => {
+                let url = &redirect.as_ref()?.1;
+                Some(format!("{status}, a redirect to {}://{}", url.uri.scheme()?, url.host()))
+            }
+            Outcome::ClientError | Outcome::Hang | Outcome::Error => {
+                Some(format!("{status}, {}", failure?.message))
             }
         };
-        is_lost.then_some(route.value)
+        self.count(slots, visit, &|_| Some(outcome), &describe);
     }
-}
 
-impl FailureListener for Tally {
-    fn failed(&self, summary: &Summary<'_>) {
-        // A request keeps the plan that it started with.
-        let is_new = summary.duration <= self.started.elapsed();
-        let Some(failure) = summary.failure.filter(|_| is_new) else { return };
-        let counts = classify(summary.status, failure);
-        let is_failure = counts.rejections == 0;
-        let example = || is_failure.then(|| format!("{}, {}", summary.status, failure.message));
-        let routers = summary.above.iter().map(|(router, _)| router).chain(summary.router);
-        for site in routers.filter_map(|router| self.routers.get(router)) {
-            self.add(*site, counts, example);
+    fn handshake_failed(&self, server_name: &str, is_rejection: bool, error: &dyn ToString) {
+        let Some((host, Group { members, .. })) = self.host(server_name) else { return };
+        // The baseline lacks handshakes, so they count only where the change can have broken them.
+        if host.role == Role::Neighbor || !(members.has_new_handshake || members.is_rerouted) {
+            return;
         }
-        let own = summary.router.and_then(|router| self.routers.get(router));
-        if is_failure
-            && let Some(site) = self.former_site(summary, failure)
-            && own != Some(&site)
-        {
-            let lost = Counts { errors: 1, ..Counts::default() };
-            let Some(fallback) = summary.router else { return self.add(site, lost, example) };
-            let example = || Some(format!("{} from the router {fallback}", summary.status));
-            let mut diverted = self.diverted.local();
-            diverted
-                .entry(fallback.clone())
-                .or_default()
-                .entry(site)
-                .or_default()
-                .add(lost, example);
+        if is_rejection || host.role == Role::Deleted {
+            self.add(host.slot, Outcome::Rejection, || None);
+        } else {
+            self.add(host.slot, Outcome::ClientError, || Some(error.to_string()));
         }
     }
 }
 
-fn classify(status: u16, failure: &Failure) -> Counts {
+fn host_of(visit: &Visit) -> Cow<'_, str> {
+    canonical_host(visit.headers.get(HOST).and_then(|it| it.to_str().ok()).unwrap_or_default())
+}
+
+fn unanswered(waited: Duration) -> String {
+    format!("no response after {:.1} s", waited.as_secs_f64())
+}
+
+fn classify(status: u16, failure: &Failure) -> Outcome {
     let is_rejection = match status {
         401 | 403 | 429 => failure.kind != FailureKind::UpstreamRejected,
+        // It says that the removal is intentional (RFC 9110, 15.5.11).
+        410 => true,
+        // A limit of size keeps nobody out.
+        413 => false,
         ..500 => failure.kind == FailureKind::Rejected && failure.middleware.is_some(),
         _ => failure.message == maintenance::REASON,
     };
-    Counts {
-        successes: 0,
-        errors: (!is_rejection && status >= 500).into(),
-        client_errors: (!is_rejection && status < 500).into(),
-        rejections: is_rejection.into(),
+    match status {
+        _ if is_rejection => Outcome::Rejection,
+        ..500 => Outcome::ClientError,
+        _ => Outcome::Error,
     }
 }
 
@@ -228,11 +337,6 @@ fn add_route(tables: &mut FormerTables, name: &Arc<str>, route: &FormerRoute, si
         let table = if route.is_tls { secure } else { plain };
         *table = table.with(&[], &entry);
     }
-}
-
-fn successes(traffic: &Traffic, watch: &Watch) -> Vec<u64> {
-    let counts = traffic.router_counts(watch.sites.iter().map(|site| site.subject.router_names()));
-    counts.iter().map(|routers| routers.iter().map(|it| it.total_successes).sum()).collect()
 }
 
 /// The routers or servers of `subject` that fail most of their requests.

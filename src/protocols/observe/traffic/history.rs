@@ -87,7 +87,6 @@ impl<const LEN: usize> Ring<LEN> {
 pub(super) struct Hour<const LEN: usize> {
     /// The second in which it was first counted.
     since: u32,
-    total_successes: u64,
     moment: Ring<{ MOMENT as usize }>,
     steps: Ring<LEN>,
     durations: Durations,
@@ -117,7 +116,6 @@ impl<const LEN: usize> Hour<LEN> {
     pub(super) fn new(now: u32) -> Self {
         Self {
             since: now,
-            total_successes: 0,
             moment: Ring::new(now),
             steps: Ring::new(now / Self::STEP),
             durations: Durations::default(),
@@ -127,7 +125,6 @@ impl<const LEN: usize> Hour<LEN> {
 
     /// Adds what was counted in the second `now`.
     pub(super) fn add(&mut self, now: u32, count: Count, durations: &Durations) {
-        self.total_successes += u64::from(count.successes());
         self.moment.add(now, count);
         self.steps.add(now / Self::STEP, count);
         self.durations.fade((now / FADES_AFTER).saturating_sub(self.faded));
@@ -158,11 +155,12 @@ impl<const LEN: usize> Hour<LEN> {
             seconds = now.saturating_sub(self.since.max(first * Self::STEP)) + 1;
         }
         RouterCounts {
-            total_successes: self.total_successes,
             seconds,
             successes: sum.successes(),
             server_errors: sum.errors,
             client_errors: sum.client_errors,
+            redirects: sum.redirects,
+            duration_ms_p99: self.durations.percentile_ms(0.99),
         }
     }
 

@@ -14,7 +14,7 @@ mod wire;
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::cores::PerCore;
@@ -29,7 +29,7 @@ use super::metrics::Mix;
 
 pub use self::history::Series;
 
-pub use self::routers::{FailureListener, RouterCounts};
+pub use self::routers::RouterCounts;
 
 pub use self::wire::{NAMES_MAX, POINTS_MAX, Query, Statistics};
 
@@ -114,7 +114,6 @@ pub struct Traffic {
     /// The second table of each core, without counts.
     spare: Mutex<Vec<Core>>,
     hours: Mutex<Hours>,
-    listeners: PerCore<Vec<Weak<dyn FailureListener>>>,
 }
 
 impl Default for Traffic {
@@ -125,7 +124,6 @@ impl Default for Traffic {
             cores: PerCore::new(Core::default),
             spare: Mutex::default(),
             hours: Mutex::new(hours),
-            listeners: PerCore::new(Vec::new),
         }
     }
 }
@@ -135,9 +133,6 @@ impl Traffic {
     pub(super) fn finished(&self, summary: &Summary<'_>) {
         if summary.is_built_in() {
             return;
-        }
-        if summary.status >= 400 {
-            self.notify_listeners(summary);
         }
         let count = Count::of(summary.status);
         let duration = (summary.status != 101).then_some(summary.duration);

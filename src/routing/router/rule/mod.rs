@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: HTTP routers, rules. Errors read as Traefik's do.
 
+mod comparison;
 mod doubts;
 mod lexer;
 mod outline;

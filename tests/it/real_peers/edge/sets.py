@@ -12,6 +12,7 @@ import subprocess
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 import harness
 from browser import Browser
@@ -251,9 +252,11 @@ class Watches(Sets):
             "locked": (
                 {"service": WRONG_PORT, "middleware": {"basicAuth": {"users": [user("a")]}}},
                 "5s --probe http://locked/",
-                0,
-                "(?s)not judged.*probe http://locked/ rejects its requests",
+                1,
+                "(?s)rollback proposed.*probe http://locked/ fails.*401",
             ),
+            "unproven": ({"priority": 50}, "1s --require-evidence", 1, "(?s)stays.*that the host unproven works"),
+            "proven": ({"priority": 50}, "5s --require-evidence --probe http://proven/", 0, "host proven works"),
         }
 
         def run(name):
@@ -271,6 +274,15 @@ class Watches(Sets):
         self.problem("change_rolled_back")
         self.apply("bad", site("bad"))
         eventually(lambda: b"change_rolled_back" not in self.api("GET", "problems").raw)
+
+    def test_a_deleted_site_and_rejections_are_only_mentioned(self):
+        both = site("private")
+        both["http"]["routers"]["retired"] = {"rule": "Host(`retired`)", "service": "private"}
+        self.apply("private", both)
+        self.visit("private", "retired")
+        locked = site("private", middleware={"basicAuth": {"users": [user("a")]}})
+        ran = self.pontoon("apply - --name private --watch 5s", 0, locked)
+        self.assertRegex(ran.stdout, "(?s)not judged.*deleted hosts: retired.*host private .* rejected")
 
     def test_a_repair_is_not_mistaken_for_a_lack_of_traffic(self):
         self.apply("repaired", site("repaired", WRONG_PORT))
@@ -364,6 +376,27 @@ class Cluster(Sets):
         self.change("DELETE", "sets/shop")
         self.assertNotIn(".owners", self.pontoon("cluster restore saved --force").stdout)
         self.assertEqual((self.routers(), self.change("GET", "sets/shop")["watches"]), ({"shop": ["shop"]}, []))
+
+
+class Mixed(Sets):
+    PEERS = 3
+
+    def test_either_release_prepares_counts_and_judges_for_the_other(self):
+        eventually(lambda: all(self.api("GET", "cluster", peer=n).json["level"] >= 5 for n in range(3)))
+        old, new = self.peers[:2]
+        old.kill()
+        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
+            self.start(old)
+        for name, writer, leader, visited in [("a", old, new, new), ("b", new, old, new), ("c", new, new, old)]:
+            # Calls go to the first peer.
+            self.peers.sort(key=lambda peer, writer=writer: peer is not writer)
+            self.apply(name, site(name))
+            transfer = f"cluster/transfer?name={leader.home.name}"
+            eventually(lambda it=leader, path=transfer: self.leader() is it or self.api("POST", path).status == 200)
+            revision = self.apply(name, site(name, rule=f"Host(`{name}2`)"), "watch=5m")
+            eventually(lambda name=name, peer=visited: request(peer.web, headers={"Host": name}).status == 200, 60)
+            self.assertEqual(self.verdict(name, revision)["state"], "rolledBack")
+            eventually(lambda it=name: b"rolledBack" in self.api("GET", f"sets/{it}", peer=self.peers.index(old)).raw)
 
 
 if __name__ == "__main__":
