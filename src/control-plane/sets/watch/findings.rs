@@ -110,8 +110,7 @@ fn judge_router(
         Finding::Outage if !has_moved && hosts.iter().any(|it| is_alive(it.own.sample)) => {
             Finding::Loss
         }
-        Finding::Loss if is_stray => return None,
-        Finding::Quiet => return None,
+        Finding::Loss | Finding::Quiet if is_stray => return None,
         Finding::Working if hosts.iter().any(|it| it.finding.fails()) => return None,
         _ => finding,
     })
