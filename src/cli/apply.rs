@@ -33,7 +33,8 @@ const EXAMPLES: &str = "Examples:
 Objects of the set that the files no longer have are deleted. Nothing else is.
 
 Exit status:
-  0  applied, even if there was too little traffic to judge (see --require-evidence);
+  0  applied, even if there was too little traffic to judge
+     (see --require-evidence);
      with --dry-run: nothing would change
   1  the watch has found failures, or was superseded;
      with --dry-run: something would change

@@ -108,6 +108,10 @@ fn qualified(api: &Api, name: &str) -> anyhow::Result<String> {
     let mut services: Vec<_> = all.iter().filter_map(|it| it["service"].as_str()).collect();
     services.retain(|it| it.rsplit_once('@').is_some_and(|(short, _)| short == name));
     services.dedup();
+    // `NAME@docker-PEER` is a part of `NAME@docker`.
+    if services.iter().any(|it| it.ends_with("@docker")) {
+        services.retain(|it| !it.contains("@docker-"));
+    }
     anyhow::ensure!(
         services.len() < 2,
         "`{name}` is ambiguous: write `{}`",

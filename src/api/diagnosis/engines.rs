@@ -35,7 +35,7 @@ pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
     if let Some(replicas) = listed(&conflicts.invalid) {
         findings.push(new("labels_invalid").with_text(
             "A replica has a mistake in its Docker labels".to_owned(),
-            format!("{replicas}: a label is invalid, or names something that does not exist or work."),
+            format!("No requests reach {replicas}."),
             "Correct the labels before you deploy them to more hosts: the site fails with its last correct replica.".to_owned(),
         ));
     }
@@ -62,7 +62,7 @@ fn effects_of_other_hosts(notes: &Notes) -> Vec<Finding> {
                 format!(
                     "Not all replicas have {guards}, but requests to all of them have to pass it."
                 ),
-                "To keep the guard, finish the deploy. To drop it, deploy that host without it."
+                "Deploy the same labels on every host. The guard applies until its last replica is gone."
                     .to_owned(),
             ),
         );

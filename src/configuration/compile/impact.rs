@@ -15,7 +15,7 @@ use super::change::{Changes, Key, Kind};
 use super::routers::compiled::Kept;
 use super::source::{INTERNAL, Objects, qualify, split};
 use super::tls::DEFAULT;
-use super::{Compiled, Settings, Source, Status};
+use super::{Compiled, Settings, Source};
 
 pub use self::hosts::{HostGroup, Role, touched_hosts};
 pub use self::succession::reopened_route;
@@ -144,29 +144,6 @@ fn parents(router: &Kept) -> impl Iterator<Item = String> {
 
 fn hosts(router: &Kept) -> Vec<String> {
     router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default()
-}
-
-/// A router of any protocol that works in `before`, and is disabled in `after`.
-pub fn disabled_router(before: &Compiled, after: &Compiled) -> Option<Arc<str>> {
-    let breaks = |old: Option<Status>, new: Status| {
-        new == Status::Disabled && old.is_some_and(|old| old != Status::Disabled)
-    };
-    let (old, new) = (&before.report, &after.report);
-    let http = new.faulty.iter().filter_map(|(name, router)| {
-        // A router is renamed when an entry point begins to copy it.
-        let uncopied = || old.routers.get(after.memory.routers.get(name)?.origin());
-        let status = old.routers.get(name).or_else(uncopied).map(|it| it.status);
-        breaks(status, router.status).then_some(name)
-    });
-    let tcp = new.streams.tcp.routers.iter().filter_map(|(name, router)| {
-        let old = old.streams.tcp.routers.get(&**name).map(|it| it.report.status);
-        breaks(old, router.report.status).then_some(name)
-    });
-    let udp = new.streams.udp.routers.iter().filter_map(|(name, router)| {
-        let old = old.streams.udp.routers.get(&**name).map(|it| it.status);
-        breaks(old, router.status).then_some(name)
-    });
-    http.chain(tcp).chain(udp).next().cloned()
 }
 
 /// Describes a guard that `after` lacks, has with other options, or lets requests bypass. Which of two versions of a guard is

@@ -31,8 +31,10 @@ impl<'a> Definition<'a> {
         self.host.liveness == Liveness::Live
     }
 
+    /// With the short ID that `docker ps` shows.
     pub(super) fn container(self) -> String {
-        format!("{} on {}", self.replica.name, self.host.name)
+        let (service, id) = self.replica.name.rsplit_once('-').unwrap_or(("", &self.replica.name));
+        format!("{service}-{id:.12} on {}", self.host.name)
     }
 
     /// Whether two containers that both have `route` may be replicas. Every database has the rule ``HostSNI(`*`)``.

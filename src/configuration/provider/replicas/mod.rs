@@ -96,7 +96,8 @@ impl<'a> Context<'a> {
 pub struct Home<'a> {
     pub name: &'a str,
     pub examine: Examine<'a>,
-    pub previous: &'a Notes,
+    /// Those of its previous [`Notes`].
+    pub displaced: &'a BTreeMap<String, bool>,
 }
 
 /// Where other hosts affect what a peer serves. Unlike [`Conflicts`], it is not stored.
@@ -108,7 +109,13 @@ pub struct Notes {
     pub vanished: BTreeSet<String>,
     /// Routers that have lost their rule to an unrelated application, and whether that still runs. They do not take over.
     pub displaced: BTreeMap<String, bool>,
+    /// The other names under which versions of an HTTP router, and copies of a service, are served, by its qualified name. What
+    /// an operator decides about the one applies to them too.
+    pub router_aliases: Aliases,
+    pub service_aliases: Aliases,
 }
+
+pub type Aliases = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Debug, PartialEq)]
 pub struct Merged {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::replica::{Object, kind, references};
+use super::replica::{Object, kind, protocol, references};
 use super::route::Route;
 use super::versions::set;
 use super::{Replica, Replicas};
@@ -72,6 +72,9 @@ impl Replica {
             }
             "services" => {
                 object.servers.clear();
+                if protocol(key) == "http" {
+                    object.shape = serde_json::json!({"respond": {"status": 404}});
+                }
                 true
             }
             _ => !object.has_vanished(),

@@ -62,10 +62,13 @@ impl<'a> Merge<'a> {
         let yields = if own.lead.may_merge(rival.lead, &route) {
             let is_renamed = own.lead.replica.application == rival.lead.replica.application
                 || own.shape.get("service") == rival.shape.get("service");
+            let is_outdated =
+                is_renamed && route == other && !self.added_guards(own, rival).is_empty();
             if is_renamed && route == other {
                 self.adopt(own, rival);
             }
-            self.prevails(rival, own)
+            let is_replaced = is_outdated && self.may_stand_in(rival, own);
+            self.prevails(rival, own) || (is_replaced && !self.prevails(own, rival))
         } else {
             let yields = self.seniority(rival) > self.seniority(own);
             if yields && route.is_within(&other) && own.lead.replica.serves {
@@ -100,6 +103,9 @@ impl<'a> Merge<'a> {
             concession.is_dropped = true;
         } else if priority(&own.shape) >= priority(&winner.shape) {
             concession.excluded.insert(Route::of(&winner.shape).rule.to_owned());
+        } else {
+            // With an explicit priority, the operator is not advised to resolve the overlap.
+            concession.priority_max.get_or_insert(i64::MAX);
         }
     }
 
@@ -121,7 +127,7 @@ impl<'a> Merge<'a> {
     }
 
     fn was_displaced(&self, router: &Version<'_>) -> bool {
-        let displaced = self.context.home.map(|home| &home.previous.displaced);
+        let displaced = self.context.home.map(|home| home.displaced);
         displaced.is_some_and(|all| !all.is_empty() && all.contains_key(&displaced_name(router)))
     }
 

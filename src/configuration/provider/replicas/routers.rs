@@ -28,9 +28,9 @@ impl<'a> Merge<'a> {
                     route.overlaps(theirs) && one.may_merge(*other, route)
                 },
             );
-            for (key, group) in
-                self.names.assign(key, groups, |it| Route::of(it.shape()).identity())
-            {
+            let named = self.names.assign(key, groups, |it| Route::of(it.shape()).identity());
+            self.note_versions(key, &named);
+            for (key, group) in named {
                 let version = self.choose(&key, &group, self.context.home_name());
                 routers.extend(version.map(|version| Router { version, group }));
             }
@@ -45,6 +45,25 @@ impl<'a> Merge<'a> {
             self.use_own_authenticators(&mut router.version);
             self.objects.insert(router.version.key, router.version.shape);
         }
+    }
+
+    /// While a deploy changes a router's rule, one of its versions has a derived name.
+    fn note_versions(&mut self, key: &str, named: &Groups<'_>) {
+        let Some(holder) = named.get(key).and_then(|group| group.first()) else { return };
+        let is_version = |it: &Definition<'_>| {
+            it.replica.application == holder.replica.application
+                && Route::of(it.shape()).may_share_host(&Route::of(holder.shape()))
+        };
+        for (derived, group) in named {
+            if derived != key && protocol(key) == "http" && group.iter().any(is_version) {
+                let [name, alias] = [key, derived].map(|it| self.qualified(it));
+                self.notes.router_aliases.entry(name).or_default().insert(alias);
+            }
+        }
+    }
+
+    fn qualified(&self, key: &str) -> String {
+        format!("{}@{}", name_in(key), self.context.provider)
     }
 
     /// The keys of the routers that a release on the same host has renamed while adding a guard.
@@ -90,6 +109,8 @@ impl<'a> Merge<'a> {
         if self.objects.get(key) != Some(&service) {
             let copy = format!("{key}-{}", digest(own));
             set(&mut router.version.shape, "service", name_in(&copy).into());
+            let [name, alias] = [key, &copy].map(|it| self.qualified(it));
+            self.notes.service_aliases.entry(name).or_default().insert(alias);
             self.objects.insert(copy, service);
         }
     }

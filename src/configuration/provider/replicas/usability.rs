@@ -79,12 +79,26 @@ impl Merge<'_> {
         steps
     }
 
-    pub(super) fn is_valid(&self, Version { key, shape, .. }: &Version<'_>) -> bool {
-        let mut named = read(kind_of(key), shape).into_iter().map(|it| self.step(it.kind, it.name));
-        let own = self.step(kind_of(key), &name_in(key));
-        shape.get("mistake").is_none()
-            && named.all(|step| self.usability(&step) != Usability::Broken)
-            && (kind(key) == "routers" || self.examine(&own, Some(shape)) != Usability::Broken)
+    pub(super) fn is_valid(&self, version: &Version<'_>) -> bool {
+        self.mistake(version).is_none()
+    }
+
+    pub(super) fn mistake(&self, Version { key, shape, .. }: &Version<'_>) -> Option<String> {
+        if let Some(mistake) = shape.get("mistake").and_then(Json::as_str) {
+            return Some(mistake.to_owned());
+        }
+        let named = read(kind_of(key), shape).into_iter().map(|it| self.step(it.kind, it.name));
+        let mut used = self.chain(key, shape).into_iter().chain(named);
+        let broken = used.find(|step| self.usability(step) == Usability::Broken).or_else(|| {
+            let own = self.step(kind_of(key), &name_in(key));
+            (kind(key) != "routers" && self.examine(&own, Some(shape)) == Usability::Broken)
+                .then_some(own)
+        })?;
+        let label = self.objects.get(&broken.key()).and_then(|it| it.get("mistake")?.as_str());
+        Some(
+            label
+                .map_or_else(|| format!("`{}` is missing or unusable", broken.name), str::to_owned),
+        )
     }
 
     pub(super) fn usability(&self, step: &Step) -> Usability {

@@ -69,8 +69,8 @@ impl<'a> Merge<'a> {
     pub(super) fn note_difference(&mut self, key: &str, version: &Version<'_>) {
         let host = version.lead.host.name.clone();
         self.differing.entry(key.to_owned()).or_default().insert(host);
-        if !self.is_valid(version) {
-            self.invalid.insert(version.lead.container());
+        if let Some(mistake) = self.mistake(version) {
+            self.invalid.insert(format!("{} ({mistake})", version.lead.container()));
         }
     }
 

@@ -172,6 +172,7 @@ impl Follower {
     /// Compiles what the store holds now, before anything is served, for at most `plan.startupTimeout`.
     pub async fn first(&mut self) {
         maintenance::pending::start(&self.store, &self.tasks).await;
+        self.engines = hosts::Observer::open(&self.store, &self.tasks).await;
         self.recovery = Recovery::open(self.store.replica(), &self.tasks).await;
         if let Some(mut compilation) = self.begin().await {
             match timeout_at(self.slow_from(&compilation), &mut compilation.task).await {
@@ -243,7 +244,7 @@ impl Follower {
         let grace = self.settings.deletion_grace_period;
         let engines = self.engines.inputs(&self.store, &stored, grace).filter(|_| stale.is_none());
         let Some(documents) = wanted.filter(|wanted| {
-            self.maintenance.follow(&self.store, &self.settings)
+            self.maintenance.follow(&self.store, &self.settings, &before.hosts)
                 || before.plans == 0
                 || !before.hosts.is_current(engines.as_ref())
                 || !same(wanted, &self.documents)
@@ -268,7 +269,7 @@ impl Follower {
     fn keep_plan(&mut self, stored: &Arc<Documents>, stale: Option<Stale>) {
         let before = self.shown.now.load_full();
         if self.obeyed.differs(stored) {
-            self.obeyed.enforce(stored, &before.compiled.report);
+            self.obeyed.enforce(stored, &before.compiled.report, &before.hosts);
         }
         if stale.is_none()
             && let Some(recovery) = self.recovery.as_mut().filter(|it| it.is_recovering())
@@ -313,7 +314,8 @@ impl Follower {
             }
         };
         let (took, before) = (started.elapsed(), self.shown.now.load_full());
-        self.obeyed.enforce(&stored, &compiled.report);
+        self.obeyed.enforce(&stored, &compiled.report, &hosts);
+        self.engines.remember(&hosts);
         // This comes first, because the new objects report under the same names once they get requests.
         outcomes::forget(|subject| before.compiled.is_replaced_in(&compiled, subject));
         self.plan.store(compiled.plan.clone());

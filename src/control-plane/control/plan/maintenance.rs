@@ -9,6 +9,7 @@ use pontoon_base::clock;
 use pontoon_cluster::{Documents, Expected, PatchDocument, ProposeError, Reply, Revision, level};
 use pontoon_compile::Settings;
 use pontoon_middleware::maintenance::Notice;
+use pontoon_provider::replicas::Aliases;
 
 use self::pending::Switches;
 use crate::documents::Store;
@@ -111,27 +112,35 @@ pub(crate) struct Applied {
     /// Of the document, and of the names of merged Docker routers.
     revisions: [Option<Revision>; 2],
     switches: Switches,
+    aliases: Aliases,
 }
 
 impl Applied {
     /// Passes the routers that are in maintenance to the compiler; true if they have changed.
-    pub(crate) fn follow(&mut self, store: &Store, settings: &Settings) -> bool {
+    pub(crate) fn follow(
+        &mut self,
+        store: &Store,
+        settings: &Settings,
+        view: &hosts::View,
+    ) -> bool {
         let (documents, switches) = snapshot(store);
         let document = documents.documents.get(DOCUMENT);
         let names = document.and(documents.documents.get(hosts::State::DOCUMENT));
         let revisions = [document, names].map(|it| it.map(|document| document.revision));
-        let current = Self { revisions, switches };
+        let current = Self { revisions, switches, aliases: view.notes.router_aliases.clone() };
         if *self == current {
             return false;
         }
         *self = current;
         let hosts = hosts::State::stored(&documents);
         let all = effective(&documents, &self.switches);
-        let built = all.into_iter().filter_map(|(router, notice)| {
+        let mut built = BTreeMap::new();
+        for (router, notice) in all {
             let name = hosts.merged_name("http/routers", &router).unwrap_or(router);
-            Some((Arc::<str>::from(name), notice.build().ok()?))
-        });
-        settings.maintenance.store(Arc::new(built.collect()));
+            let names = self.aliases.get(&name).into_iter().flatten().chain([&name]);
+            built.extend(names.filter_map(|it| Some((it.as_str().into(), notice.build().ok()?))));
+        }
+        settings.maintenance.store(Arc::new(built));
         true
     }
 }

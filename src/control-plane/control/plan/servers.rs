@@ -61,11 +61,14 @@ impl AppliedOverrides {
     }
 
     /// Has the services of a plan obey `documents`. A new plan must, before it is in force: its services may be new.
-    pub(crate) fn enforce(&mut self, documents: &Documents, report: &Report) {
+    pub(crate) fn enforce(&mut self, documents: &Documents, report: &Report, view: &hosts::View) {
         let now = documents.documents.get(DOCUMENT).cloned();
         let hosts = hosts::State::stored(documents);
         let apply = |service: &str, server: &str, state: State| {
             report.rule(service, server, state);
+            for copy in view.notes.service_aliases.get(service).into_iter().flatten() {
+                report.rule(copy, server, state);
+            }
             if let Some((service, server)) = hosts.merged_server(documents, service, server) {
                 report.rule(&service, &server, state);
             }

@@ -8,6 +8,7 @@
 //! With `runsOn: eachPeer` the view replaces the stored documents, which then serve only peers of 0.3.0, and a peer that has died
 //! compiling. Either way the compiler gets ordinary documents, and knows nothing about hosts.
 
+mod displaced;
 mod legacy;
 mod merger;
 mod publisher;

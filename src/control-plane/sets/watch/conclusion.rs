@@ -9,7 +9,8 @@ use pontoon_cluster::{
     Change, Command, Document, Expected, PEOPLE, PatchDocument, Replica, Reply, Revision,
     is_internal,
 };
-use pontoon_compile::impact::{disabled_router, lost_guard, reopened_route};
+use pontoon_compile::impact::{lost_guard, reopened_route};
+use pontoon_compile::losses::{self, Clues};
 use tracing::{error, info, warn};
 
 use super::findings::Judged;
@@ -159,8 +160,11 @@ impl Watcher {
                 .map(|it| format!("a rollback would remove or alter a guard: {it}"))
                 .or_else(route)
                 .or_else(|| {
-                    disabled_router(before, after)
-                        .map(|it| format!("a rollback would disable the router {it}"))
+                    let lost = losses::between(before, after, &Clues::default());
+                    Some(format!(
+                        "a rollback would disable the router {}",
+                        lost.first()?.route.name
+                    ))
                 })
         });
         if let Some(objection) = objection.await? {

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import socket
+import subprocess
 import threading
 import unittest
 
@@ -47,7 +48,7 @@ class Engine(Docker):
         super().__init__()
         self.set_sites()
 
-    def run(self, name, site, labels=None, network="bridge"):
+    def run(self, name, site, labels=None, network="bridge", project=None):
         app = App(name)
         labels = {"http.routers.web.rule": f"Host(`{site}`)", "http.routers.web.entrypoints": "web", **(labels or {})}
         for protocol in {key.split(".")[0] for key in labels}:
@@ -61,6 +62,9 @@ class Engine(Docker):
             "HostConfig": {"NetworkMode": "default"},
             "NetworkSettings": {"Networks": {network: {"IPAddress": "127.0.0.1"}}},
         }
+        if project:
+            compose = {"com.docker.compose.project": project, "com.docker.compose.service": "app"}
+            self.containers[name]["Labels"] |= compose
         self.set_sites(*self.containers)
         return app
 
@@ -105,6 +109,9 @@ class Hosts(Case):
             client.send(b"GET / HTTP/1.1\r\nHost: none\r\n\r\n")
             return client.recv(1000).decode().split(" ")[-1].strip('"}')
         return ""
+
+    def command(self, *arguments):
+        subprocess.run([harness.PROGRAM, *arguments, "--pid", str(self.peers[0].process.pid)], check=True)
 
     def serves(self, site, *responses, at=None):
         def sample(peer):
@@ -171,9 +178,42 @@ class EachPeer(Hosts):
         own.set_fault(Fault.UNREACHABLE)
         self.serves("shop", "b", at=first)
         engines[2].remove("c")
+        mangled = {"http.routers.web.middlewares": "login", "http.middlewares.login.basicauth.users": "ann:/abc."}
+        engines[2].run("mangled", "shop", mangled)
+        self.until(lambda: "`login`" in self.problems("mistake in its Docker labels").get("docker", ""))
+        self.serves("shop", "b")
+        engines[2].remove("mangled")
         engines[2].run("d", "shop", GUARD)
         self.serves("shop", 403)
         self.until(lambda: "docker" in self.problems("applies to all replicas"))
+
+    def test_a_restart_does_not_pass_a_port_to_another_project(self):
+        engines, first = self.prepare("eachPeer"), self.peers[0]
+        for engine, name in zip(engines, ["prod", "staging"]):
+            engine.run(name, name, STREAMS, project=name)
+        self.start()
+        self.serves("staging", "staging")
+        self.serves("tcp", "prod", at=[first])
+        engines[0].remove("prod")
+        self.serves("prod", 404)
+        first.kill()
+        self.start(first)
+        self.serves("staging", "staging")
+        self.assertNotIn("staging", [self.visit(first, site) for site in ["tcp", "udp"]])
+
+    def test_maintenance_and_a_downed_server_outlast_a_changed_rule(self):
+        engines = self.prepare("eachPeer")
+        apps = [engine.run(name, "shop", project="shop") for engine, name in zip(engines, "ab")]
+        self.start()
+        self.serves("shop", *"ab")
+        new = engines[2].run("c", "shop", {"http.routers.web.rule": "Host(`shop`) || Host(`www`)"}, project="shop")
+        self.serves("www", "c")
+        self.command("server", "down", "web", f"http://127.0.0.1:{apps[1].port}")
+        new.set_fault(Fault.UNREACHABLE)
+        self.serves("www", "a")
+        self.command("maintenance", "on", "web@docker")
+        for site in ["shop", "www"]:
+            self.serves(site, 503)
 
     def test_a_label_keeps_a_service_on_its_host(self):
         engines = self.prepare("eachPeer")
@@ -181,10 +221,10 @@ class EachPeer(Hosts):
             engine.run(name, "tool")
             engine.containers[name]["Labels"]["traefik.docker.local"] = "true"
         self.start()
-        for peer, response in zip(self.peers, ["a", "b", 503]):
+        for peer, response in zip(self.peers, ["a", "b", 404]):
             self.serves("tool", response, at=[peer])
         engines[0].remove("a")
-        self.serves("tool", 503, at=self.peers[:1])
+        self.serves("tool", 404, at=self.peers[:1])
 
 
 class Leader(Hosts):

@@ -19,7 +19,11 @@ fn examine(step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
 
 impl Merged {
     fn then_at(&self, name: &str, hosts: &[Host]) -> Self {
-        self.merged(hosts, 0, Some(Home { name, examine: &examine, previous: &self.notes }))
+        self.merged(
+            hosts,
+            0,
+            Some(Home { name, examine: &examine, displaced: &self.notes.displaced }),
+        )
     }
 
     fn databases(&self) -> Vec<String> {

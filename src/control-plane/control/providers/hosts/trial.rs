@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_compile::source::{qualify, split};
-use pontoon_compile::validation::judge;
+use pontoon_compile::validation::{Verdict, judge};
 use pontoon_compile::{Compiled, Settings, Source, Sources};
 use pontoon_config::entry_key::entry_key;
 use pontoon_dynamic::references::{kind_of, rewrite};
@@ -42,10 +42,7 @@ impl Trial<'_> {
         match step.kind.as_str() {
             TLS_OPTIONS if step.name == "default" => Usability::Open,
             TLS_OPTIONS if !has_options => Usability::Broken,
-            _ if !judge(&sources, self.settings, self.active, provider, &[&key])
-                .faults
-                .is_empty() =>
-            {
+            _ if !works(&judge(&sources, self.settings, self.active, provider, &[&key])) => {
                 Usability::Broken
             }
             "http/middlewares" if !self.is_guard(&sources, qualified.clone()) => Usability::Open,
@@ -71,4 +68,10 @@ impl Trial<'_> {
         }
         false
     }
+}
+
+/// A password guard without a usable hash only gets a warning, so that its router stays closed.
+fn works(verdict: &Verdict) -> bool {
+    verdict.faults.is_empty()
+        && !verdict.warnings.iter().any(|it| it.contains("no user can log in"))
 }

@@ -9,13 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::clock;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Document, Documents, Entry, Revision};
 use pontoon_provider::replicas::inventory::Decoded;
 use pontoon_provider::replicas::usability::{Examine, Step};
 use pontoon_provider::replicas::{Conflicts, Context, Home, Host, Liveness, Notes, merge};
 use serde_json::Value as Json;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::displaced::{self, Displaced};
 use super::{Inventory, PROVIDER, State, has_lasted, of_peer};
 use crate::documents::Store;
 
@@ -23,6 +26,7 @@ use crate::documents::Store;
 #[derive(Default)]
 pub(crate) struct Observer {
     unreachable_since: BTreeMap<String, Option<Instant>>,
+    displaced: watch::Sender<Displaced>,
 }
 
 #[derive(Clone)]
@@ -32,9 +36,21 @@ pub(crate) struct Inputs {
     own: Option<Arc<Host>>,
     stored: Vec<(Inventory, Liveness)>,
     state: State,
+    displaced: Displaced,
 }
 
 impl Observer {
+    pub(crate) async fn open(store: &Store, tasks: &Group) -> Self {
+        let Some(cluster) = store.cluster() else { return Self::default() };
+        Self { displaced: displaced::open(cluster.data_dir(), tasks).await, ..Self::default() }
+    }
+
+    pub(crate) fn remember(&self, active: &View) {
+        if active.inputs.is_some() && *self.displaced.borrow() != active.notes.displaced {
+            self.displaced.send_replace(active.notes.displaced.clone());
+        }
+    }
+
     /// `None` unless some peer has `runsOn: eachPeer`.
     pub(crate) fn inputs(
         &mut self,
@@ -63,7 +79,14 @@ impl Observer {
         });
         let stored = stored.collect();
         let members = status.peers.into_iter().map(|it| it.name).collect();
-        Some(Inputs { name: status.name, members, own, stored, state })
+        Some(Inputs {
+            name: status.name,
+            members,
+            own,
+            stored,
+            state,
+            displaced: self.displaced.borrow().clone(),
+        })
     }
 }
 
@@ -137,7 +160,11 @@ impl View {
             only_host: None,
             previous: if is_known { &self.conflicts } else { stored },
             now_seconds: clock::now().as_secs(),
-            home: Some(Home { name: &inputs.name, examine: &examine, previous: &self.notes }),
+            home: Some(Home {
+                name: &inputs.name,
+                examine: &examine,
+                displaced: &inputs.displaced,
+            }),
         };
         let merged = merge(&hosts, context);
         let documents = (hosts.iter())
