@@ -405,6 +405,7 @@ spec:
                   type: object
                   properties:
                     address: {type: string}
+                    owner: {type: object, properties: {peers: {type: array, items: {type: string}}, container: {type: string}}}
                     tls:
                       type: object
                       properties:
