@@ -61,10 +61,10 @@ ROUTES = {
     "tcp": {"routers": {"db": {"rule": "HostSNI(`*`)", "entryPoints": ["raw"], "service": "shared@cluster"}}},
     "udp": {"routers": {"dns": {"entryPoints": ["dns"], "service": "shared@cluster"}}},
 }
-TYPO = entry_point("web", http={"middlewares": ["onw@file"]})
+TYPO = entry_point("web", http={"middlewares": ["owm@file"]})
 # Changes of the startup file, and what their refusal says.
 MISTAKES = {
-    "a middleware": (TYPO, r"router shop@file, Host\(`app.test`\): .*onw@file"),
+    "a middleware": (TYPO, r"router shop@file, Host\(`app.test`\): .*owm@file"),
     "a middleware of a copy": (entry_point("side", http={"middlewares": ["no@file"]}), "router shop@file"),
     "TLS options": (entry_point("web", http={"tls": {"options": "no@file"}}), "shop@file.*TLS options"),
     "a service that is in use": ({"ping": None}, "health@file.*ping@internal"),
@@ -79,7 +79,7 @@ MISTAKES = {
 INTENDED = {
     "an unrelated option": {"accessLog": {}},
     "a middleware": entry_point("web", http={"middlewares": ["own@file"]}),
-    "a removed provider": {"providers": {"file": None}, "acessLog": {}},
+    "a removed provider": {"providers": {"file": None}, "accessLogg": {}},
     "a new port with an error": entry_point("new", address=FOURTH, http={"middlewares": ["no@file"]}),
     "files that bring an object": {**TYPO, "providers": {"file": {"directory": "../bringing"}}},
     # Last, because a draining process keeps its UDP port for a while.
@@ -96,7 +96,7 @@ class Sites(Upgrades):
         self.write(**ROUTES)
         for name, http in {
             "lacking": {"routers": {"shop": {"middlewares": ["gone"]}}},
-            "bringing": {"middlewares": {"onw": HEADERS}},
+            "bringing": {"middlewares": {"owm": HEADERS}},
         }.items():
             (self.root / name).mkdir(exist_ok=True)
             (self.root / name / "all.yml").write_text(json.dumps(merged(ROUTES, {"http": http})))
