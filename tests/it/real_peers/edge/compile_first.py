@@ -2,14 +2,14 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
 import unittest
-import unittest.mock
 from pathlib import Path
 
-import harness
+from mixed import WithPreviousPeer
 from reload import FIRST, HOST, SECOND, Reloads, merged
 from support import APP, Server, app, eventually
 from upgrade import BINARY, Upgrades
@@ -174,6 +174,8 @@ class PreviousTakeover(Sites):
 
     def setUp(self):
         self.peers[0].kill()
+        # The previous release cannot open what this one has written.
+        shutil.rmtree(self.peers[0].home / "data")
         self.installed.unlink()
         self.installed.symlink_to(os.path.abspath(os.environ["PONTOON_TEST_PREVIOUS"]))
         self.start(self.peers[0])
@@ -192,13 +194,10 @@ class PreviousTakeover(Sites):
         self.assertEqual(self.routers(), self.before)
 
 
-class PreviousPeer(Reloads):
-    PEERS = 3
+class PreviousPeer(WithPreviousPeer, Reloads):
+    OLD = 1
 
     def test_all_stops_at_the_first_peer_of_either_release(self):
-        self.peers[1].kill()
-        with unittest.mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
-            self.start(self.peers[1])
         self.run_reload("--all")
         self.edit(2, **TYPO)
         for peer in self.peers[1::-1]:

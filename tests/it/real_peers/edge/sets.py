@@ -12,11 +12,11 @@ import subprocess
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import patch
 
 import harness
 from browser import Browser
 from certificates import self_signed
+from mixed import WithPreviousPeer
 from support import APP, ENTRY_POINTS, Case, app, eventually, request
 
 # Bound, so that no other test gets the port, but not listening.
@@ -378,15 +378,10 @@ class Cluster(Sets):
         self.assertEqual((self.routers(), self.change("GET", "sets/shop")["watches"]), ({"shop": ["shop"]}, []))
 
 
-class Mixed(Sets):
-    PEERS = 3
-
+class Mixed(WithPreviousPeer, Sets):
     def test_either_release_prepares_counts_and_judges_for_the_other(self):
         eventually(lambda: all(self.api("GET", "cluster", peer=n).json["level"] >= 5 for n in range(3)))
         old, new = self.peers[:2]
-        old.kill()
-        with patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
-            self.start(old)
         for name, writer, leader, visited in [("a", old, new, new), ("b", new, old, new), ("c", new, new, old)]:
             # Calls go to the first peer.
             self.peers.sort(key=lambda peer, writer=writer: peer is not writer)

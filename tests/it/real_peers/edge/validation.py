@@ -1,14 +1,14 @@
 """What is accepted as a host, a duration or a file, and what a mistake is told."""
 
 import json
-import os
 import ssl
 import subprocess
 import tempfile
-import unittest.mock
+import unittest
 from pathlib import Path
 
 import harness
+from mixed import WithPreviousPeer
 from support import APP, Case, Server, application, eventually
 
 USER = "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="
@@ -190,13 +190,10 @@ class Certificates(Case):
         self.assertNotRegex(self.peers[0].log(), "OtherError|DnsName|InvalidContentType")
 
 
-class Mixed(Case):
-    PEERS = 3
+class Mixed(WithPreviousPeer, Case):
+    OLD = 2
 
     def test_a_peer_of_the_previous_release_reads_days(self):
-        self.peers[2].kill()
-        with unittest.mock.patch.object(harness, "PROGRAM", os.environ["PONTOON_TEST_PREVIOUS"]):
-            self.start(self.peers[2])
         routers = {"r": router("Path(`/`)", service="app", middlewares=["m"])}
         middlewares = {"m": {"ban": {"status": ["401"], "duration": "7d"}}}
         response = self.put({"routers": routers, "middlewares": middlewares, "services": {"app": APP}})
