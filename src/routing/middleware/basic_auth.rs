@@ -32,6 +32,7 @@ use self::hash::Hash;
 use self::known::Known;
 use super::claimed::{Names, claim};
 use super::effect::{Credential, Fallback};
+use super::guard::ADMITS_NOBODY;
 use super::secret;
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
@@ -73,16 +74,18 @@ impl Build for BasicAuth {
             }
         }
         if is_escaped {
-            let who = if users.is_empty() { "no user can" } else { "a user cannot" };
+            let who = if users.is_empty() { ADMITS_NOBODY } else { "a user cannot log in" };
             context.warn(format!(
-                "{who} log in: write `$` for each `$$` in a hash; only Compose files double it"
+                "{who}: write `$` for each `$$` in a hash; only Compose files double it"
             ));
         } else if users.is_empty() {
-            context.warn("no user can log in: no password hash is bcrypt, `$apr1$` or `{SHA}`");
+            context.warn(format!(
+                "{ADMITS_NOBODY}: no password hash is bcrypt, `$apr1$` or `{{SHA}}`"
+            ));
         }
         let header_field = UserField::parse(&self.header_field).unwrap_or_else(|problem| {
             users.clear();
-            context.warn(format!("no user can log in: {problem}"));
+            context.warn(format!("{ADMITS_NOBODY}: {problem}"));
             None
         });
         let realm = if self.realm.is_empty() { "traefik" } else { &self.realm };

@@ -29,6 +29,7 @@ use self::credentials::Credentials;
 use self::nonces::{Nonces, Use};
 use super::claimed::{Names, claim};
 use super::effect::{Credential, Fallback};
+use super::guard::ADMITS_NOBODY;
 use super::secret;
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
@@ -64,7 +65,7 @@ impl Build for DigestAuth {
             let why = UserField::parse(&self.header_field).err();
             let why = why
                 .unwrap_or_else(|| format!("no user of the realm `{}` has a digest", guard.realm));
-            context.warn(format!("no user can log in: {why}"));
+            context.warn(format!("{ADMITS_NOBODY}: {why}"));
         }
         Ok(Arc::new(guard))
     }

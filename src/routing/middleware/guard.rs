@@ -6,6 +6,9 @@ use super::Options;
 use super::plugin::Registry;
 use super::source::{AddressKind, IpStrategy, SourceCriterion};
 
+/// Begins the warning of a password guard that rejects everybody. It is built nevertheless, so that its router stays closed.
+pub const ADMITS_NOBODY: &str = "no user can log in";
+
 /// How a guard identifies a client. Whether that is sound depends on the senders that the entry point trusts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reliance {

@@ -8,7 +8,7 @@ use pontoon_compile::validation::{Verdict, judge};
 use pontoon_compile::{Compiled, Settings, Source, Sources};
 use pontoon_config::entry_key::entry_key;
 use pontoon_dynamic::references::{kind_of, rewrite};
-use pontoon_middleware::guard::Access;
+use pontoon_middleware::guard::{ADMITS_NOBODY, Access};
 use pontoon_provider::replicas::usability::{Step, TLS_OPTIONS, Usability};
 use serde_json::Value as Json;
 
@@ -70,8 +70,6 @@ impl Trial<'_> {
     }
 }
 
-/// A password guard without a usable hash only gets a warning, so that its router stays closed.
 fn works(verdict: &Verdict) -> bool {
-    verdict.faults.is_empty()
-        && !verdict.warnings.iter().any(|it| it.contains("no user can log in"))
+    verdict.faults.is_empty() && !verdict.warnings.iter().any(|it| it.contains(ADMITS_NOBODY))
 }
