@@ -161,7 +161,8 @@ class EachPeer(Hosts):
         engine.remove("a")
         engine.set_fault(Fault.NONE)
         self.serves("shop", 404)
-        self.assertEqual([self.visit(self.peers[0], site) == "a" for site in ["tcp", "udp"]], [False, False])
+        self.assertEqual(harness.call(f"{self.network}.1:{TCP_PORT}", "GET", "/", None, {"Host": "none"}).status, 404)
+        self.assertEqual(self.visit(self.peers[0], "udp"), "")
         engine.run("b", "shop", STREAMS)
         for site in ["shop", "tcp", "udp"]:
             self.serves(site, "b")
