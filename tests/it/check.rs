@@ -8,18 +8,13 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use crate::support::process::run_in;
 use crate::support::running::{CERTIFICATE, Running, STARTUP, everything_to};
 
 /// Exit code and output for the files `dynamic`, with `arguments`.
 fn check(dynamic: &[(&str, &str)], arguments: &[&str]) -> (Option<i32>, String) {
     let folder = Running::prepare(STARTUP, dynamic);
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .arg("check")
-        .args(arguments)
-        .arg("pontoon.yml")
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    let output = run_in(folder.path(), &[&["check"], arguments, &["pontoon.yml"]].concat());
     let text = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
     (output.status.code(), text)
@@ -42,11 +37,7 @@ fn a_file_with_both_configurations_may_name_itself_by_its_whole_path() {
         path.display()
     );
     std::fs::write(&path, startup + "http: {middlewares: {m: {compress: {}}}}\n").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .args(["check", "both.yml"])
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    let output = run_in(folder.path(), &["check", "both.yml"]);
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -127,11 +118,7 @@ fn warnings_fail_only_when_asked() {
 fn a_wrong_flag_in_the_startup_file_is_an_error() {
     let folder = Running::prepare("entryPoints:\n  web:\n    adress: ':80'\n", &[]);
     let run = |arguments: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-            .args(arguments)
-            .current_dir(folder.path())
-            .output()
-            .unwrap();
+        let output = run_in(folder.path(), arguments);
         (
             output.status.code(),
             String::from_utf8_lossy(&output.stdout).into_owned()
@@ -151,11 +138,7 @@ fn a_wrong_flag_in_the_startup_file_is_an_error() {
 /// How `check` ends for a startup configuration, and what it says.
 fn checked(startup: &str) -> (Option<i32>, String) {
     let folder = Running::prepare(startup, &[]);
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .args(["check", "pontoon.yml"])
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    let output = run_in(folder.path(), &["check", "pontoon.yml"]);
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -199,11 +182,7 @@ fn a_folder_that_cannot_be_read_hides_no_mistake() {
     std::fs::create_dir(&below).unwrap();
     let allow = |mode| std::fs::set_permissions(&below, Permissions::from_mode(mode)).unwrap();
     allow(0);
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .args(["check", "pontoon.yml"])
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    let output = run_in(folder.path(), &["check", "pontoon.yml"]);
     allow(0o700);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("routerz"), "{text}");

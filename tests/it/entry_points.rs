@@ -6,6 +6,7 @@ use tokio::net::TcpStream;
 
 use crate::support::backend::Backend;
 use crate::support::h1::Reader;
+use crate::support::process::Process;
 use crate::support::running::{Answer, PATIENCE, Running, echo, get, send};
 
 const STARTUP: &str = "
@@ -240,15 +241,7 @@ async fn a_port_is_shared_only_where_that_is_configured() {
         Running::prepare(&startup, &[])
     };
     let folder = second(false);
-    let mut refused = tokio::process::Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .arg("--configFile=pontoon.yml")
-        .current_dir(folder.path())
-        .stdout(std::process::Stdio::null())
-        .stderr(std::process::Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let ended = tokio::time::timeout(PATIENCE, refused.wait()).await.expect("it gives up").unwrap();
+    let ended = Process::serve(folder.path(), &[]).ended().await;
     assert!(!ended.success(), "a second program took the port");
     let joined = Running::start_in(second(true)).await;
     assert_eq!(joined.address("web").port(), taken);

@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 
 use crate::support::h1::{Reader, joined};
 use crate::support::http3::{Client, Trust, connect};
+use crate::support::process::Process;
 use crate::support::running::{
     Answer, CERTIFICATE, Running, STARTUP, ask, echo, eventually, everything_to, free_address, get,
     write_certificate,
@@ -407,16 +408,9 @@ async fn a_taken_udp_port_is_an_error_that_names_it() {
         "entryPoints:\n  dns: {{address: '{address}/udp'}}\n  secure: {{address: '{address}', http3: {{}}}}\n"
     );
     let folder = Running::prepare(&startup, &[]);
-    let output = tokio::process::Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .arg("--configFile=pontoon.yml")
-        .current_dir(folder.path())
-        .kill_on_drop(true)
-        .output();
-    let output = tokio::time::timeout(crate::support::running::PATIENCE, output).await.unwrap();
-    let output = output.unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned()
-        + &String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "{text}");
+    let mut process = Process::serve(folder.path(), &[]);
+    let (status, text) = (process.ended().await, process.output());
+    assert!(!status.success(), "{text}");
     assert!(text.contains("entry point `secure`: `http3`: cannot receive on UDP port"), "{text}");
 }
 

@@ -1,7 +1,6 @@
 //! How a supervisor learns that the program is ready: the file, `/ping`, `/ready`, `pontoon healthcheck`.
 
-use std::process::Command;
-
+use crate::support::process::run_in;
 use crate::support::running::{Running, free_address, get};
 
 #[tokio::test]
@@ -24,11 +23,7 @@ ping: {{entryPoint: health}}
     let ready = get(health, "/ready").await.unwrap();
     assert_eq!((ready.status, ready.text().as_str()), (200, "ready\n"));
     assert_eq!(get(running.address("web"), "/ping").await.unwrap().status, 404);
-    let check = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .args(["healthcheck", "--configFile=pontoon.yml"])
-        .current_dir(running.folder.path())
-        .output()
-        .unwrap();
+    let check = run_in(running.folder.path(), &["healthcheck", "--configFile=pontoon.yml"]);
     assert!(check.status.success(), "{check:?}");
 }
 
@@ -43,10 +38,6 @@ ping: {{}}
 "
     );
     let folder = Running::prepare(&startup, &[]);
-    let check = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .args(["healthcheck", "--configFile=pontoon.yml"])
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    let check = run_in(folder.path(), &["healthcheck", "--configFile=pontoon.yml"]);
     assert_eq!(check.status.code(), Some(1), "{check:?}");
 }

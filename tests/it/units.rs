@@ -10,6 +10,7 @@ use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Command;
 
 use crate::support::http3::{Client, Trust};
+use crate::support::process::{Process, signal};
 use crate::support::running::{
     CERTIFICATE, PATIENCE, Running, echo, eventually, everything_to, get,
 };
@@ -106,15 +107,8 @@ async fn the_service_manager_hears_ready_alive_and_stopping() {
     let folder = Running::prepare(&startup, &[]);
     let path = folder.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_pontoon"))
-        .arg("--configFile=pontoon.yml")
-        .current_dir(folder.path())
-        .env("NOTIFY_SOCKET", &path)
-        .env("WATCHDOG_USEC", "200000")
-        .stdout(std::process::Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    let environment = [("NOTIFY_SOCKET", path.to_str().unwrap()), ("WATCHDOG_USEC", "200000")];
+    let mut process = Process::serve(folder.path(), &environment);
     let hear = async || {
         let mut buffer = [0; 128];
         let length =
@@ -124,15 +118,13 @@ async fn the_service_manager_hears_ready_alive_and_stopping() {
     assert_eq!(hear().await, "READY=1");
     assert_eq!(hear().await, "WATCHDOG=1");
     assert_eq!(hear().await, "WATCHDOG=1");
-    let sent = std::process::Command::new("kill").arg(child.id().unwrap().to_string()).status();
-    assert!(sent.unwrap().success());
+    signal("TERM", &[process.pid()]);
     let mut heard = hear().await;
     while heard == "WATCHDOG=1" {
         heard = hear().await;
     }
     assert_eq!(heard, "STOPPING=1");
-    let ended = tokio::time::timeout(PATIENCE, child.wait()).await.unwrap().unwrap();
-    assert!(ended.success());
+    assert!(process.ended().await.success());
 }
 
 /// A browser that speaks HTTP/3 only has no other way in.
@@ -165,8 +157,7 @@ providers: {file: {directory: dynamic}}
         .write_all(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n1")
         .await
         .unwrap();
-    let id = first.id().unwrap().to_string();
-    assert!(std::process::Command::new("kill").arg(id).status().unwrap().success());
+    signal("TERM", &[first.id().unwrap()]);
     eventually("the end of the acceptors", || async {
         let late = tokio::time::timeout(Duration::from_millis(200), get(web, "/")).await;
         late.is_err().then_some(())

@@ -28,7 +28,6 @@ impl One {
         running.signal("KILL");
         running.ended().await;
         let folder = running.folder;
-        fs::remove_file(folder.path().join("ready")).unwrap();
         fs::write(folder.path().join("pontoon.yml"), startup(cluster)).unwrap();
         Self { running: Running::start_in(folder).await, token }
     }

@@ -1,6 +1,7 @@
 //! Three peers as processes, with stores and secrets of their own, and what a user does with them.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -10,11 +11,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
-use tokio::time::Instant;
+use tokio::process::Command;
 
 use crate::support::backend::Backend;
 use crate::support::h1::Reader;
+use crate::support::process::{LOG, Process, pontoon, signal};
 use crate::support::running::{Answer, LastWords, PATIENCE, echo, eventually, get, within};
 
 pub(super) const PEERS: usize = 3;
@@ -28,9 +29,8 @@ pub(super) struct Peer {
     home: PathBuf,
     /// Of its peer port.
     pub(super) address: String,
-    child: Option<Child>,
-    web: Option<SocketAddr>,
-    api: Option<SocketAddr>,
+    process: Option<Process>,
+    entry_points: BTreeMap<String, SocketAddr>,
 }
 
 /// Three peers of one cluster and a server behind them; the peers are killed when this is dropped.
@@ -47,12 +47,12 @@ pub(crate) struct Peers {
 }
 
 fn last_words(peers: &[Peer]) -> LastWords {
-    LastWords(peers.iter().map(|peer| peer.home.join("out")).collect())
+    LastWords(peers.iter().map(|peer| peer.home.join(LOG)).collect())
 }
 
 /// What the program prints.
 pub(super) async fn run(arguments: &[&str]) -> Output {
-    let run = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let run = Command::new(pontoon())
         .args(arguments)
         .env_clear()
         .stdin(Stdio::null())
@@ -95,7 +95,7 @@ impl Peers {
     /// `{home}` stands for the peer's folder.
     pub(crate) async fn start(more: &str) -> Self {
         let mut peers = Self::prepare(more).await;
-        peers.spawn_all().await;
+        peers.spawn(&ALL).await;
         peers.wait_leader(&ALL).await;
         peers
     }
@@ -185,9 +185,7 @@ impl Peers {
                 startup = startup.replace(&format!("@{name}{number}@"), "0");
             }
             std::fs::write(home.join("pontoon.yml"), startup).unwrap();
-            let program = env!("CARGO_BIN_EXE_pontoon").into();
-            let (name, address) = (format!("edge-{number}"), address.clone());
-            all.push(Peer { name, program, home, address, child: None, web: None, api: None });
+            all.push(Peer::new(&format!("edge-{number}"), home, address));
         }
         let token = |role: &str| {
             let token = std::fs::read_to_string(root.join(format!("{role}.token"))).unwrap();
@@ -218,18 +216,9 @@ impl Peers {
     }
 
     fn push(&mut self, peer: Peer) -> usize {
-        self.last_words.0.push(peer.home.join("out"));
+        self.last_words.0.push(peer.home.join(LOG));
         self.all.push(peer);
         self.all.len() - 1
-    }
-
-    async fn spawn_all(&mut self) {
-        for peer in &mut self.all {
-            peer.spawn();
-        }
-        for peer in &mut self.all {
-            peer.wait_listens().await;
-        }
     }
 
     /// Starts peers that do not run, and waits until they listen.
@@ -238,35 +227,32 @@ impl Peers {
             self.all[number].spawn();
         }
         for &number in which {
-            self.all[number].wait_listens().await;
+            let peer = &mut self.all[number];
+            peer.entry_points = peer.process.as_mut().unwrap().ready().await;
         }
     }
 
     /// SIGKILL to all of them, then waits for their ends.
     pub(crate) async fn kill(&mut self, which: &[usize]) {
         for &number in which {
-            self.all[number].child.as_mut().unwrap().start_kill().unwrap();
+            self.all[number].process.as_mut().unwrap().start_kill();
         }
         for &number in which {
-            self.all[number].child.take().unwrap().wait().await.unwrap();
+            self.all[number].process.take().unwrap().kill().await;
         }
     }
 
     /// Sends a signal by its name to all of them at once.
     pub(super) fn signal(&self, name: &str, which: &[usize]) {
-        let ids = which.iter().map(|&number| self.all[number].child.as_ref().unwrap().id());
-        let ids: Vec<String> = ids.map(|id| id.unwrap().to_string()).collect();
-        let command = format!("kill -{name} {}", ids.join(" "));
-        let sent = std::process::Command::new("sh").args(["-c", &command]).status().unwrap();
-        assert!(sent.success(), "{command}");
+        let pids: Vec<u32> = which.iter().map(|&number| self.all[number].process()).collect();
+        signal(name, &pids);
     }
 
     /// Waits until a peer ends by itself, and well.
     pub(super) async fn wait_end(&mut self, peer: usize) {
-        let mut child = self.all[peer].child.take().unwrap();
-        let ended = tokio::time::timeout(PATIENCE, child.wait()).await;
+        let ended = self.all[peer].process.take().unwrap().ended().await;
         let log = self.log(peer);
-        assert!(ended.expect("it ends").unwrap().success(), "{log}");
+        assert!(ended.success(), "{log}");
         assert!(!log.contains("raft has stopped"), "an end that was wished is no error: {log}");
     }
 
@@ -294,16 +280,16 @@ impl Peers {
     }
 
     pub(super) fn web(&self, peer: usize) -> SocketAddr {
-        self.all[peer].web.unwrap()
+        self.entry_point(peer, "web")
     }
 
     /// Where an entry point listens.
     pub(super) fn entry_point(&self, peer: usize, name: &str) -> SocketAddr {
-        self.all[peer].listens(name)
+        self.all[peer].entry_points[name]
     }
 
     pub(super) fn api(&self, peer: usize) -> SocketAddr {
-        self.all[peer].api.unwrap()
+        self.entry_point(peer, "traefik")
     }
 
     /// Calls the API of a peer as the one with the token of role `write`.
@@ -403,7 +389,7 @@ impl Peers {
     }
 
     pub(crate) fn log(&self, peer: usize) -> String {
-        std::fs::read_to_string(self.home(peer).join("out")).unwrap_or_default()
+        std::fs::read_to_string(self.home(peer).join(LOG)).unwrap_or_default()
     }
 
     /// Runs a command that asks a peer, with the token of role `admin`.
@@ -439,62 +425,26 @@ cluster:
             more.replace("{home}", &home_shown)
         );
         std::fs::write(home.join("pontoon.yml"), startup).unwrap();
-        let program = env!("CARGO_BIN_EXE_pontoon").into();
-        let (name, address) = (name.to_owned(), address.to_owned());
-        Self { name, program, home, address, child: None, web: None, api: None }
+        Self::new(name, home, address)
+    }
+
+    fn new(name: &str, home: PathBuf, address: &str) -> Self {
+        let (name, address, program) = (name.to_owned(), address.to_owned(), pontoon().to_owned());
+        Self { name, program, home, address, process: None, entry_points: BTreeMap::new() }
     }
 
     /// The number of its process.
     pub(super) fn process(&self) -> u32 {
-        self.child.as_ref().and_then(Child::id).unwrap()
-    }
-
-    fn ready_file(&self) -> PathBuf {
-        self.home.join("ready")
+        self.process.as_ref().unwrap().pid()
     }
 
     fn spawn(&mut self) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
-        drop(std::fs::remove_file(self.ready_file()));
-        let mut log = std::fs::OpenOptions::new();
-        let log = log.create(true).append(true).open(self.home.join("out")).unwrap();
-        let child = Command::new(&self.program)
-            .arg("--configFile=pontoon.yml")
-            .env_clear()
-            .env("PONTOON_READY_FILE", self.ready_file())
-            .envs(
-                std::fs::read_to_string(self.home.join("kubeconfig")).map(|it| ("KUBECONFIG", it)),
-            )
-            .current_dir(&self.home)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        self.child = Some(child);
-    }
-
-    async fn wait_listens(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
-        let mut tick = tokio::time::interval(std::time::Duration::from_millis(10));
-        while !self.ready_file().is_file() {
-            tick.tick().await;
-            let ended = self.child.as_mut().unwrap().try_wait().unwrap();
-            assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "{} does not start: {}",
-                self.name,
-                std::fs::read_to_string(self.home.join("out")).unwrap_or_default()
-            );
-        }
-        (self.web, self.api) = (Some(self.listens("web")), Some(self.listens("traefik")));
-    }
-
-    fn listens(&self, name: &str) -> SocketAddr {
-        let ready = std::fs::read_to_string(self.ready_file()).unwrap();
-        let mut lines = ready.lines().filter_map(|line| line.split_once(' '));
-        lines.find(|(found, _)| *found == name).unwrap().1.parse().unwrap()
+        assert!(self.process.is_none(), "{} runs already", self.name);
+        let kubeconfig = std::fs::read_to_string(self.home.join("kubeconfig")).ok();
+        let variable = kubeconfig.as_deref().map(|path| ("KUBECONFIG", path));
+        let mut command = Command::new(&self.program);
+        command.arg("--configFile=pontoon.yml");
+        self.process = Some(Process::spawn(&mut command, &self.home, variable.as_slice()));
     }
 }
 

@@ -50,7 +50,6 @@ cluster:
         let Self { mut running, token } = self;
         running.signal("KILL");
         running.ended().await;
-        fs::remove_file(running.path("ready")).unwrap();
         // Shortens the backoff, during which a test has to see the last good plan.
         let environment = [("PONTOON_TEST_WAIT_SECONDS_MAX", "5")];
         Self { running: Running::start_with(running.folder, &environment).await, token }

@@ -104,7 +104,6 @@ async fn certificates_come_by_http_and_by_tls_and_outlive_a_restart() {
         assert_eq!(stored["le"]["Certificates"].as_array().unwrap().len(), 2);
         let contact = &stored["le"]["Account"]["Registration"]["body"]["contact"];
         assert_eq!(contact[0], "mailto:ann@example.com");
-        std::fs::remove_file(running.path("ready")).unwrap();
         let folder = running.folder;
         let running = Running::start_in(folder).await;
         let chain = shown(running.address("secure"), "three.test", &root).await;

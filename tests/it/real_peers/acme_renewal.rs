@@ -24,7 +24,6 @@ pub(crate) fn clock(later: &str) -> Vec<(&'static str, String)> {
 async fn again(mut running: Running, later: &str) -> Running {
     running.signal("TERM");
     running.ended().await;
-    std::fs::remove_file(running.path("ready")).unwrap();
     let clock = clock(later);
     let clock: Vec<(&str, &str)> = clock.iter().map(|(name, value)| (*name, &**value)).collect();
     Running::start_with(running.folder, &clock).await
@@ -194,7 +193,6 @@ cluster:
     running.logged("certificate not issued").await;
     running.signal("TERM");
     running.ended().await;
-    std::fs::remove_file(running.path("ready")).unwrap();
     let running = Running::start_in(running.folder).await;
     running.logged("certificate ordered").await;
 }

@@ -6,17 +6,18 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::backend::Backend;
 use super::h1::{Reader, Stream};
+use super::process::{LOG, Process, pontoon, signal};
 
 /// Longest wait for anything that a test waits for.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
@@ -148,7 +149,7 @@ impl Drop for LastWords {
 pub(crate) struct Running {
     _last_words: LastWords,
     pub(crate) folder: tempfile::TempDir,
-    child: Child,
+    process: Process,
     addresses: BTreeMap<String, SocketAddr>,
 }
 
@@ -175,14 +176,14 @@ impl Running {
         folder: tempfile::TempDir,
         environment: &[(&str, &str)],
     ) -> Self {
-        Self::start_by(folder, &mut Command::new(env!("CARGO_BIN_EXE_pontoon")), environment).await
+        Self::start_by(folder, &mut Command::new(pontoon()), environment).await
     }
 
     /// Starts the program after a line of the shell that changes what the program finds: limits, files.
     pub(crate) async fn start_after(folder: tempfile::TempDir, line: &str) -> Self {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{line} && exec \"$0\" \"$@\"")]);
-        command.arg(env!("CARGO_BIN_EXE_pontoon"));
+        command.arg(pontoon());
         Self::start_by(folder, &mut command, &[]).await
     }
 
@@ -191,39 +192,13 @@ impl Running {
         command: &mut Command,
         environment: &[(&str, &str)],
     ) -> Self {
-        let ready = folder.path().join("ready");
-        let log = std::fs::File::create(folder.path().join("pontoon.out")).unwrap();
-        let child = command
-            .arg("--configFile=pontoon.yml")
-            .env_clear()
-            .env("PONTOON_READY_FILE", &ready)
-            .envs(environment.iter().copied())
-            .current_dir(folder.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        let last_words = LastWords(vec![folder.path().join("pontoon.out")]);
-        let mut running =
-            Self { _last_words: last_words, folder, child, addresses: BTreeMap::new() };
-        let deadline = Instant::now() + PATIENCE;
-        let mut tick = tokio::time::interval(Duration::from_millis(10));
-        while !ready.is_file() {
-            tick.tick().await;
-            let ended = running.child.try_wait().unwrap();
-            assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "the program does not start: {}",
-                running.output()
-            );
-        }
-        for line in std::fs::read_to_string(ready).unwrap().lines() {
-            let (name, address) = line.split_once(' ').unwrap();
-            running.addresses.insert(name.to_owned(), address.parse().unwrap());
-        }
-        running
+        // After a restart, a test must not find the lines of the previous process.
+        let log = folder.path().join(LOG);
+        std::fs::write(&log, "").unwrap();
+        command.arg("--configFile=pontoon.yml");
+        let mut process = Process::spawn(command, folder.path(), environment);
+        let addresses = process.ready().await;
+        Self { _last_words: LastWords(vec![log]), folder, process, addresses }
     }
 
     /// Starts the program with these files, and waits until requests for `/` find a router.
@@ -247,7 +222,7 @@ impl Running {
     }
 
     pub(crate) fn output(&self) -> String {
-        std::fs::read_to_string(self.path("pontoon.out")).unwrap_or_default()
+        self.process.output()
     }
 
     /// The first line of the log that has `text`, once there is one.
@@ -266,7 +241,7 @@ impl Running {
 
     /// What `pontoon check` prints about the same installation.
     pub(crate) async fn checked(&self) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut command = Command::new(pontoon());
         command.args(["check", "pontoon.yml"]).current_dir(self.folder.path());
         String::from_utf8(command.output().await.unwrap().stdout).unwrap()
     }
@@ -274,7 +249,7 @@ impl Running {
     /// Replaces the startup file, and applies it.
     pub(crate) async fn reload(&self, startup: &str) {
         std::fs::write(self.path("pontoon.yml"), startup).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut command = Command::new(pontoon());
         let output =
             command.args(["reload", "--pid", &self.pid().to_string()]).output().await.unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -287,7 +262,7 @@ impl Running {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id().unwrap()
+        self.process.pid()
     }
 
     /// Resident memory in bytes, without the pages of the binary: releasing those after startup would hide growth.
@@ -310,17 +285,12 @@ impl Running {
 
     /// Sends a signal by its name.
     pub(crate) fn signal(&self, name: &str) {
-        let command = format!("kill -{name} {}", self.pid());
-        let sent = std::process::Command::new("sh").args(["-c", &command]).status().unwrap();
-        assert!(sent.success(), "{command}");
+        signal(name, &[self.pid()]);
     }
 
     /// Waits for its end.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        tokio::time::timeout(PATIENCE, self.child.wait())
-            .await
-            .unwrap_or_else(|_| panic!("it does not end: {}", self.output()))
-            .unwrap()
+        self.process.ended().await
     }
 }
 
