@@ -1,4 +1,4 @@
-//! `rows.txt` says which test proves each option and each behaviour; this keeps it true.
+//! `rows.txt` says which test proves each option; this keeps it true.
 //!
 //! Each option that tests/options.txt calls `works` or `differs` has a line, no line names an option that is not
 //! there, and the tests and fixtures that are named exist. Whether a test would fail is for review.
@@ -8,9 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
-
-/// What a line of the second section begins with.
-const BEHAVIOUR: &str = "behaviour: ";
 
 const HOW_TO_ADD: &str = "a line of tests/rows.txt is `option<TAB>path/of/file.rs::function`, or `fixtures/FOLDER` for \
     cases of tests/fixtures/traefik; several stand one behind another with a blank between. Lines are sorted. Name a \
@@ -60,15 +57,10 @@ fn each_option_has_a_test() {
         "options of tests/options.txt without a line:\n{}\n{HOW_TO_ADD}",
         missing.join("\n")
     );
-    let unknown: Vec<_> = known
-        .difference(&options)
-        .filter(|row| !row.starts_with(BEHAVIOUR))
-        .map(String::as_str)
-        .collect();
+    let unknown: Vec<_> = known.difference(&options).map(String::as_str).collect();
     assert!(
         unknown.is_empty(),
-        "lines for what is no option that works or differs in tests/options.txt; take them out, or begin them with \
-         `{BEHAVIOUR}` where they are behaviour that is no option:\n{}",
+        "lines for what is no option that works or differs in tests/options.txt; take them out:\n{}",
         unknown.join("\n")
     );
 }
@@ -121,16 +113,12 @@ fn the_tests_that_are_named_exist() {
 #[test]
 fn lines_are_sorted_and_name_each_row_once() {
     let all: Vec<String> = table().into_iter().map(|(row, _)| row).collect();
-    for kind in [false, true] {
-        let rows: Vec<&String> =
-            all.iter().filter(|row| row.starts_with(BEHAVIOUR) == kind).collect();
-        for pair in rows.windows(2) {
-            let [one, next] = pair else { continue };
-            assert!(
-                one < next,
-                "`{next}` stands behind `{one}`: sort the lines of tests/rows.txt, each once"
-            );
-        }
+    for pair in all.windows(2) {
+        let [one, next] = pair else { continue };
+        assert!(
+            one < next,
+            "`{next}` stands behind `{one}`: sort the lines of tests/rows.txt, each once"
+        );
     }
 }
 
