@@ -81,15 +81,14 @@ const HOMES: &[(&str, &[&str])] = &[
     ("quinn_proto", &["src/protocols/tls/quic.rs", "src/data-plane/entrypoint/quic"]),
     ("prometheus", &["src/protocols/observe"]),
     (
-        "hickory_resolver",
+        "hickory_proto",
         &[
-            "src/data-plane/entrypoint/host_resolver.rs",
             "src/configuration/acme/dns",
+            "src/features/presence/dns",
             "src/protocols/tls/proof.rs",
             "src/protocols/upstream/resolver",
         ],
     ),
-    ("hickory_proto", &["src/features/presence/dns"]),
     ("dns_update", &["src/configuration/acme/dns"]),
     ("instant_acme", &["src/configuration/acme"]),
     ("x509_ocsp", &["src/protocols/tls/ocsp.rs", "src/protocols/tls/ocsp"]),

@@ -1,16 +1,16 @@
 //! `GET /api/config/history`: everything that has changed behavior, by source: the API, providers, drained servers, the membership.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_cluster::{Change, Compacted, MEMBERS, PEOPLE, Revision, SERVER_STATES};
 use pontoon_control::membership::members::FIRST_COPY;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use schemars::JsonSchema;
 use serde::Serialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::changes::{self, Changes, ObjectChange};
 use super::parts::{ApiState, RequestHead, number};
@@ -56,7 +56,7 @@ impl ChangeSummary {
         let own = Some(change).filter(|change| change.provider == PEOPLE);
         Self {
             revision: change.revision,
-            time: timestamp(change.stamp_ms),
+            time: date::rfc3339_precise(Duration::from_millis(change.stamp_ms)),
             author: change.author.clone(),
             omitted: objects.len().checked_sub(limit).filter(|omitted| *omitted > 0),
             objects: objects.take(limit).collect(),
@@ -152,12 +152,6 @@ impl ApiState {
 /// Whether a change only records what was already the case.
 pub(super) fn is_bookkeeping(change: &Change) -> bool {
     change.provider == MEMBERS && change.author == FIRST_COPY
-}
-
-/// RFC 3339.
-pub(super) fn timestamp(milliseconds: u64) -> Option<String> {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(milliseconds) * 1_000_000);
-    time.ok()?.format(&Rfc3339).ok()
 }
 
 fn objects_max(change: &Change) -> usize {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_base::date;
 use pontoon_control::monitoring::requests::{Polled, Selection, Served, Watch};
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{gathered_response, with_missing_peers};
@@ -13,8 +14,6 @@ use pontoon_peers::{Gathered, MissingPeers};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::events::{CHECK_INTERVAL, Events};
 use super::parts::{ApiRequest, ApiState, RequestHead, number};
@@ -71,11 +70,10 @@ fn selection(head: &RequestHead) -> Result<Selection, Problem> {
 }
 
 fn shown(served: &Served) -> RecentRequest {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(served.request.time_us) * 1000);
     RecentRequest {
         peer: served.peer.clone(),
         request: served.request.clone(),
-        time: time.ok().and_then(|it| it.format(&Rfc3339).ok()),
+        time: date::rfc3339_precise(Duration::from_micros(served.request.time_us)),
     }
 }
 

@@ -1,6 +1,9 @@
 //! Lists the named sets, their objects and their watches.
 
+use std::time::Duration;
+
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_cluster::{PEOPLE, Revision};
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
@@ -9,7 +12,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::document::{Stored, path_of};
-use super::history::timestamp;
 use super::json_response;
 use super::parts::{ApiState, PathValues, RequestHead};
 
@@ -37,7 +39,7 @@ impl NamedSet {
         Some(Self {
             name: name.to_owned(),
             revision,
-            time: timestamp(write.time_ms),
+            time: date::rfc3339_precise(Duration::from_millis(write.time_ms)),
             author: write.author,
             objects: keys.iter().copied().map(path_of).collect(),
             edited: keys.into_iter().filter(is_edited).map(path_of).collect(),

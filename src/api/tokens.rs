@@ -12,14 +12,12 @@ use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use pontoon_config::value::text_of;
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{HostPattern, instant};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 use tracing::{error, info};
 
@@ -108,8 +106,7 @@ pub fn expiry(text: &str) -> Result<i64, InvalidExpiry> {
 
 /// A time in RFC 3339, or the beginning of a day in UTC.
 fn parse_time(text: &str) -> Option<i64> {
-    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    Some(parse(text).or_else(|| parse(&format!("{text}T00:00:00Z")))?.unix_timestamp())
+    date::parse_rfc3339(text).or_else(|| date::parse_rfc3339(&format!("{text}T00:00:00Z")))
 }
 
 /// A new token, and its SHA-256 digest in hex digits. `None`: the system has no random numbers.

@@ -14,13 +14,12 @@ use pontoon_api::parts::{DeferredSettings, Parts};
 use pontoon_api::ping::Ping;
 use pontoon_api::rest::Rest;
 use pontoon_api::{Api, ControlPlane, StartupInfo, TraefikApi, support};
+use pontoon_base::date;
 use pontoon_control::documents::Store;
 use pontoon_control::plan::follow;
 use pontoon_http::{Handler, SharedHandler};
 use pontoon_observe as observe;
 use pontoon_startup::Startup;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -88,12 +87,7 @@ pub(super) fn internal_services(
                 access_log: startup.access_log.is_some(),
             },
             providers: startup.providers.names(),
-            started: OffsetDateTime::from_unix_timestamp(
-                i64::try_from(started.as_secs()).unwrap_or(0),
-            )
-            .ok()
-            .and_then(|time| time.format(&Rfc3339).ok())
-            .unwrap_or_default(),
+            started: date::rfc3339(started.as_secs()),
             dashboard_name: api.dashboard_name.clone(),
             disable_dashboard_ad: api.disable_dashboard_ad,
             dashboard: api.dashboard,

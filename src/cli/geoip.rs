@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_base::date;
 use serde_json::Value;
 
 use super::client::{Api, Read, escape};
@@ -76,9 +77,7 @@ fn found(answer: &Value) -> Vec<String> {
 fn status(answer: &Value) -> Vec<String> {
     let line = |part: &str| {
         let database = nested(answer, "databases", part);
-        let built = database["built"]
-            .as_i64()
-            .and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        let built = database["built"].as_i64().map(date::rfc3339).filter(|it| !it.is_empty());
         let Some(built) = built else { return format!("{part}: no database") };
         format!(
             "{part}: {}, built {built}, from {}",

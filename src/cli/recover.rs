@@ -3,12 +3,12 @@
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use pontoon_base::date;
 use pontoon_cluster::Survivor;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::output;
 use super::secret::SecretSource;
@@ -45,9 +45,8 @@ pub(super) fn run(arguments: &Recover) -> anyhow::Result<ExitCode> {
 /// What is there, and what may be lost.
 fn told(survivor: &Survivor) -> Vec<String> {
     let (name, last, committed) = (survivor.name(), survivor.last(), survivor.committed());
-    let written = i128::from(survivor.stamp_ms()) * 1_000_000;
-    let written = OffsetDateTime::from_unix_timestamp_nanos(written).ok();
-    let written = written.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default();
+    let written = Duration::from_millis(survivor.stamp_ms());
+    let written = date::rfc3339_precise(written).unwrap_or_default();
     let others = survivor.others();
     let others = if others.is_empty() { "any other peer".to_owned() } else { others.join(", ") };
     let mut lines = vec![

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_base::date;
 use pontoon_firewall::incidents::{Incident, Proposal};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -122,7 +123,7 @@ fn explanation(incident: &Value) -> anyhow::Result<Vec<String>> {
     let incident = Incident::deserialize(incident)?;
     let Incident { method, host, path, client, score, router, middleware, findings, .. } =
         &incident;
-    let time = jiff::Timestamp::from_second(i64::try_from(incident.time_ms / 1000)?)?;
+    let time = date::rfc3339(incident.time_ms / 1000);
     let by = incident.rule.map(|rule| format!(" by rule {rule}")).unwrap_or_default();
     let mut lines = vec![
         format!("{method} {host}{path} from {client} at {time}, router {router}"),

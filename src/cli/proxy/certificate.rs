@@ -7,20 +7,20 @@ use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context as _;
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use pontoon_tls::Pair;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use time::{Duration, OffsetDateTime};
 
 /// How long it is good for: browsers refuse longer ones.
-const LIFETIME: Duration = Duration::days(397);
+const LIFETIME: Duration = Duration::from_hours(397 * 24);
 /// A new one is made when the old one has less than this left.
-const LEFT_MIN: Duration = Duration::days(30);
+const LEFT_MIN: Duration = Duration::from_hours(30 * 24);
 
 /// The files of a certificate.
 pub(super) struct Files {
@@ -46,19 +46,15 @@ fn is_good(files: &Files, host: &str) -> bool {
     let read = |path: &Path| fs::read_to_string(path).ok();
     let pair = read(&files.certificate).zip(read(&files.key));
     let pair = pair.and_then(|(certificate, key)| Pair::from_pem(&certificate, &key).ok());
-    let until = (now() + LEFT_MIN).unix_timestamp();
+    let until = date::utc(clock::now() + LEFT_MIN).unix_timestamp();
     files.authority.is_file()
         && pair.is_some_and(|pair| pair.not_after > until && pair.names.iter().any(|it| it == host))
 }
 
-fn now() -> OffsetDateTime {
-    OffsetDateTime::UNIX_EPOCH + clock::now()
-}
-
 fn make(files: &Files, host: &str) -> anyhow::Result<()> {
     let dated = |mut params: CertificateParams, name: String| {
-        params.not_before = now() - Duration::days(1);
-        params.not_after = now() + LIFETIME;
+        params.not_before = date::utc(clock::now()) - Duration::from_hours(24);
+        params.not_after = date::utc(clock::now()) + LIFETIME;
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params

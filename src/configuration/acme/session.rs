@@ -17,7 +17,6 @@ use pontoon_config::value::Secret;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use time::OffsetDateTime;
 
 use super::error::{Error, Refusal};
 use super::http_client::{CaClient, Line, links};
@@ -249,11 +248,11 @@ impl Session {
     pub(crate) async fn renewal(&self, identifier: &str) -> renewal_info::Response {
         use renewal_info::Response::{LongTermError, TemporaryError, Unsupported, Window};
         let Some(identifier) = certificate(identifier) else { return Unsupported };
-        let at = |time: OffsetDateTime| u64::try_from(time.unix_timestamp()).unwrap_or_default();
+        let at = |seconds: i64| u64::try_from(seconds).unwrap_or_default();
         match self.account.renewal_info(&identifier).await.map_err(Error::from) {
             Ok((info, retry_after)) => Window {
-                start: at(info.suggested_window.start),
-                end: at(info.suggested_window.end),
+                start: at(info.suggested_window.start.unix_timestamp()),
+                end: at(info.suggested_window.end.unix_timestamp()),
                 explanation_url: info.explanation_url.unwrap_or_default(),
                 retry_after,
             },

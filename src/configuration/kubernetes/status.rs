@@ -8,9 +8,8 @@ mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pontoon_base::date;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, error, warn};
@@ -363,9 +362,7 @@ async fn in_time<T>(
 
 /// The time, in RFC 3339.
 fn now() -> String {
-    let seconds = i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or_default();
-    let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+    date::rfc3339(pontoon_base::clock::now().as_secs())
 }
 
 /// Puts the time where it belongs.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use pontoon_cluster::Standing;
 use pontoon_cluster::backup::Snapshot;
 use pontoon_startup::Backups as Options;
@@ -18,10 +18,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};
 
-use crate::summary::timestamp;
 use crate::{Backups, Error};
 
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// After the start, when peers and providers are still arriving, and after a failure.
 const SHORT_DELAY: Duration = Duration::from_mins(1);
 
@@ -96,7 +94,7 @@ impl Series {
         self.directory.join(format!(
             "{}{}{}",
             self.prefix,
-            timestamp(taken_ms).strftime(TIME_FORMAT),
+            date::compact(taken_ms / 1000),
             self.suffix
         ))
     }
@@ -106,8 +104,7 @@ impl Series {
         let time = |entry: fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
             let text = name.strip_prefix(&self.prefix)?.strip_suffix(self.suffix)?;
-            let time = jiff::civil::DateTime::strptime(TIME_FORMAT, text).ok()?;
-            u64::try_from(jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond()).ok()
+            Some(date::parse_compact(text)? * 1000)
         };
         let mut times: Vec<u64> =
             fs::read_dir(&self.directory)?.flatten().filter_map(time).collect();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 
+use pontoon_base::date;
 use pontoon_cluster::backup::{Backup, Snapshot};
 use pontoon_cluster::records::Kind;
 use pontoon_cluster::{API_TOKENS, CLIENT_KEYS, is_internal};
@@ -40,7 +41,7 @@ impl Summary {
         Self {
             cluster_id: known(&origin.cluster_id),
             peer: known(&origin.peer),
-            taken: (origin.taken_ms > 0).then(|| timestamp(origin.taken_ms).to_string()),
+            taken: (origin.taken_ms > 0).then(|| date::rfc3339(origin.taken_ms / 1000)),
             possibly_stale: origin.is_possibly_stale,
             revision: state.revision.0,
             objects: configuration
@@ -101,9 +102,4 @@ pub(crate) fn count(counts: &mut BTreeMap<String, usize>, kind: Kind, records: u
     if records > 0 {
         *counts.entry(kind.as_str().to_owned()).or_default() += records;
     }
-}
-
-/// To the second.
-pub(crate) fn timestamp(milliseconds: u64) -> jiff::Timestamp {
-    jiff::Timestamp::from_second((milliseconds / 1000).cast_signed()).unwrap_or_default()
 }

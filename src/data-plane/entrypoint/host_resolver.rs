@@ -10,22 +10,16 @@
 #[cfg(test)]
 mod tests;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_resolver::config::{
-    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::{RData, RecordType};
-use hickory_resolver::{Resolver, TokioResolver};
 use parking_lot::Mutex;
 use pontoon_async_methods::async_methods;
 use pontoon_base::recent::Recent;
 use pontoon_base::task::Group;
 use pontoon_options::options;
-use pontoon_upstream::resolver::name_servers;
+use pontoon_upstream::resolver::{self, CnameClient, CnameRecord, name_servers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
@@ -72,18 +66,13 @@ pub enum Error {
     Read { path: String, source: std::io::Error },
     #[error("hostResolver: `{0}` names no name server")]
     NoServer(String),
-    #[error("hostResolver: {0}")]
-    Resolver(String),
 }
-
-/// A CNAME target and its TTL. The target is `None` if the name is not an alias.
-type CnameRecord = (Option<String>, Duration);
 
 /// Looks up CNAME records.
 #[async_methods]
 trait CnameSource: Send + Sync {
     /// `Err` where no answer came.
-    async fn alias(&self, name: &str) -> Result<CnameRecord, String>;
+    async fn alias(&self, name: &str) -> Result<CnameRecord, resolver::Error>;
 }
 
 /// Finds the names behind hosts, and remembers them. Clones share it.
@@ -121,7 +110,7 @@ impl HostResolver {
         if servers.is_empty() {
             return Err(Error::NoServer(path));
         }
-        let names = Box::new(Dns(resolver(&servers)?));
+        let names = Box::new(CnameClient::new(servers));
         Ok(Some(Self::with(names, options.resolv_depth, tasks)))
     }
 
@@ -213,49 +202,9 @@ fn is_name(host: &str) -> bool {
     pontoon_config::name::is_dns_name(host) && host.parse::<IpAddr>().is_err()
 }
 
-fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, Error> {
-    let servers = servers.iter().map(|server| {
-        let connections =
-            [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-                connection.port = server.port();
-                connection
-            });
-        NameServerConfig::new(server.ip(), true, connections.to_vec())
-    });
-    let config = ResolverConfig::from_name_servers(servers.collect());
-    let mut options = ResolverOpts::default();
-    options.timeout = LOOKUP_TIMEOUT / 4;
-    options.attempts = 2;
-    // What is known is remembered here.
-    options.cache_size = 0;
-    options.use_hosts_file = ResolveHosts::Never;
-    Resolver::builder_with_config(config, TokioRuntimeProvider::default())
-        .with_options(options)
-        .build()
-        .map_err(|error| Error::Resolver(error.to_string()))
-}
-
-/// Asks name servers.
-struct Dns(TokioResolver);
-
 #[async_methods]
-impl CnameSource for Dns {
-    async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
-        match self.0.lookup(format!("{name}."), RecordType::CNAME).await {
-            Ok(found) => {
-                let alias = found.answers().iter().find_map(|record| match &record.data {
-                    RData::CNAME(alias) => Some((alias.0.to_ascii(), record.ttl)),
-                    _ => None,
-                });
-                let Some((alias, seconds)) = alias else { return Ok((None, TTL_MAX)) };
-                let alias = alias.trim_end_matches('.').to_ascii_lowercase();
-                Ok((Some(alias), Duration::from_secs(seconds.into())))
-            }
-            Err(error) if error.is_no_records_found() || error.is_nx_domain() => {
-                let zone = error.into_soa().map(|soa| u64::from(soa.data.minimum.min(soa.ttl)));
-                Ok((None, zone.map_or(FAILURE_TTL, Duration::from_secs)))
-            }
-            Err(error) => Err(error.to_string()),
-        }
+impl CnameSource for CnameClient {
+    async fn alias(&self, name: &str) -> Result<CnameRecord, resolver::Error> {
+        self.lookup(name).await
     }
 }

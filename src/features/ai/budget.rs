@@ -10,6 +10,7 @@ use std::time::Duration;
 use ::http::{HeaderMap, HeaderValue};
 use pontoon_ai_formats::json::Query;
 use pontoon_ai_formats::{Call, Failure, Format, Usage};
+use pontoon_base::date;
 use pontoon_config::value;
 use pontoon_limits::quota::{Account, Budget, Refusal};
 use pontoon_options::options;
@@ -262,15 +263,12 @@ fn left(account: &Account) -> u64 {
 pub(crate) fn tell(account: &Account, format: Format, headers: &mut HeaderMap) {
     let (left, seconds) = (left(account), account.reset().as_secs() + 1);
     let ([limit, remaining, reset], time) = if format == Format::Messages {
-        let time = i64::try_from(pontoon_base::clock::coarse_seconds() + seconds)
-            .ok()
-            .and_then(|time| jiff::Timestamp::from_second(time).ok());
         let names = [
             "anthropic-ratelimit-tokens-limit",
             "anthropic-ratelimit-tokens-remaining",
             "anthropic-ratelimit-tokens-reset",
         ];
-        (names, time.unwrap_or_default().to_string())
+        (names, date::rfc3339(pontoon_base::clock::coarse_seconds() + seconds))
     } else {
         (
             [

@@ -4,6 +4,7 @@ pub mod backoff;
 pub mod clock;
 pub mod core_local;
 pub mod cores;
+pub mod date;
 pub mod hashed;
 pub mod hex;
 pub mod host;

@@ -11,15 +11,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use pontoon_base::clock;
-use pontoon_base::hex;
+use pontoon_base::{clock, date, hex};
 use pontoon_config::encoding::{lines_of, read_text};
 use pontoon_config::value::Secret;
 use pontoon_upstream::outbound::{Client, Route};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -119,11 +116,8 @@ struct Lent {
 impl From<Lent> for Known {
     fn from(lent: Lent) -> Self {
         let known = Self::lasting(lent.access_key_id, lent.secret_access_key, lent.token);
-        let end = lent.expiration.map(|end| {
-            let end = OffsetDateTime::parse(&end, &Rfc3339).ok();
-            let end = end.and_then(|end| u64::try_from(end.unix_timestamp()).ok());
-            Duration::from_secs(end.unwrap_or_default())
-        });
+        let end =
+            lent.expiration.map(|end| Duration::from_secs(date::parse_rfc3339(&end).unwrap_or(0)));
         Self { end, ..known }
     }
 }
@@ -274,8 +268,7 @@ async fn of_sso(sso: &Sso) -> Result<Known, Error> {
     let sign_in = || Error::at(file.display().to_string(), "no valid token: run `aws sso login`");
     let token = std::fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let token: Token = token.ok_or_else(sign_in)?;
-    let end = OffsetDateTime::parse(&token.expires_at, &Rfc3339).ok();
-    let end = end.and_then(|end| u64::try_from(end.unix_timestamp()).ok()).unwrap_or_default();
+    let end: u64 = date::parse_rfc3339(&token.expires_at).unwrap_or(0);
     if clock::now().as_secs() >= end {
         return Err(sign_in());
     }

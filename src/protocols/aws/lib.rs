@@ -13,7 +13,6 @@ use pontoon_base::backoff::{Backoff, Jitter};
 use pontoon_base::clock;
 use pontoon_upstream::FetchError;
 use pontoon_upstream::outbound::{Client, Route};
-use time::OffsetDateTime;
 
 pub use credentials::{Credentials, region};
 
@@ -154,9 +153,7 @@ impl Service {
 
 /// Signs a call for now. Its headers must include `Host`.
 pub fn sign(call: &mut Call<'_>, keys: &Keys, service: &str, region: &str) -> Result<(), Error> {
-    let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
-    let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    sign_call(call, keys, &Scope { region, service, time })
+    sign_call(call, keys, &Scope { region, service, time: clock::now().as_secs() })
         .ok_or_else(|| Error::at("credentials", "the keys cannot be sent"))
 }
 

@@ -3,10 +3,9 @@
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, Tag, sign};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, HOST, HeaderName};
-use pontoon_base::hex;
+use pontoon_base::{date, hex};
 use pontoon_config::value::Secret;
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
 
 use super::Call;
 
@@ -26,15 +25,15 @@ pub struct Keys {
 pub(super) struct Scope<'a> {
     pub(super) region: &'a str,
     pub(super) service: &'a str,
-    pub(super) time: OffsetDateTime,
+    /// In Unix seconds.
+    pub(super) time: u64,
 }
 
 /// Adds date, token and signature to the headers of a call. `host` is signed too, and sent as it is.
 pub(super) fn sign_call(call: &mut Call<'_>, keys: &Keys, scope: &Scope<'_>) -> Option<()> {
     let Call { method, target, headers, body } = call;
-    let time = scope.time;
-    let day = format!("{:04}{:02}{:02}", time.year(), u8::from(time.month()), time.day());
-    let moment = format!("{day}T{:02}{:02}{:02}Z", time.hour(), time.minute(), time.second());
+    let moment = date::compact(scope.time);
+    let (day, _) = moment.split_once('T')?;
     headers.insert(DATE, HeaderValue::try_from(&moment).ok()?);
     if !keys.token.is_empty() {
         let mut token = HeaderValue::from_str(keys.token.expose()).ok()?;
@@ -58,7 +57,7 @@ pub(super) fn sign_call(call: &mut Call<'_>, keys: &Keys, scope: &Scope<'_>) -> 
     let text = format!("AWS4-HMAC-SHA256\n{moment}\n{within}\n{}", digest(request.as_bytes()));
 
     let first = format!("AWS4{}", keys.secret.expose());
-    let mut key = hash(first.as_bytes(), &day);
+    let mut key = hash(first.as_bytes(), day);
     for part in [scope.region, scope.service, "aws4_request", &text] {
         key = hash(key.as_ref(), part);
     }
@@ -92,7 +91,7 @@ mod tests {
             secret: Secret::from("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY".to_owned()),
             token: Secret::default(),
         };
-        let time = OffsetDateTime::from_unix_timestamp(1_440_938_160).unwrap();
+        let time = 1_440_938_160;
         let scope = Scope { region: "us-east-1", service: "service", time };
         let signature = |keys: &Keys| {
             let mut headers = HeaderMap::new();

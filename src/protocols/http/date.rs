@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::http::header::RETRY_AFTER;
 use ::http::{HeaderMap, HeaderValue};
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 
@@ -56,16 +56,7 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 /// RFC 9110, section 5.6.7.
 pub fn text(second: u64) -> String {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let second = i64::try_from(second).unwrap_or_default();
-    let at = OffsetDateTime::from_unix_timestamp(second).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let weekday = at.weekday().to_string();
-    let weekday = weekday.get(..3).unwrap_or_default();
-    let month = MONTHS.get(usize::from(u8::from(at.month()) - 1)).unwrap_or(&"Jan");
-    let (day, year, hour) = (at.day(), at.year(), at.hour());
-    let (minute, second) = (at.minute(), at.second());
-    format!("{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
+    httpdate::fmt_http_date(date::utc(Duration::from_secs(second)).into())
 }
 
 #[cfg(test)]

@@ -11,8 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
-use pontoon_base::clock;
-use time::OffsetDateTime;
+use pontoon_base::{clock, date};
 use tracing::warn;
 
 /// When a file is rotated, and what is kept.
@@ -179,17 +178,9 @@ const STAMP_LENGTH: usize = "2006-01-02T15-04-05.000000000".len();
 
 /// The time as it stands in the name of a backup.
 fn stamp(now: Duration) -> String {
-    let time = utc(now);
+    let time = date::utc(now);
     let (hour, minute, second, nanosecond) = time.to_hms_nano();
     format!("{}T{hour:02}-{minute:02}-{second:02}.{nanosecond:09}", time.date())
-}
-
-/// The wall-clock time `now`, which is since the Unix epoch.
-pub(super) fn utc(now: Duration) -> OffsetDateTime {
-    i128::try_from(now.as_nanos())
-        .ok()
-        .and_then(|nanoseconds| OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).ok())
-        .unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 #[cfg(test)]

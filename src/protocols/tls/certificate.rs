@@ -7,9 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use pontoon_base::date;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SigningKey};
@@ -399,9 +401,9 @@ fn make_default() -> Result<Pair, CertificateError> {
     let mut parameters = rcgen::CertificateParams::new([name]).map_err(failed)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, GENERATED);
-    let now = time::OffsetDateTime::UNIX_EPOCH + pontoon_base::clock::now();
-    parameters.not_before = now - time::Duration::days(1);
-    parameters.not_after = now + time::Duration::days(365);
+    let now = date::utc(pontoon_base::clock::now());
+    parameters.not_before = now - Duration::from_hours(24);
+    parameters.not_after = now + Duration::from_hours(365 * 24);
     let key = rcgen::KeyPair::generate().map_err(failed)?;
     let certificate = parameters.self_signed(&key).map_err(failed)?;
     Pair::from_pem(&certificate.pem(), &key.serialize_pem())

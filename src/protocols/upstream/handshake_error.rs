@@ -1,11 +1,11 @@
 //! Why a TLS handshake with a server has failed. rustls prints the names of its types, and times in seconds since 1970.
 
 use std::io;
+use std::time::Duration;
 
+use pontoon_base::date;
 use rustls::{CertificateError, Error, InvalidMessage};
 use rustls_pki_types::UnixTime;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 const TRUST: &str =
     "add it to the trusted CAs (for a service, `rootCAs` of its `serversTransport`)";
@@ -35,10 +35,10 @@ fn certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => format!("its issuer is unknown: {TRUST}"),
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("certificate expired at {}", date(*not_after))
+            format!("certificate expired at {}", format_time(*not_after))
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("certificate not valid before {}: check both clocks", date(*not_before))
+            format!("certificate not valid before {}: check both clocks", format_time(*not_before))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             // Each is a text such as `DnsName("a.example")`.
@@ -62,9 +62,9 @@ fn certificate(error: &CertificateError) -> String {
     }
 }
 
-fn date(time: UnixTime) -> String {
-    let date = OffsetDateTime::from_unix_timestamp(time.as_secs().cast_signed()).ok();
-    date.and_then(|date| date.format(&Rfc3339).ok()).unwrap_or_else(|| "an invalid time".to_owned())
+fn format_time(time: UnixTime) -> String {
+    date::rfc3339_precise(Duration::from_secs(time.as_secs()))
+        .unwrap_or_else(|| "an invalid time".to_owned())
 }
 
 /// Turns `BadSignature` into `bad signature`, and `UnknownCA` into `unknown CA`.

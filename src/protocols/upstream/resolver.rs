@@ -3,6 +3,7 @@
 //! A name is looked up when it is first used, and then whenever its TTL expires, until it has been idle for a while. Lookups
 //! run on one thread and do not block it, so an unresponsive name delays no other.
 
+mod cname;
 mod config;
 mod dns;
 mod entry;
@@ -20,8 +21,10 @@ use futures_util::future::BoxFuture;
 use self::entry::Entry;
 use super::{descriptors, host_and_port};
 
-pub use self::config::name_servers;
+pub use self::cname::{CnameClient, CnameRecord};
+pub use self::config::{all_name_servers, name_servers};
 pub use self::entry::{Subscription, stale_names};
+pub use self::exchange::{is_conclusive, recursive_query, send};
 
 /// A handle to the addresses of a host name. Creating it causes no lookup.
 #[derive(Debug, Clone)]

@@ -1,14 +1,13 @@
 //! DNS queries for aliases, zones, addresses and TXT records.
 //!
-//! Queries use UDP, and TCP after a truncated response. Nothing is cached, because callers poll for changes.
+//! Nothing is cached, because callers poll for changes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use hickory_resolver::proto::op::{Message, OpCode, Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
+use hickory_proto::op::Message;
+use hickory_proto::rr::{Name, RData, RecordType};
+use pontoon_upstream::resolver::{self, is_conclusive};
 use tokio::time::timeout;
 
 /// The timeout of one query, as in lego.
@@ -30,13 +29,10 @@ impl NameServers {
 
     /// The name servers in `/etc/resolv.conf`.
     pub(super) fn of_system() -> Result<Self, String> {
-        let (system, _) = hickory_resolver::system_conf::read_system_conf()
+        let bytes = std::fs::read("/etc/resolv.conf")
             .map_err(|error| format!("not set, and the system has none: {error}"))?;
-        let servers = system.name_servers().iter().map(|server| {
-            let port = server.connections.first().map_or(DNS_PORT, |connection| connection.port);
-            SocketAddr::new(server.ip, port).to_string()
-        });
-        let servers: Vec<String> = servers.collect();
+        let text = String::from_utf8_lossy(&bytes);
+        let servers: Vec<_> = resolver::all_name_servers(&text).map(|it| it.to_string()).collect();
         if servers.is_empty() {
             return Err("not set, and `/etc/resolv.conf` names no name server".to_owned());
         }
@@ -147,11 +143,6 @@ pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String
     Ok(texts.collect())
 }
 
-/// NXDOMAIN is conclusive too.
-fn is_conclusive(response: &Message) -> bool {
-    matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
-}
-
 fn is(name: &Name, text: &str) -> bool {
     name.to_ascii().eq_ignore_ascii_case(text)
 }
@@ -178,62 +169,26 @@ pub(super) async fn send(server: &str, message: &Message) -> Result<Message, Str
 async fn lookup(server: &str, name: &str, kind: RecordType) -> Result<Message, String> {
     let name =
         Name::from_ascii(name).map_err(|error| format!("`{name}` is not a valid name: {error}"))?;
-    let mut request = Message::query();
-    request.metadata.recursion_desired = true;
-    request.add_query(Query::query(name, kind));
-    send(server, &request).await
+    send(server, &resolver::recursive_query(name, kind)).await
 }
 
 /// Queries a server at its first reachable address.
 async fn exchange(server: &str, request: &Message) -> std::io::Result<Message> {
     let mut last = std::io::Error::other("it has no address");
-    for address in pontoon_upstream::resolver::lookup_address(server).await? {
-        match exchange_with(address, request).await {
+    for address in resolver::lookup_address(server).await? {
+        match resolver::send(address, request.clone()).await {
             Ok(response) => return Ok(response),
-            Err(error) => last = error,
+            Err(error) => last = error.into(),
         }
     }
     Err(last)
 }
 
-async fn exchange_with(address: SocketAddr, request: &Message) -> std::io::Result<Message> {
-    let bytes = request.to_vec().map_err(std::io::Error::other)?;
-    let local = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let socket = UdpSocket::bind(local).await?;
-    socket.connect(address).await?;
-    socket.send(&bytes).await?;
-    let mut buffer = [0; 4096];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        let response = Message::from_vec(buffer.get(..length).unwrap_or_default());
-        match response {
-            Ok(response) if response.metadata.truncation && belongs(&response, request) => break,
-            Ok(response) if belongs(&response, request) => return Ok(response),
-            // A late response to an earlier query, or an unsolicited one.
-            _ => {}
-        }
-    }
-    let mut stream = TcpStream::connect(address).await?;
-    let length = u16::try_from(bytes.len()).map_err(std::io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
-    let mut bytes = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut bytes).await?;
-    let response = Message::from_vec(&bytes).map_err(std::io::Error::other)?;
-    if belongs(&response, request) {
-        Ok(response)
-    } else {
-        Err(std::io::Error::other("the response is for another query"))
-    }
-}
-
-fn belongs(response: &Message, request: &Message) -> bool {
-    // The response to an update need not repeat its zone (RFC 2136 §3.8).
-    response.metadata.id == request.metadata.id
-        && (response.queries == request.queries || request.metadata.op_code == OpCode::Update)
-}
-
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::{MessageType, ResponseCode};
+    use tokio::net::UdpSocket;
+
     use super::*;
 
     /// On a host with IPv6 only each record counted as not visible, since name servers have IPv4 addresses, too.
@@ -245,6 +200,7 @@ mod tests {
             let mut buffer = [0; 512];
             let (length, client) = server.recv_from(&mut buffer).await.unwrap();
             let mut response = Message::from_vec(&buffer[..length]).unwrap();
+            response.metadata.message_type = MessageType::Response;
             response.metadata.response_code = ResponseCode::NXDomain;
             server.send_to(&response.to_vec().unwrap(), client).await.unwrap();
         };

@@ -5,9 +5,9 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use dns_update::{DnsUpdater, TsigAlgorithm};
-use hickory_resolver::proto::op::{Message, ResponseCode, update_message};
-use hickory_resolver::proto::rr::rdata::TXT;
-use hickory_resolver::proto::rr::{Name, RData, Record, RecordSet};
+use hickory_proto::op::{Message, ResponseCode, update_message};
+use hickory_proto::rr::rdata::TXT;
+use hickory_proto::rr::{Name, RData, Record, RecordSet};
 use pontoon_async_methods::async_methods;
 
 use super::library::Updates;

@@ -4,9 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_base::date;
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::client::null_is_default;
 use crate::labels;
@@ -244,8 +243,7 @@ pub(crate) fn named(name: &str, labels: BTreeMap<String, String>) -> Container {
 
 /// The seconds of a time in RFC 3339; 0 where it is none.
 pub(crate) fn seconds(time: &str) -> u64 {
-    let time = OffsetDateTime::parse(time, &Rfc3339).ok();
-    time.and_then(|time| u64::try_from(time.unix_timestamp()).ok()).unwrap_or(0)
+    date::parse_rfc3339(time).unwrap_or(0)
 }
 
 /// From a state of health, or a status that holds one.

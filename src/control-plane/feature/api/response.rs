@@ -2,14 +2,13 @@
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pontoon_base::date;
 use pontoon_cluster::Revision;
 use pontoon_http::{Body, Response};
 use pontoon_peers::MissingPeers;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// Lists the peers whose part a response lacks.
 pub const MISSING_PEERS: HeaderName = HeaderName::from_static("pontoon-missing-peers");
@@ -118,10 +117,9 @@ pub fn traefik_error(status: StatusCode, message: &str) -> Response {
 
 /// A time since 1970, in RFC 3339.
 pub fn timestamp(time: std::time::Duration) -> String {
-    instant(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
+    date::rfc3339(time.as_secs())
 }
 
 pub fn instant(seconds: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+    date::rfc3339(seconds)
 }

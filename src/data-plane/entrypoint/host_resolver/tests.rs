@@ -8,11 +8,11 @@ use tokio::runtime::Handle;
 use super::*;
 
 /// Knows aliases by heart, and counts the questions.
-struct Book(HashMap<&'static str, Result<CnameRecord, String>>, Arc<AtomicUsize>);
+struct Book(HashMap<&'static str, Result<CnameRecord, resolver::Error>>, Arc<AtomicUsize>);
 
 #[async_methods]
 impl CnameSource for Book {
-    async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
+    async fn alias(&self, name: &str) -> Result<CnameRecord, resolver::Error> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.get(name).cloned().unwrap_or(Ok((None, TTL_MAX)))
     }
@@ -25,7 +25,7 @@ fn book(depth: i64) -> (HostResolver, Arc<AtomicUsize>) {
         ("b.test", alias("c.test")),
         ("c.test", alias("d.test")),
         ("round.test", alias("round.test")),
-        ("down.test", Err("no answer".to_owned())),
+        ("down.test", Err(resolver::Error::Timeout)),
     ]);
     let count = Arc::new(AtomicUsize::new(0));
     let names = Box::new(Book(names, count.clone()));

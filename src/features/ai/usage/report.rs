@@ -1,10 +1,12 @@
 //! Reads the stored totals: sums for a range of days, and CSV.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use pontoon_ai_formats::json::printed;
+use pontoon_base::date;
 use pontoon_cluster::Replica;
 use pontoon_cluster::records::Kind;
 use schemars::JsonSchema;
@@ -65,8 +67,7 @@ fn day_of(text: &str) -> Result<u64, Error> {
 }
 
 fn date_of(day: u64) -> String {
-    let seconds = i64::try_from(day.saturating_mul(DAY_SECONDS)).unwrap_or(0);
-    jiff::Timestamp::from_second(seconds).unwrap_or_default().strftime("%F").to_string()
+    date::utc(Duration::from_secs(day.saturating_mul(DAY_SECONDS))).date().to_string()
 }
 
 impl Selection {

@@ -4,9 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use pontoon_base::date::utc;
 use time::UtcOffset;
-
-use crate::file::utc;
 
 /// A second in one zone, as both formats write it.
 struct Second {

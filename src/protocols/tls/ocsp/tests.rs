@@ -1,9 +1,11 @@
 //! Responses made by hand, good and bad.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use der::asn1::{BitString, OctetString};
 use der::{Any, DateTime};
+use pontoon_base::date;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, SigningKey,
@@ -48,8 +50,8 @@ impl Authority {
     /// A certificate that may answer in the authority's place, or may not.
     fn delegate(&self, may: bool) -> (KeyPair, Vec<u8>) {
         let mut params = CertificateParams::default();
-        params.not_before = time::OffsetDateTime::from_unix_timestamp(1_700_000_000).unwrap();
-        params.not_after = time::OffsetDateTime::from_unix_timestamp(1_900_000_000).unwrap();
+        params.not_before = date::utc(Duration::from_secs(1_700_000_000));
+        params.not_after = date::utc(Duration::from_secs(1_900_000_000));
         if may {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::OcspSigning];
         }

@@ -172,17 +172,21 @@ impl Sources {
     }
 }
 
-/// The `nameserver` lines of a `resolv.conf`. `[ADDRESS]:PORT` is accepted too.
+/// The name servers of a `resolv.conf` that the C library would use.
 pub fn name_servers(text: &str) -> Vec<SocketAddr> {
-    let servers = text.lines().map(words).filter_map(|mut words| {
+    all_name_servers(text).take(NAME_SERVERS_MAX).collect()
+}
+
+/// The `nameserver` lines of a `resolv.conf`. `[ADDRESS]:PORT` is accepted too.
+pub fn all_name_servers(text: &str) -> impl Iterator<Item = SocketAddr> {
+    text.lines().map(words).filter_map(|mut words| {
         words.next().filter(|word| *word == "nameserver")?;
         let word = words.next()?;
         match word.strip_prefix('[').and_then(|rest| rest.rsplit_once("]:")) {
             Some((ip, port)) => socket_address(ip, port.parse().ok()?),
             None => socket_address(word, DNS_PORT),
         }
-    });
-    servers.take(NAME_SERVERS_MAX).collect()
+    })
 }
 
 /// Parses an IP address, which may have a zone, as in `fe80::1%eth0`.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use hickory_resolver::proto::op::Message;
-use hickory_resolver::proto::rr::rdata::SRV;
-use hickory_resolver::proto::rr::{RData, Record, RecordType};
+use hickory_proto::op::Message;
+use hickory_proto::rr::rdata::SRV;
+use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::time::timeout;
 
 use super::Error;

@@ -314,7 +314,7 @@ impl State {
 }
 
 /// The resolver's runtime, which starts with the first lookup. A caller's runtime may be overloaded, or end before the name does.
-fn runtime() -> io::Result<Handle> {
+pub(super) fn runtime() -> io::Result<Handle> {
     static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
     let mut slot = RUNTIME.lock();
     if let Some(handle) = &*slot {

@@ -1,7 +1,8 @@
 //! Sends one query to the name servers: over UDP, and over TCP if the response is truncated.
 //!
 //! A query gets its own socket, and so a random port (RFC 5452), while few are pending. Further ones share those sockets, so
-//! that unanswered queries neither use up descriptors nor make others wait for one.
+//! that unanswered queries neither use up descriptors nor make others wait for one. All sockets belong to the resolver's
+//! thread, so no query depends on the runtime of another caller.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -9,8 +10,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hickory_resolver::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RecordType};
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -21,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Error;
 use super::config::ResolvConf;
+use super::entry::runtime;
 
 const SOCKETS_PER_SERVER: usize = 8;
 /// A quarter of the IDs, so that a free one is found quickly.
@@ -44,7 +46,7 @@ static CHANNELS: Mutex<BTreeMap<SocketAddr, Vec<Weak<Channel>>>> = Mutex::new(BT
 /// `None` if the response is truncated.
 type Reply = Result<Option<Message>, Error>;
 /// The pending queries of a socket by ID. The sender is taken by the reply.
-type Pending = Mutex<HashMap<u16, (Query, Option<oneshot::Sender<Reply>>)>>;
+type Pending = Mutex<HashMap<u16, (Message, Option<oneshot::Sender<Reply>>)>>;
 
 /// Tries the name servers in order, until one responds without an error or reports that the name does not exist.
 pub(super) async fn query(
@@ -53,13 +55,14 @@ pub(super) async fn query(
     kind: RecordType,
 ) -> Result<Message, Error> {
     let name = Name::from_ascii(format!("{name}.")).map_err(|_invalid| Error::NotFound)?;
-    let question = Query::query(name, kind);
+    let request = recursive_query(name, kind);
     let mut failure = Error::Timeout;
     for attempt in 0..config.attempts {
         let edns_for = if attempt == 0 { EDNS_TIMEOUT } else { Duration::ZERO };
         for &server in &config.servers {
-            let exchange = Box::pin(exchange(server, &question, config.uses_tcp, edns_for));
-            match timeout(config.timeout, exchange).await.unwrap_or(Err(Error::Timeout)) {
+            let exchange = Box::pin(exchange(server, &request, config.uses_tcp, edns_for));
+            let response = timeout(config.timeout, exchange).await.unwrap_or(Err(Error::Timeout));
+            match response.and_then(check_status) {
                 result @ (Ok(_) | Err(Error::NotFound)) => return result,
                 Err(error) => failure = error,
             }
@@ -68,24 +71,47 @@ pub(super) async fn query(
     Err(failure)
 }
 
+/// A query with the RD flag.
+pub fn recursive_query(name: Name, kind: RecordType) -> Message {
+    let mut request = Message::query();
+    request.metadata.recursion_desired = true;
+    request.add_query(Query::query(name, kind));
+    request
+}
+
+/// Whether the response is a success or NXDOMAIN, so that no other server needs to be queried.
+pub fn is_conclusive(response: &Message) -> bool {
+    matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+}
+
+/// Sends a query or an idempotent, unsigned update to one server, without EDNS, and returns the response whatever its code.
+/// It retransmits until it is dropped, so the caller must set a timeout.
+pub async fn send(server: SocketAddr, request: Message) -> Result<Message, Error> {
+    let task =
+        runtime()?.spawn(async move { exchange(server, &request, false, Duration::ZERO).await });
+    AbortOnDropHandle::new(task).await.map_err(io::Error::from)?
+}
+
 async fn exchange(
     server: SocketAddr,
-    question: &Query,
+    request: &Message,
     uses_tcp: bool,
     edns_for: Duration,
 ) -> Result<Message, Error> {
     let is_understood = |response: &Message| {
-        matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
-            || response.edns.is_some()
+        edns_for.is_zero() || is_conclusive(response) || response.edns.is_some()
     };
-    let mut response = if uses_tcp { None } else { over_udp(server, question, edns_for).await? };
+    let mut response = if uses_tcp { None } else { over_udp(server, request, edns_for).await? };
     if response.as_ref().is_some_and(|it| !is_understood(it)) {
-        response = over_udp(server, question, Duration::ZERO).await?;
+        response = over_udp(server, request, Duration::ZERO).await?;
     }
-    let response = match response {
-        Some(response) => response,
-        None => over_tcp(server, question).await?,
-    };
+    match response {
+        Some(response) => Ok(response),
+        None => Ok(over_tcp(server, request).await?),
+    }
+}
+
+fn check_status(response: Message) -> Result<Message, Error> {
     let metadata = &response.metadata;
     let is_referral =
         response.answers.is_empty() && !metadata.authoritative && !metadata.recursion_available;
@@ -97,12 +123,12 @@ async fn exchange(
     }
 }
 
-async fn over_udp(server: SocketAddr, question: &Query, edns_for: Duration) -> Reply {
+async fn over_udp(server: SocketAddr, request: &Message, edns_for: Duration) -> Reply {
     let permit = BURST.acquire().await;
     let (sender, mut receiver) = oneshot::channel();
-    let slot = Slot::new(Channel::to(server)?, question, sender)?;
+    let slot = Slot::new(Channel::to(server)?, request, sender)?;
     let started = Instant::now();
-    let bytes = || encode(slot.id, question, started.elapsed() < edns_for);
+    let bytes = || encode(slot.id, request, started.elapsed() < edns_for);
     slot.channel.socket.send(&bytes()?).await?;
     let mut waited = timeout(BURST_INTERVAL, &mut receiver).await;
     drop(permit);
@@ -118,34 +144,35 @@ async fn over_udp(server: SocketAddr, question: &Query, edns_for: Duration) -> R
     }
 }
 
-async fn over_tcp(server: SocketAddr, question: &Query) -> io::Result<Message> {
+async fn over_tcp(server: SocketAddr, request: &Message) -> io::Result<Message> {
     let _permit = TCP_CONNECTIONS.acquire().await;
-    let bytes = encode(rand::random(), question, false)?;
+    let bytes = encode(rand::random(), request, false)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(&[length.to_be_bytes().as_slice(), bytes.as_slice()].concat()).await?;
     let mut bytes = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut bytes).await?;
-    decode(&bytes, question).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    decode(&bytes, request).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-fn encode(id: u16, question: &Query, has_edns: bool) -> io::Result<Vec<u8>> {
-    let mut message = Message::query();
+fn encode(id: u16, request: &Message, has_edns: bool) -> io::Result<Vec<u8>> {
+    let mut message = request.clone();
     message.metadata.id = id;
-    message.metadata.recursion_desired = true;
-    message.add_query(question.clone());
     if has_edns {
         message.edns.insert(Edns::new()).set_max_payload(EDNS_BYTES);
     }
     message.to_vec().map_err(io::Error::other)
 }
 
-/// `None` unless this is a response to `question`. A rejection need not repeat the question.
-fn decode(bytes: &[u8], question: &Query) -> Option<Message> {
+/// `None` unless this is a response to `request`. A rejection need not repeat the question, nor the response to an update its
+/// zone (RFC 2136 §3.8).
+fn decode(bytes: &[u8], request: &Message) -> Option<Message> {
     let message = Message::from_vec(bytes).ok()?;
-    let code = message.metadata.response_code;
-    let is_rejection = !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
-    let is_match = message.queries.first().map_or(is_rejection, |query| query == question);
+    let is_match = request.metadata.op_code == OpCode::Update
+        || match message.queries.first() {
+            None => !is_conclusive(&message),
+            first => first == request.queries.first(),
+        };
     (is_match && message.metadata.message_type == MessageType::Response).then_some(message)
 }
 
@@ -209,12 +236,12 @@ async fn receive(socket: Arc<UdpSocket>, pending: Arc<Pending>) {
 fn deliver(pending: &Pending, datagram: &[u8]) {
     let &[high, low, flags, ..] = datagram else { return };
     let mut pending = pending.lock();
-    let Some((question, sender)) = pending.get_mut(&u16::from_be_bytes([high, low])) else {
+    let Some((request, sender)) = pending.get_mut(&u16::from_be_bytes([high, low])) else {
         return;
     };
     // A truncated response may end within a record.
     let is_truncated = flags & TRUNCATED != 0 || datagram.len() == DATAGRAM_BYTES_MAX;
-    let response = if is_truncated { None } else { decode(datagram, question) };
+    let response = if is_truncated { None } else { decode(datagram, request) };
     if let Some(sender) = sender.take_if(|_| is_truncated || response.is_some()) {
         drop(sender.send(Ok(response)));
     }
@@ -229,7 +256,7 @@ struct Slot {
 impl Slot {
     fn new(
         channel: Arc<Channel>,
-        question: &Query,
+        request: &Message,
         sender: oneshot::Sender<Reply>,
     ) -> Result<Self, Error> {
         let mut pending = channel.pending.lock();
@@ -240,7 +267,7 @@ impl Slot {
         while pending.contains_key(&id) {
             id = id.wrapping_add(1);
         }
-        pending.insert(id, (question.clone(), Some(sender)));
+        pending.insert(id, (request.clone(), Some(sender)));
         drop(pending);
         Ok(Self { channel, id })
     }
@@ -256,15 +283,15 @@ impl Drop for Slot {
 mod tests {
     use super::*;
 
-    fn question(name: &str) -> Query {
-        Query::query(Name::from_ascii(name).unwrap(), RecordType::A)
+    fn request(name: &str) -> Message {
+        recursive_query(Name::from_ascii(name).unwrap(), RecordType::A)
     }
 
     /// What the query with ID 7 for `app.test` gets from a datagram.
     fn reply_to(id: u16, name: &str, flags: u8) -> Option<Reply> {
         let (sender, mut receiver) = oneshot::channel();
-        let pending = Mutex::new(HashMap::from([(7, (question("app.test."), Some(sender)))]));
-        let mut datagram = encode(id, &question(name), true).unwrap();
+        let pending = Mutex::new(HashMap::from([(7, (request("app.test."), Some(sender)))]));
+        let mut datagram = encode(id, &request(name), true).unwrap();
         datagram[2] |= flags;
         deliver(&pending, &datagram);
         receiver.try_recv().ok()

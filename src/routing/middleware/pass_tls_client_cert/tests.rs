@@ -1,10 +1,12 @@
 //! Tests of the headers that describe client certificates.
 
+use std::time::Duration;
+
+use pontoon_base::date;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa,
     Issuer as Signer, KeyPair, SanType, SerialNumber,
 };
-use time::OffsetDateTime;
 
 use super::*;
 use crate::testing::{header, passed, secure, with_certificates};
@@ -51,8 +53,8 @@ fn chain() -> Vec<CertificateDer<'static>> {
         (component, utf8("cheese")),
     ]);
     client.serial_number = Some(SerialNumber::from(vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 0]));
-    client.not_before = OffsetDateTime::from_unix_timestamp(1_600_000_000).unwrap();
-    client.not_after = OffsetDateTime::from_unix_timestamp(2_000_000_000).unwrap();
+    client.not_before = date::utc(Duration::from_secs(1_600_000_000));
+    client.not_after = date::utc(Duration::from_secs(2_000_000_000));
     client.subject_alt_names = vec![
         SanType::URI("spiffe://cheese.test/ann".try_into().unwrap()),
         SanType::IpAddress("10.0.1.2".parse().unwrap()),

@@ -7,13 +7,11 @@ use ::http::{HeaderMap, HeaderName, Version, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use pontoon_base::{clock, hex};
+use pontoon_base::{clock, date, hex};
 use pontoon_http::fields::canonical;
 use pontoon_http::held::Prefix;
 use pontoon_http::{Request, Response};
 use serde::Serialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
 /// A record as it is sent.
@@ -121,11 +119,9 @@ impl Described {
 
 impl Head {
     pub(super) fn new(request: &Request) -> Self {
-        let now = i128::try_from(clock::now().as_nanos()).unwrap_or(0);
-        let now = OffsetDateTime::from_unix_timestamp_nanos(now).ok();
         Self {
             id: hex::lower(&rand::random::<[u8; 16]>()),
-            time: now.and_then(|now| now.format(&Rfc3339).ok()).unwrap_or_default(),
+            time: date::rfc3339_precise(clock::now()).unwrap_or_default(),
             trace: request.exchange().trace.get().map(|ids| hex::lower(&ids.trace)),
             started: Instant::now(),
             host: request.headers().get(header::HOST).cloned(),
