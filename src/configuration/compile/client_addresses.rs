@@ -12,7 +12,7 @@ use super::compilation::Compiled;
 use super::settings::{Model, Settings};
 use super::source::{qualify, split};
 
-/// Networks of a list that a sentence names.
+/// The maximum number of networks that a message lists.
 const SHOWN_MAX: usize = 3;
 
 /// The entry points on which a sentence is true, by the qualified name of a middleware and the sentence.

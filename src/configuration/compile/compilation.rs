@@ -1,4 +1,4 @@
-//! One compilation: its steps in order, and what the next one keeps of it.
+//! The steps of one compilation, and the state that the next one reuses.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -15,14 +15,14 @@ use super::source::{self, Sources};
 use super::streams::{self, Streams};
 use super::{budget, change, digest, objects, routers, tables, tls};
 
-/// The result of a compilation, and what the next one keeps of it.
+/// The result of a compilation, with the state that the next one reuses.
 #[derive(Clone, Default)]
 pub struct Compiled {
     pub plan: Arc<Plan>,
     pub report: Arc<Report>,
     /// Equal on every peer that compiled the same documents: hex of a SHA-256.
     pub digest: Arc<str>,
-    /// Health checks that must run while this plan is in force.
+    /// Health checks that must run while this plan is active.
     pub checkers: Vec<Arc<Checker>>,
     /// The configured certificates, with the default one.
     pub certificates: Arc<[Arc<pontoon_tls::Pair>]>,
@@ -31,10 +31,10 @@ pub struct Compiled {
     pub(super) memory: Arc<Memory>,
 }
 
-/// What has been built, to be kept as long as nothing changes.
+/// The built objects, which are reused until their inputs change.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// What it was built from: with the provider `internal`, and without what exceeds the budget.
+    /// The input, including the provider `internal` and excluding objects that exceed the budget.
     pub(super) sources: Sources,
     basis: Option<Basis>,
     ledger: budget::Ledger,
@@ -109,7 +109,7 @@ impl Compiled {
         })
     }
 
-    /// What is wrong with certificates and TLS options.
+    /// Errors in certificates and TLS options.
     pub fn tls_problems(&self) -> &[tls::Problem] {
         &self.memory.tls.problems
     }
@@ -194,7 +194,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     }
 }
 
-/// All configured certificates, and those that are listed. `unchanged` has the same.
+/// All configured certificates, and the listed ones. They are reused from `unchanged` if it is given.
 fn certificates(
     tls: &tls::Tls,
     unchanged: Option<&Compiled>,

@@ -1,12 +1,11 @@
-//! Documents to plan: pure, incremental, one object's mistake disables that object alone.
+//! Compiles documents into a plan. Compilation is pure and incremental, and an invalid object disables only itself and its users.
 //!
-//! No I/O and no clock. An object whose options are unchanged is the *same* `Arc` in the next plan, so that its
-//! connections, health, counters and windows live on. What a compilation costs goes by what has changed since the
-//! last one, not by what there is: everything is in maps that share what is the same, and only objects that changed,
-//! or that hold one that did, are looked at. The result is that of compiling all of it anew.
+//! It uses no I/O and no clock. An object whose options are unchanged is the *same* `Arc` in the next plan, so it keeps its
+//! connections, health, counters and windows. The cost is proportional to the change: all objects are in persistent maps, and
+//! only changed objects and their dependents are visited. The result always equals that of a full compilation.
 //!
-//! Differs: `rateLimit`, `inFlightReq` and `circuitBreaker` whose options are unchanged go on counting after a reload, where
-//! Traefik's start anew.
+//! Differs: `rateLimit`, `inFlightReq` and `circuitBreaker` keep their counters across a reload if their options are unchanged.
+//! Traefik resets them.
 //!
 //! Only HTTP is incremental; TCP and UDP visit every object. Visiting 100,000 routers and services
 //! takes 120 ms before anything is built, which is too slow for each change.

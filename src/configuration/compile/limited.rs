@@ -19,7 +19,7 @@ use super::settings::Settings;
 use super::source::{Sources, split};
 use super::streams::Streams;
 
-/// The internal services that show or change everybody's objects.
+/// The internal services that read or change the objects of all owners.
 const MANAGEMENT: [&str; 4] =
     ["api@internal", "dashboard@internal", "prometheus@internal", "rest@internal"];
 

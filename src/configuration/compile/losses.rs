@@ -1,4 +1,4 @@
-//! Which working routers a change would cost, and whether by an error. Reloads, upgrades and sets are refused for errors.
+//! Finds the working routers that a change would disable. Reloads, upgrades and sets are rejected if an error is the cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,10 +35,10 @@ pub struct Route {
     pub is_child: bool,
 }
 
-/// What tells a mistake from a deletion.
+/// Evidence that distinguishes an error from an intended deletion.
 #[derive(Default)]
 pub struct Clues {
-    /// The routers, entry points and providers that stand in a misspelled section.
+    /// The routers, entry points and providers in a misspelled section.
     pub ignored: BTreeSet<String>,
     /// The new names of entry points that keep their address, by their old ones.
     pub renamed: BTreeMap<String, String>,
@@ -90,7 +90,7 @@ pub fn working(compiled: &Compiled) -> Vec<Route> {
     outcomes(compiled).filter(|(_, errors)| errors.is_none()).map(|(route, _)| route).collect()
 }
 
-/// Why a change with these losses is refused, if it is.
+/// The reason to reject a change with these losses, if any.
 pub fn refusal(losses: &[Loss]) -> Option<String> {
     let errors: Vec<_> = losses.iter().filter(|loss| loss.error.is_some()).collect();
     let mut lines: Vec<_> = errors.iter().take(NAMED_MAX).map(ToString::to_string).collect();
@@ -127,7 +127,7 @@ impl Route {
 }
 
 impl Clues {
-    /// The mistake by which `route` would leave the entry point `old`. `copies` are what becomes of it.
+    /// The error that would remove `route` from the entry point `old`. `copies` are its successors.
     fn error(
         &self,
         route: &Route,

@@ -1,4 +1,4 @@
-//! Services and transports: built when a router asks for them, kept while nothing that they hold changes.
+//! Builds services and transports when a router references them, and reuses them until a dependency changes.
 
 mod built;
 mod middlewares;
@@ -31,9 +31,9 @@ pub(crate) struct Objects<'a> {
     previous: &'a Built,
     dirty: &'a BTreeSet<Key>,
     built: RefCell<Built>,
-    /// What has been built in this compilation, and what was let go.
+    /// The objects that this compilation has built or released.
     made: RefCell<Vec<Key>>,
-    /// Middlewares of users that are built anew.
+    /// The per-user middleware instances of the routers and services that are rebuilt.
     own: RefCell<HashMap<Arc<str>, Own>>,
     /// Services that are being built, outermost first.
     stack: RefCell<Vec<String>>,
@@ -47,7 +47,7 @@ impl<'a> Objects<'a> {
         dirty: &'a BTreeSet<Key>,
     ) -> Self {
         let mut built = previous.clone();
-        // What a changed object held may be held by nothing now.
+        // The dependencies of a changed object may now be unused.
         let released = dirty.iter().flat_map(|key| previous.needs(key).iter().cloned()).collect();
         let mut own = HashMap::<Arc<str>, Own>::new();
         for key in dirty {
@@ -68,7 +68,7 @@ impl<'a> Objects<'a> {
         }
     }
 
-    /// What stands now, and what of it is new or was let go.
+    /// Returns all current objects, and the keys of those that were built or released.
     pub(crate) fn finish(self) -> (Built, Vec<Key>) {
         let mut built = self.built.into_inner();
         for (user, own) in self.own.into_inner() {
@@ -85,7 +85,7 @@ impl<'a> Objects<'a> {
         self.sources.get(provider).map(|source| &**source)
     }
 
-    /// Why an object cannot be used that is not there: nobody has written it, or it is written with a mistake.
+    /// The error for a reference to an object that is undefined or invalid.
     fn missing(&self, kind: Kind, name: &str) -> Reason {
         let (short, provider) = split(name);
         let source = self.source(provider);
@@ -125,8 +125,8 @@ impl<'a> Objects<'a> {
         self.source(provider).is_some_and(|source| source.has_mistaken(key.kind.place(), short))
     }
 
-    /// Whether one of these objects, which have been asked for, [may be a guard](Self::may_be_guard) or holds one. A chain counts
-    /// only by its parts.
+    /// Whether one of these already resolved objects, or a dependency, [may be a guard](Self::may_be_guard). A chain counts only
+    /// through its members.
     pub(crate) fn reach_guard(&self, mut open: Vec<Key>) -> bool {
         let (built, mut seen) = (self.built.borrow(), BTreeSet::new());
         while let Some(key) = open.pop() {
@@ -143,7 +143,7 @@ impl<'a> Objects<'a> {
         false
     }
 
-    /// A user of middlewares is built anew, or gone: what was its own goes unless it is asked for again.
+    /// Called when a router or service is rebuilt or deleted. Its per-user middlewares are dropped unless it requests them again.
     pub(crate) fn begin(&self, user: &Arc<str>) {
         self.own.borrow_mut().insert(user.clone(), BTreeMap::new());
     }
@@ -249,7 +249,7 @@ impl<'a> Objects<'a> {
     }
 }
 
-/// Looks up for one object and notes what it asked for.
+/// Resolves the references of one object, and records them as its dependencies.
 struct Recorder<'a, 'b> {
     objects: &'b Objects<'a>,
     provider: &'b str,

@@ -1,4 +1,4 @@
-//! What one provider says, as objects that keep their identity: an entry whose bytes are the same is the same `Arc`.
+//! The decoded objects of one provider. An unchanged entry keeps its `Arc`, so the compiler detects changes by pointer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ macro_rules! source {
         pub struct Source {
             $(pub $source: Objects<$options>,)*
             pub(crate) tls_certificates: Objects<tls::options::CertificateOptions>,
-            /// Entries that cannot be decoded or exceed the budget, by key, with what is wrong.
+            /// The errors of entries that cannot be decoded or exceed the budget, by key.
             pub errors: BTreeMap<Arc<str>, Arc<str>>,
             /// The keys of those that exceed the budget.
             pub(crate) rejected: BTreeSet<Arc<str>>,
@@ -34,7 +34,7 @@ macro_rules! source {
         }
 
         impl Source {
-            /// Takes the object `name` of the kind at `place`.
+            /// Sets or removes the object `name` of the kind at `place`.
             fn set(&mut self, place: &str, name: &str, bytes: Option<&[u8]>) -> Result<(), String> {
                 match place {
                     $($place => set(&mut self.$source, name, bytes),)*
@@ -62,7 +62,7 @@ impl Source {
         next
     }
 
-    /// Notes whether the entry `key`, which holds `bytes`, belongs to a limited token's set.
+    /// Records whether the entry `key`, which holds `bytes`, belongs to a limited token's set.
     pub fn set_limited(&mut self, key: &str, bytes: Option<&[u8]>, is_limited: bool) {
         if self.limited.contains_key(key) != is_limited {
             if is_limited {
@@ -75,7 +75,7 @@ impl Source {
         }
     }
 
-    /// True if there is such an object, of a kind such as `http/middlewares`, that cannot be used.
+    /// Whether the object is defined but invalid. `kind` is a prefix such as `http/middlewares`.
     pub(crate) fn has_mistaken(&self, kind: &str, name: &str) -> bool {
         !self.errors.is_empty() && self.errors.contains_key(entry_key(kind, name).as_str())
     }
@@ -105,7 +105,7 @@ impl Source {
     }
 }
 
-/// Keeps the place of a router that does not decode.
+/// Inserts a placeholder for a router that does not decode.
 fn refuse<T: Refusable>(routers: &mut Objects<T>, name: &str, entry: &[u8], error: &str) {
     if let Some(router) = T::refused_entry(entry, error) {
         routers.insert(name.into(), Arc::new(router));
@@ -132,8 +132,8 @@ fn set<T: Object + Serialize + DeserializeOwned>(
     Ok(())
 }
 
-/// Entries are canonical, so an object that would be written the same has no key that is not known here. The strict
-/// decoder costs several times as much; it decides the rest, and words the error.
+/// Entries are canonical, so an object that serializes to the same bytes has no unknown key. The strict decoder is several times
+/// slower, so it runs only for the other entries, and produces the error message.
 fn decoded<T: Object + Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match serde_json::from_slice::<T>(bytes) {
         Ok(object) if serde_json::to_vec(&object).is_ok_and(|again| again == bytes) => Ok(object),
@@ -141,7 +141,7 @@ fn decoded<T: Object + Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     }
 }
 
-/// All providers by name. `Arc`s are the same as long as a provider says the same.
+/// All providers by name. A provider keeps its `Arc` while its configuration is unchanged.
 pub type Sources = BTreeMap<Arc<str>, Arc<Source>>;
 
 /// Whether the object of a qualified name exceeds the budget.
@@ -151,7 +151,7 @@ pub(crate) fn is_rejected(sources: &Sources, kind: &str, name: &str) -> bool {
     rejected.is_some_and(|keys| !keys.is_empty() && keys.contains(entry_key(kind, name).as_str()))
 }
 
-/// The error for those who use such an object.
+/// The error for the dependents of an object that exceeds the budget.
 pub(crate) fn over_budget(object: &str) -> Reason {
     format!("{object} exceeds the limits of the plan").into()
 }
@@ -180,7 +180,7 @@ pub fn split(qualified: &str) -> (&str, &str) {
     qualified.rsplit_once('@').unwrap_or((qualified, ""))
 }
 
-/// Traefik's words for an entry point that is not there.
+/// Traefik's error message for an unknown entry point.
 pub(crate) fn no_entry_point(name: &str) -> Reason {
     let empty = if name.is_empty() { ": `entryPoints` contains an empty name" } else { "" };
     let text = format!("entryPoint \"{name}\" doesn't exist{empty}");

@@ -1,4 +1,4 @@
-//! The plan itself: routes of each entry point, by plain and by TLS, and its handshakes.
+//! Assembles the plan: each entry point's routing tables for plain and TLS connections, and its TLS options by host.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use super::source::{INTERNAL, Sources};
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
 
-/// Entry points of the last plan, with the number of their routers that ask for other TLS options than the default.
+/// The entry points of the previous plan, each with the number of its routers that use non-default TLS options.
 pub(crate) type Kept = HashMap<Arc<str>, (Arc<EntryPoint>, usize)>;
 
-/// Stands for the options of hosts that nobody is let in to; no options have such a name.
+/// The options name for hosts whose handshakes are all rejected. No real options can have it.
 const NOTHING: &str = "conflicting client certificates@";
 
 /// Added to priorities of TCP routers for one address, so that they come before those for all.
@@ -39,7 +39,7 @@ impl<'a> Place<'a> {
         Self { name, whole: near_name(name).map(|(whole, _)| whole) }
     }
 
-    /// True for routers that are tried here. What the startup configuration asks for, such as a redirect to HTTPS, comes first at
+    /// Whether the router is in this table. Routers from the startup configuration, such as a redirect to HTTPS, come first at
     /// every address.
     fn tries(self, router: &Router) -> bool {
         let listens = |name: &str| router.report.using.iter().any(|one| *one == name);
@@ -52,7 +52,7 @@ impl<'a> Place<'a> {
     }
 }
 
-/// What there is to route.
+/// The compiled routers and TLS configuration.
 pub(crate) struct Routed<'a> {
     pub routers: &'a Outcome,
     pub streams: &'a Arc<Streams>,
@@ -63,7 +63,7 @@ pub(crate) struct Routed<'a> {
     pub(crate) same_tls: bool,
 }
 
-/// Makes the plan from the last one; an entry point whose routes and handshakes are the same stays the same.
+/// Builds the plan. An entry point is reused if its routes and TLS configuration are unchanged.
 pub(super) fn make(
     routed: &Routed<'_>,
     sources: &Sources,
@@ -77,7 +77,7 @@ pub(super) fn make(
     let whole = settings.entry_points.keys().map(|name| Place { name, whole: None });
     for place in whole.chain(more.iter().map(|name| Place::of(name))) {
         let old = previous.get(place.name);
-        // An address that nobody has named before may have routers that have been there for long.
+        // A newly referenced address also needs the unchanged routers.
         let (removed, added) = if old.is_some() || place.whole.is_none() {
             (on(place, &routers.removed), on(place, &routers.added))
         } else {
@@ -108,8 +108,8 @@ pub(super) fn make(
     (plan, kept)
 }
 
-/// Entry points that routers name beside those of the startup configuration: ports, and addresses of one. All routers are looked at
-/// only where there are, or were, such names.
+/// The ports and addresses that routers reference in addition to the entry points of the startup configuration. All routers are
+/// scanned only if this plan or the previous one has such names.
 fn asked_for(routed: &Routed<'_>, settings: &Settings, previous: &Kept) -> BTreeSet<Text> {
     let is_more = |name: &str| !settings.entry_points.contains_key(name);
     let mut found = BTreeSet::new();
@@ -134,7 +134,7 @@ fn on<'a>(place: Place<'_>, routers: impl IntoIterator<Item = &'a Arc<Router>>) 
     there.map(|router| &**router).collect()
 }
 
-/// What changes on one entry point.
+/// The changes to one entry point.
 struct Change<'a> {
     place: Place<'a>,
     sources: &'a Sources,
@@ -159,9 +159,9 @@ impl<'a> Change<'a> {
         let count = |routers: &[&Router]| routers.iter().filter(|one| one.asks_other_tls()).count();
         let now = (specials + count(&self.added)).saturating_sub(count(&self.removed));
         let secure = |routers: &[&Router]| routers.iter().any(|router| router.tls().is_some());
-        // What holds for the whole entry point counts at its addresses, too.
+        // The configuration of an entry point also applies to each of its addresses.
         let is_whole = self.place.whole.is_none();
-        // Without a router that asks for other options than the default, no name needs an entry.
+        // If all routers use the default options, no host needs an entry.
         let as_before = old.is_some()
             && is_whole
             && same_tls
@@ -189,7 +189,7 @@ impl<'a> Change<'a> {
         (Arc::new(entry_point), now)
     }
 
-    /// TCP routers, with what they have to know of HTTPS routers.
+    /// The TCP routing tables, with the hosts of the HTTPS routers that compete with them.
     fn tcp(&self, streams: &Streams) -> Option<Arc<plan::Streams>> {
         let place = self.place;
         let (mut plain, mut secure) = (Vec::new(), Vec::new());
@@ -222,7 +222,7 @@ impl<'a> Change<'a> {
         }))
     }
 
-    /// Notes which TLS options the routers of an entry point, or of an address, ask for.
+    /// Collects the TLS options that the routers of an entry point or address use, by host.
     fn ask(&self, name: &str, hosts: &mut HashMap<String, Vec<&'a Text>>) {
         let listens = |router: &&Arc<Router>| router.report.using.iter().any(|one| *one == name);
         for router in self.routers.all.iter().filter(listens) {
@@ -237,7 +237,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// What each host's routers agree on; those that are disabled count, too: others may take their requests.
+    /// Selects the TLS options of each host. Disabled routers count too, because other routers may receive their requests.
     fn handshakes(&self, specials: usize) -> Arc<Tables> {
         let acceptance = |name: &str| {
             // Options that cannot be built close the connections of their names.

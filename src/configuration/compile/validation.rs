@@ -1,4 +1,4 @@
-//! What is wrong with objects before they are stored: compiles the documents as they would be, without effect.
+//! Validates objects before they are stored, by compiling the resulting documents in a dry run.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use super::settings::Settings;
 use super::source::{INTERNAL, Source, Sources, split};
 use super::tls::Problem;
 
-/// Provider of routers that exist only to have an object built that no router uses yet.
+/// The provider of synthetic routers, which force unreferenced objects to be built.
 pub(super) const PROBE: &str = "probe of a write";
 
-/// What came out.
+/// The result of a validation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Objects that would not work: key, what is wrong, what may help.
+    /// The objects that would be disabled.
     pub faults: Vec<Fault>,
-    /// What the writer should know.
+    /// Warnings for the author of the write.
     pub warnings: Vec<String>,
 }
 
-/// What is wrong with one object.
+/// The error of one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     pub key: String,
@@ -38,7 +38,7 @@ pub struct Fault {
     pub hint: Option<String>,
 }
 
-/// Judges the objects of `provider` that `keys` name, within `sources` as they would be.
+/// Validates the objects of `provider` that `keys` name. `sources` already contains the change.
 pub fn judge(
     sources: &Sources,
     settings: &Settings,
@@ -172,7 +172,7 @@ fn probes(settings: &Settings, provider: &str, keys: &[&str]) -> Source {
     probes
 }
 
-/// Adds a router that has an object of TCP or UDP built.
+/// Adds a router that forces a TCP or UDP object to be built.
 fn stream_probe(probes: &mut Source, settings: &Settings, kind: &str, key: &str, name: String) {
     let all = |udp| settings.entry_points.iter().find(move |(_, model)| model.udp == udp);
     let entry_points = |udp| all(udp).map(|(name, _)| vec![name.clone()]);
@@ -211,14 +211,14 @@ fn stream_probe(probes: &mut Source, settings: &Settings, kind: &str, key: &str,
 }
 
 fn router_of(name: &str, key: &str, after: &Compiled, verdict: &mut Verdict) {
-    // A router may have become several, one an entry point.
+    // A router may have one copy per entry point.
     for router in after.memory.routers.of(name) {
         let errors = Reason::all(&router.report.errors);
         match router.report.status {
             Status::Enabled => {}
             Status::Warning => verdict.warnings.push(format!("router `{}`: {errors}", router.name)),
             Status::Disabled => {
-                // Its first fault is the last one that was noted.
+                // Report only the first disabled copy.
                 if verdict.faults.last().is_none_or(|fault| fault.key != key) {
                     verdict.fault(key, errors, after);
                 }
@@ -264,7 +264,7 @@ fn displaced(
     }
 }
 
-/// What may help where a name leads nowhere.
+/// Suggests a remedy for an unresolved reference.
 fn hint(reason: &Reason, after: &Compiled) -> Option<String> {
     let (kind, name) = reason.missing_name()?;
     match after.hint(reason) {

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::clock;
 use serde::{Deserialize, Serialize};
 
-/// Most texts that are kept of a provider.
+/// The maximum number of messages per provider.
 const TEXTS_MAX: usize = 20;
 /// How long a provider may take for its first configuration before that is reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
     ALL.lock()
 }
 
-/// Notes that a provider starts.
+/// Records that a provider starts.
 pub fn start(provider: &str) {
     let now = clock::now();
     let trouble = Trouble {
@@ -64,7 +64,7 @@ pub fn spoke(provider: &str) {
     }
 }
 
-/// Notes all that is wrong now.
+/// Replaces a provider's current errors.
 pub fn note(provider: &str, texts: &[String]) {
     let mut all = all();
     let known = all.get(provider);
@@ -84,7 +84,7 @@ pub fn note(provider: &str, texts: &[String]) {
     }
 }
 
-/// Notes what is retained of a provider now.
+/// Records which of a provider's objects are retained.
 pub fn set_retained(provider: &str, retained: Option<Retained>) {
     match retained {
         Some(retained) => RETAINED.lock().insert(provider.to_owned(), retained),

@@ -1,4 +1,4 @@
-//! What a start is refused for, and what is only warned of.
+//! Validates the startup configuration: errors prevent a start, and warnings do not.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Cluster, PRECEDENCE, Providers, Startup};
 
-/// Options that Traefik has removed: a start with one is refused.
+/// Options that Traefik has removed. They prevent a start.
 const REMOVED: [(&str, &str); 23] = [
     ("pilot", "Traefik Pilot no longer exists"),
     ("providers.marathon", "the provider no longer exists"),
@@ -46,7 +46,7 @@ const REMOVED: [(&str, &str); 23] = [
     ("tracing.elastic", "use `tracing.otlp`"),
 ];
 
-/// Options that still work and should go.
+/// Deprecated options, which still work.
 const DEPRECATED: [(&str, &str); 6] = [
     ("core.defaultRuleSyntax", "write rules in v3 syntax"),
     ("experimental.kubernetesGateway", "the provider no longer needs to be enabled here"),
@@ -56,10 +56,10 @@ const DEPRECATED: [(&str, &str); 6] = [
     ("providers.kubernetesIngress.disableIngressClassLookup", "use `disableClusterScopeResources`"),
 ];
 
-/// What `log.level` may be.
+/// The values of `log.level`.
 const LEVELS: [&str; 7] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL", "PANIC"];
 
-/// What `keyType` of a certificate resolver may be, in either case.
+/// The values of a certificate resolver's `keyType`, which is case-insensitive.
 const KEY_TYPES: [&str; 8] =
     ["EC256", "EC384", "P256", "P384", "RSA2048", "RSA3072", "RSA4096", "RSA8192"];
 
@@ -74,15 +74,15 @@ pub(super) fn removed(document: &Document) -> Vec<Error> {
     found.collect()
 }
 
-/// Sentences about the deprecated options that a document has.
+/// Warnings about the deprecated options in a document.
 pub(super) fn deprecated(document: &Document) -> Vec<String> {
     let found = DEPRECATED.iter().filter(|(path, _)| find(&document.root, path).is_some());
     found.map(|(path, instead)| format!("`{path}` is deprecated: {instead}")).collect()
 }
 
-/// Errors for the keys at the root that neither startup nor dynamic configuration has, and for a second document. A file
-/// may hold both configurations, so that neither refuses what it does not know. Keys that begin with `x-` are for
-/// anchors, as in compose files.
+/// Errors for top-level keys that belong to neither the startup nor the dynamic configuration, and for a second document. A file
+/// may hold both configurations, so neither decoder rejects unknown top-level keys. Keys that begin with `x-` are for anchors, as
+/// in Compose files.
 pub fn unknown(document: &Document) -> Vec<Error> {
     let entries = document.root.entries().unwrap_or_default().iter();
     let found = entries.filter_map(|entry| unknown_key(document, entry));
@@ -167,7 +167,7 @@ pub(super) fn unserved(document: &Document, startup: &Startup, path: &Path) -> V
     sections.map(error).collect()
 }
 
-/// Why a key at the root is none of `T`.
+/// The error for a top-level key that is not a field of `T`.
 fn foreign<T: DeserializeOwned>(document: &Document, entry: &Entry) -> Option<Error> {
     let Entry { key, position, .. } = entry;
     let alone = Entry { key: key.clone(), position: *position, node: Node::default() };
@@ -175,7 +175,7 @@ fn foreign<T: DeserializeOwned>(document: &Document, entry: &Entry) -> Option<Er
     decode::part::<T>(document, &root, "", Root::Strict).err()
 }
 
-/// True for a document that says something of the startup configuration.
+/// Whether a document sets any startup option.
 pub fn is_startup(document: &Document) -> bool {
     let mut entries = document.root.entries().unwrap_or_default().iter();
     entries.any(|entry| {
@@ -183,7 +183,7 @@ pub fn is_startup(document: &Document) -> bool {
     })
 }
 
-/// Errors for objects that have a key and no value: they count as absent, though `{}` would make them.
+/// Errors for sections with a null value. They count as absent, whereas `{}` would enable them.
 pub(super) fn without_value(document: &Document) -> Vec<Error> {
     let mut found = Vec::new();
     add_without_value(document, &document.root, "", &mut found);
@@ -216,7 +216,7 @@ fn find<'a>(root: &'a Node, path: &str) -> Option<&'a Node> {
     path.split('.').try_fold(root, |node, key| node.get(key))
 }
 
-/// Sentences about what has no effect as it is written, and stops nothing else.
+/// Warnings about options that have no effect, but do not prevent a start.
 pub(super) fn vain(startup: &Startup) -> Vec<String> {
     let mut sentences = Vec::new();
     if let Some(log) = &startup.log
@@ -273,7 +273,7 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
     sentences
 }
 
-/// Sentences about values that cannot work, alone or together.
+/// Errors for invalid values and combinations.
 pub(super) fn refused(startup: &Startup) -> Vec<String> {
     let mut problems = Vec::new();
     entry_points(startup, &mut problems);

@@ -1,6 +1,6 @@
 //! Startup configuration: what a start or a reload reads from a file, flags or the environment.
 //!
-//! A table of contents: it puts the option types of all parts under Traefik's keys.
+//! This module only arranges the option types of all components under Traefik's keys.
 
 mod arguments;
 mod check;
@@ -51,10 +51,10 @@ pub use providers::{PRECEDENCE, Providers};
 pub use reload::{Changes, Current};
 pub use upgrade::Upgrade;
 
-/// The entry point that internal routers are on, unless said otherwise.
+/// The default entry point of internal routers.
 const INTERNAL_ENTRY_POINT: &str = "traefik";
-/// How long a peer of a cluster goes on accepting when it is told to end, unless said otherwise: others take over, but
-/// balancers that ask each second, and want to hear it some times, have to notice first.
+/// How long a peer in a cluster keeps accepting connections after a shutdown signal, by default. Load balancers that probe every
+/// second need several failed probes before they move its traffic to other peers.
 const ACCEPT_GRACE: Duration = Duration::from_secs(5);
 
 /// The startup configuration.
@@ -129,8 +129,8 @@ pub struct Startup {
 }
 
 impl Startup {
-    /// Adds what Traefik adds: an entry point where there is none, that of internal routers where one needs it, and
-    /// today's addresses of Let's Encrypt for its old ones. And what a cluster makes of options that are left open.
+    /// Applies Traefik's implicit settings: a default entry point, the internal entry point if it is needed, and the current URLs
+    /// of Let's Encrypt for obsolete ones. Also applies the defaults that differ in a cluster.
     fn complete(&mut self) {
         if self.entry_points.is_empty() {
             self.entry_points.insert("http".to_owned(), listening_on(":80"));

@@ -1,8 +1,8 @@
-//! Where the startup configuration is read from: a file, else flags, else the environment. The first one that is there
-//! is used alone.
+//! Loads the startup configuration from a file, flags or the environment. As in Traefik, only the first of these that is present
+//! is used.
 //!
-//! Traefik v3: install configuration. Differs: a file that `--configFile` names must be there; without it Traefik looks
-//! into the usual folders, and then takes flags.
+//! Traefik v3: install configuration. Differs: the file that `--configFile` names must exist. Traefik falls back to the default
+//! directories, and then to flags.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +16,7 @@ use pontoon_config::node::{Document, Format, Value, environment, flags};
 use super::arguments::{Joined, join};
 use super::{Startup, check, unsupported};
 
-/// What a configuration can be read from.
+/// The possible sources of a configuration.
 pub struct Inputs<'a> {
     /// Without the name of the program and without a command.
     pub arguments: &'a [String],
@@ -29,26 +29,26 @@ pub struct Inputs<'a> {
 #[derive(Debug)]
 pub struct Loaded {
     pub startup: Startup,
-    /// To be logged once logs are, as `deprecated` and `warnings`.
+    /// Logged once logging is set up, like `deprecated` and `warnings`.
     pub origin: Origin,
-    /// What still works and should go.
+    /// Warnings about deprecated options.
     pub deprecated: Vec<String>,
-    /// What has no effect as it is written.
+    /// Warnings about options that have no effect.
     pub warnings: Vec<Error>,
-    /// Routes and the like, which nobody reads from here.
+    /// Dynamic configuration in the startup file that no provider reads.
     pub unserved: Vec<Error>,
     /// See [`check::ignored_names`].
     pub ignored_names: BTreeSet<String>,
 }
 
 impl Loaded {
-    /// The warnings as people read them.
+    /// The warnings, formatted for display.
     pub fn warning_lines(&self) -> Vec<String> {
         self.warnings.iter().map(ToString::to_string).collect()
     }
 }
 
-/// What a configuration was read from.
+/// The source of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     File(PathBuf),
@@ -162,7 +162,7 @@ impl Selected {
         Ok(Self { document, origin, ignored, search })
     }
 
-    /// Names the source, and what the search has passed over. `None` if that is nothing.
+    /// Names the source, and the paths that the search skipped. `None` if it skipped none.
     pub fn passed_over(&self) -> Option<String> {
         let folders = self.search.inaccessible.iter();
         let folders = folders.map(|folder| format!("{} (permission denied)", folder.display()));
@@ -214,7 +214,7 @@ fn finish(
     }
     startup.complete();
     warnings.extend(check::vain(&startup));
-    // Of variables only near misses are named: those of other programs may begin like ours.
+    // Only near misses are reported for variables, because other programs may use the same prefix.
     let is_file = matches!(origin, Origin::File(_));
     let unknown = check::unknown(document).into_iter();
     let unknown = unknown.filter(|error| is_file || error.hint.is_some());
@@ -270,7 +270,7 @@ fn take_config_file(flags: &mut Document) -> Option<PathBuf> {
     }
 }
 
-/// What the search for a file has passed over.
+/// The paths that the search for a file skipped.
 #[derive(Default)]
 struct Search {
     /// Directories before the file that this user may not enter.
@@ -280,7 +280,7 @@ struct Search {
 }
 
 impl Search {
-    /// The first file that is there. One that exists but cannot be read is an error.
+    /// The first file that exists. It is an error if that cannot be read.
     fn run(&mut self, inputs: &Inputs<'_>) -> Result<Option<(PathBuf, String)>, LoadError> {
         let mut candidates = candidates(inputs.environment).into_iter();
         while let Some(path) = candidates.next() {
@@ -306,7 +306,7 @@ impl Search {
     }
 }
 
-/// Where a file is looked for, in this order.
+/// The directories that are searched for a file, in order.
 pub fn folders(environment: &[(String, String)]) -> Vec<PathBuf> {
     let variable = |name: &str| {
         let (_, value) = environment.iter().find(|(n, value)| n == name && !value.is_empty())?;
@@ -322,7 +322,7 @@ pub fn folders(environment: &[(String, String)]) -> Vec<PathBuf> {
     folders.into_iter().flatten().collect()
 }
 
-/// Files that are looked for: in each folder our own name goes before Traefik's.
+/// The paths to try. In each directory, Pontoon's file name precedes Traefik's.
 fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
     let mut candidates = Vec::new();
     for folder in folders(environment) {

@@ -1,11 +1,10 @@
-//! `forwardAuth`: asks another server whether a request may pass.
+//! `forwardAuth`: delegates the decision to admit a request to an authentication server. If that fails, the request is rejected.
 //!
 //! Traefik v3: HTTP middlewares, `ForwardAuth`.
 //!
-//! Differs: bodies that are sent along and answers are held in memory up to 32 MiB, whatever their options allow; what a
-//! client says in a copied header is removed under its aliases (`X_User`, `X.User`) and from trailers, too; with
-//! `trustForwardHeader: false` `X-Real-Ip` is the address of the connection; where the address cannot be asked, the
-//! middleware has a warning in the API.
+//! Differs: forwarded bodies and authentication responses are buffered up to 32 MiB, whatever their options allow. A client's
+//! value of a copied header is also removed under its aliases (`X_User`, `X.User`) and from trailers. With `trustForwardHeader:
+//! false`, `X-Real-Ip` is the address of the connection. If the address is invalid, the middleware has a warning in the API.
 
 mod authenticator;
 pub(crate) mod location;
@@ -49,7 +48,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// More than this is not held in memory.
 const BYTES_MAX: usize = 32 << 20;
-/// Idle connections to the authenticator: it is asked as often as a service.
+/// Idle connections to the authenticator, which receives as many requests as a service.
 const IDLE_CONNECTIONS_MAX: i64 = 200;
 
 /// Delegates authentication to an external server: a 2xx response admits the request, and any other is returned to the client.
@@ -92,8 +91,8 @@ pub struct ForwardAuth {
     #[serde(rename = "authSigninURL")]
     #[schemars(transform = Mark::Url)]
     pub(crate) auth_signin_url: String,
-    /// Method of the question. Default: empty, as `preserveRequestMethod` says. The provider of ingress-nginx's annotations
-    /// sets it; there is nothing to set.
+    /// Method of the authentication request. Default: empty, so `preserveRequestMethod` decides. Only the ingress-nginx provider
+    /// sets it.
     #[schemars(skip)]
     pub method: String,
     /// Acts as ingress-nginx's `auth-url`: both addresses have variables, the server gets that controller's headers, and the
@@ -133,7 +132,7 @@ impl Build for ForwardAuth {
     }
 }
 
-/// Lets nobody pass: there is nobody to ask.
+/// Rejects all requests, because the authenticator's address is invalid.
 struct Closed {
     reason: String,
 }
@@ -234,7 +233,7 @@ impl ForwardAuth {
     }
 }
 
-/// `None` for what is no name of a header: no message has it.
+/// `None` for an invalid name, which no message can contain.
 fn header_name(option: &'static str, name: &str) -> Option<HeaderName> {
     let parsed = HeaderName::try_from(name).ok();
     if parsed.is_none() {
@@ -247,12 +246,12 @@ fn names(names: &[String]) -> Vec<HeaderName> {
     names.iter().filter_map(|name| HeaderName::try_from(name.as_str()).ok()).collect()
 }
 
-/// Bytes that may be held; negative and absent mean as many as we ever hold.
+/// The buffer limit in bytes. A negative or absent option means [`BYTES_MAX`].
 fn limit(option: Option<i64>) -> usize {
     option.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(BYTES_MAX).min(BYTES_MAX)
 }
 
-/// Who is asked does not depend on the request.
+/// The middleware for an address without variables.
 struct Here {
     gate: Gate,
     authenticator: Authenticator,
@@ -265,9 +264,9 @@ impl Middleware for Here {
     }
 }
 
-/// How to ask, and what to make of the answer.
+/// Builds the authentication request, and applies its response.
 struct Gate {
-    /// Of the middleware, qualified.
+    /// The middleware's qualified name.
     name: Arc<str>,
     outcomes: Outcomes,
     told: Told,
@@ -276,7 +275,7 @@ struct Gate {
     cookies: Cookies,
     refusal: Refusal,
     user: Option<HeaderName>,
-    /// Present where the body is sent along.
+    /// Set if the request body is forwarded.
     body_bytes_max: Option<usize>,
     answer_bytes_max: usize,
     /// `None`: the client's.
@@ -362,7 +361,7 @@ impl Gate {
         response
     }
 
-    /// What the authenticator is asked.
+    /// Builds the request to the authenticator.
     fn question(
         &self,
         authenticator: &Authenticator,
@@ -382,7 +381,7 @@ impl Gate {
     }
 }
 
-/// A span of the question, where the request is recorded.
+/// The span of the authentication request, if the client's request is traced.
 fn span(
     server: &Server,
     request: &Request,
@@ -395,13 +394,13 @@ fn span(
     Some(Box::new(span))
 }
 
-/// Reads the body of `request` and leaves it a copy; `None` where it is larger than `limit`.
+/// Buffers the body of `request`, which keeps a copy. `None` if it exceeds `limit`.
 async fn keep_body(request: &mut Request, limit: usize) -> Result<Option<Bytes>, ProxyError> {
     let lease = Lease::new(request.exchange(), Purpose::Required);
     held::read_all(request.parts_mut().1, limit, lease).await.map_err(held::Error::of_client)
 }
 
-/// An answer of our own, without a body.
+/// A response without a body.
 fn bare(status: StatusCode) -> Response {
     let mut response = Response::new(Body::Empty);
     *response.status_mut() = status;

@@ -83,7 +83,7 @@ use rate_limit::Scope;
 
 pub use traced::Link;
 
-/// Changes a request or its response, or answers itself. One instance serves all requests of the objects that use it.
+/// Changes a request or its response, or responds itself. One instance serves all requests of the objects that use it.
 #[async_methods]
 pub trait Middleware: Send + Sync {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError>;
@@ -93,8 +93,8 @@ pub trait Middleware: Send + Sync {
         None
     }
 
-    /// For one that rarely waits, and never looks at responses. True if the request has passed; false, without any effect, if
-    /// [`Self::handle`] has to decide.
+    /// A fast path for middlewares that rarely wait and never inspect responses. True if the request is admitted; false, without
+    /// any effect, if [`Self::handle`] has to decide.
     fn admits_at_once(&self, _request: &Request) -> bool {
         false
     }
@@ -130,9 +130,9 @@ pub type Shared = Arc<dyn Middleware>;
 
 /// Options from which a middleware is built.
 pub trait Build {
-    /// Traefik's name of its spans; `None` for what makes them itself.
+    /// Traefik's name for its spans; `None` if the middleware creates its own.
     const SPAN: Option<&'static str>;
-    /// Each router, or service, that uses it has one of its own, with what that counts. As in Traefik.
+    /// Whether each router or service gets its own instance, with separate counters, as in Traefik.
     const PER_USER: bool = false;
 
     /// Whom it admits. The default is the strictest, so that a new type fails closed.
@@ -143,27 +143,26 @@ pub trait Build {
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError>;
 }
 
-/// What a middleware may ask for while it is built.
+/// The resources that a middleware can use while it is built.
 pub struct BuildContext<'a> {
     /// Qualified name of the middleware, such as `auth@file`.
     pub name: &'a str,
-    /// Who has it for himself, where its type keeps something for each user: a router or a service.
+    /// The router or service that owns this instance, for types with [`Build::PER_USER`].
     pub user: &'a str,
     /// Looks up the objects that a middleware refers to.
     pub lookup: &'a dyn Lookup,
     /// Limits that hold over all peers.
     pub limits: &'a Arc<Limits>,
-    /// What `plugin` can name.
+    /// The available plugins.
     pub plugins: &'a plugin::Registry,
-    /// What is wrong with a middleware that can be built all the same; see [`BuildContext::warn`].
+    /// Problems that do not prevent the build; see [`BuildContext::warn`].
     pub warnings: &'a RefCell<Vec<String>>,
     /// What matters to other middlewares of a route; see [`BuildContext::declare`].
     pub effects: &'a RefCell<Vec<effect::Effect>>,
 }
 
 impl BuildContext<'_> {
-    /// Notes a mistake in the options of a middleware that is built nevertheless. It appears in the log, the API and
-    /// `pontoon check`.
+    /// Records a problem in the options that does not prevent the build. It appears in the log, the API and `pontoon check`.
     pub fn warn(&self, problem: impl Into<String>) {
         self.warnings.borrow_mut().push(problem.into());
     }
@@ -201,11 +200,11 @@ impl BuildContext<'_> {
 /// Finds other objects by the names that options hold; an unqualified name is looked up in the provider of the
 /// object that refers to it.
 pub trait Lookup {
-    /// The options of a middleware, which is not built for that.
+    /// Returns the options of a middleware without building it.
     fn middleware_options(&self, name: &str) -> Result<Arc<Options>, BuildError>;
     /// A middleware, built.
     fn middleware(&self, name: &str) -> Result<Shared, BuildError>;
-    /// A service, built. It refuses circles.
+    /// A built service. Fails for a reference cycle.
     fn service(&self, name: &str) -> Result<SharedHandler, BuildError>;
     /// Whether the middleware belongs to a limited token's set, and so must use limited transports.
     fn is_limited(&self) -> bool {
@@ -219,14 +218,14 @@ pub enum BuildError {
     /// An option has a value that cannot work.
     #[error("option `{option}`: {problem}")]
     Option { option: &'static str, problem: String },
-    /// Anything else, as Traefik words it.
+    /// Any other error, with Traefik's message.
     #[error("{0}")]
     Other(String),
     #[error(
         "invalid middleware \"{0}\" configuration: invalid middleware type or middleware does not exist"
     )]
     NoType(String),
-    /// A service or middleware that it refers to cannot be had.
+    /// A referenced service or middleware is missing or invalid.
     #[error("{0}")]
     Reference(reason::Reason),
 }
@@ -290,7 +289,7 @@ macro_rules! middlewares {
                 $((self.$field.is_some() && <$options as Build>::PER_USER))||*
             }
 
-            /// Builds the one type that is set; refuses none or two, as Traefik does.
+            /// Builds the one type that is set. As in Traefik, none or several are an error.
             pub fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
                 match self.kinds().len() {
                     0 => return Err(BuildError::NoType(context.name.to_owned())),
@@ -356,7 +355,7 @@ impl Options {
         Self { redirect_scheme: Some(redirect), ..Self::default() }
     }
 
-    /// A permanent `redirectRegex`, for the way to the dashboard.
+    /// A permanent `redirectRegex`, for the redirect to the dashboard.
     pub fn redirect_regex(regex: String, replacement: String) -> Self {
         let redirect =
             redirect_regex::RedirectRegex { regex, replacement, permanent: true, status_code: 0 };
@@ -378,13 +377,13 @@ impl Options {
     }
 }
 
-/// A response's body has ended early, before the client has got anything of the response.
+/// The error for a response body that failed before anything was sent to the client.
 pub fn broken_off(exchange: &Exchange, error: &BodyError) -> ProxyError {
     let server = exchange.record().server_address.as_deref().unwrap_or("the service").to_owned();
     ProxyError::Upstream { server, reason: error.to_string() }
 }
 
-/// An answer of our own: the status and its text, without a content type, as Traefik writes it.
+/// A response with the status text as its body and no content type, as in Traefik.
 pub fn status_response(status: StatusCode) -> Response {
     let mut response = Response::new(Body::from(status_text(status)));
     *response.status_mut() = status;
@@ -397,7 +396,7 @@ pub fn because(reason: impl Into<Cow<'static, str>>, mut response: Response) -> 
     response
 }
 
-/// 503 from a guard that lacks what it needs. The client is not told the cause, which the dashboard lists as a problem.
+/// 503 from a guard that lacks a dependency. The cause is hidden from the client, and listed as a problem in the dashboard.
 pub fn unavailable(cause: impl Into<Cow<'static, str>>) -> Response {
     let mut response = status_response(StatusCode::SERVICE_UNAVAILABLE);
     response.extensions_mut().insert(Failure::new(FailureKind::RouterDisabled, cause));
@@ -416,7 +415,7 @@ pub fn optional_header(option: &'static str, name: &str) -> Result<Option<Header
     (!name.is_empty()).then(|| headers::custom::header_name(option, name.trim())).transpose()
 }
 
-/// `text` as it can stand in a header. Go puts a blank for a line break; here, for every control character.
+/// Makes `text` a valid header value by replacing control characters with spaces. Go replaces only line breaks.
 pub fn in_a_header(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

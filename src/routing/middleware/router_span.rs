@@ -1,11 +1,11 @@
-//! A span around a router, for requests that are recorded in detail.
+//! A span around a router, for requests with detailed tracing.
 
 use std::sync::Arc;
 
 use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
 use pontoon_observe::trace::InSpan as _;
 
-/// A router whose requests may be recorded in detail.
+/// A router with detailed tracing.
 pub struct Traced {
     /// `name@provider`
     pub router: Arc<str>,

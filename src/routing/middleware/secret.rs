@@ -4,7 +4,7 @@ use pontoon_config::value::{FileOrContent, Secret};
 
 use super::BuildError;
 
-/// Why a line of [`lines`] is none of `expected`: a file that is missing is still its name.
+/// The error for an item of [`lines`] without the `expected` format. The item may be the name of a missing file.
 pub(super) fn refused(file: &FileOrContent, line: &str, expected: &'static str) -> BuildError {
     if file.is_path() && line == file.as_str().trim() {
         BuildError::option("usersFile", "the file cannot be read")
@@ -13,8 +13,7 @@ pub(super) fn refused(file: &FileOrContent, line: &str, expected: &'static str) 
     }
 }
 
-/// The users of a file, then those of the option, without the blanks around them: of two with one name, the later
-/// counts.
+/// The trimmed user entries of the file, then those of the option. If a name occurs twice, the later entry wins.
 pub(super) fn lines<'a>(
     inline: &'a [Secret],
     file: &'a FileOrContent,

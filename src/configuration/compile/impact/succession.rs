@@ -89,7 +89,7 @@ pub fn reopened_route(current: &Compiled, former: &Compiled) -> Option<String> {
     widened.or_else(unblocked).or_else(|| reopened_stream(current, former))
 }
 
-/// Whether `new` is asked wherever `old` was.
+/// Whether `new` is evaluated wherever `old` was.
 pub(super) fn listens_like(new: &Kept, old: &Kept) -> bool {
     let (new, old) = (&new.report, &old.report);
     new.options.tls.is_some() == old.options.tls.is_some()

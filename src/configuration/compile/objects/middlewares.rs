@@ -1,4 +1,4 @@
-//! Middlewares: chains expanded, and of those that keep something for each user, one for each.
+//! Expands chains and builds middlewares. As in Traefik, some stateful types get one instance per router or service.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -14,17 +14,17 @@ use super::super::source::{abridged, qualify, split};
 use super::built::{Own, Record, circle};
 use super::{Objects, Recorder};
 
-/// Most middlewares that one name may stand for.
+/// The maximum number of middlewares that one name may expand to.
 const PARTS_MAX: usize = 1024;
 
 /// The middlewares of a chain.
 #[derive(Default)]
 struct Parts {
-    /// Names of those that are no chains, and what is wrong with others, in their order.
+    /// The name or error of each member after expansion, in order.
     found: Vec<Result<String, Reason>>,
-    /// Chains that are being looked into, outermost first.
+    /// The chains that are being expanded, outermost first.
     open: Vec<String>,
-    /// How many names have been looked at.
+    /// The number of names visited so far.
     looked: usize,
 }
 
@@ -42,7 +42,7 @@ impl<'a> Objects<'a> {
     pub(crate) fn chain(&self, name: &str, user: &Arc<str>) -> Result<Vec<Link>, Reason> {
         let mut parts = Parts::default();
         self.expand(name, &mut parts);
-        // All are tried, so that what has been tried does not depend on what was wrong before.
+        // All are built even after an error, so that the set of built objects does not depend on earlier errors.
         let found = parts.found.into_iter();
         let link =
             |name: String| self.link(&name, user).map_err(|reason| reason.of_middleware(&name));
@@ -98,7 +98,7 @@ impl<'a> Objects<'a> {
         self.built.borrow_mut().middlewares.insert(name.into(), record);
     }
 
-    /// One middleware that is no chain, with its span.
+    /// Builds a middleware other than a chain, with its span.
     fn link(&self, name: &str, user: &Arc<str>) -> Result<Link, Reason> {
         let middleware = self.one(name, user)?;
         let span = if self.settings.traced {
@@ -109,7 +109,7 @@ impl<'a> Objects<'a> {
         Ok(Link { middleware, span })
     }
 
-    /// One middleware that is no chain.
+    /// Builds or reuses a middleware other than a chain.
     pub(super) fn one(&self, name: &str, user: &Arc<str>) -> Result<Shared, Reason> {
         let options = self.middleware_options(name)?;
         if options.is_per_user() {
@@ -125,7 +125,7 @@ impl<'a> Objects<'a> {
         result
     }
 
-    /// A middleware that each user has its own of.
+    /// Builds or reuses the instance that belongs to `user`.
     fn own(
         &self,
         name: &str,

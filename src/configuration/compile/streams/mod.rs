@@ -1,7 +1,7 @@
 //! TCP and UDP: routers, services, middlewares and transports of all documents.
 //!
-//! They are few beside HTTP's, so all of them are looked at when one has changed, and none when none has. An object
-//! whose options, and whose parts, are unchanged stays the same.
+//! There are few compared with HTTP, so any change visits all of them. An object is reused if its options and dependencies are
+//! unchanged.
 
 mod findings;
 mod services;
@@ -24,14 +24,14 @@ pub(crate) use tcp::Tcp;
 
 pub(crate) use udp::Udp;
 
-/// What came of them.
+/// The compiled TCP and UDP objects.
 #[derive(Default)]
 pub struct Streams {
     pub tcp: Tcp,
     pub udp: Udp,
     /// Part of the plan's digest.
     pub digest: Sum,
-    /// Objects that do not work.
+    /// The number of disabled objects.
     pub disabled: usize,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn compile(
     Arc::new(streams)
 }
 
-/// True if both say the same of TCP and UDP.
+/// Whether both have the same TCP and UDP configuration.
 pub(super) fn same(old: &Sources, new: &Sources) -> bool {
     let nothing = Arc::new(Source::default());
     old.keys().chain(new.keys()).all(|provider| {
@@ -98,7 +98,7 @@ impl Streams {
             + udp.services.len()
     }
 
-    /// Lines about routers that are not just enabled.
+    /// A message for each router that is disabled or has warnings.
     pub fn faults(&self) -> impl Iterator<Item = (Status, Reason)> {
         let line = |kind: &str, name: &str, status: Status, errors: &[Reason]| {
             let all = Reason::all(errors);

@@ -1,8 +1,6 @@
-//! Services of TCP and UDP, and transports of TCP: built when a router asks for them, kept while nothing that they hold
-//! changes.
+//! Builds TCP and UDP services and TCP transports when a router references them, and reuses them until a dependency changes.
 //!
-//! Differs: a service that names a service or a transport that is not there is disabled, where Traefik disables only its
-//! routers.
+//! Differs: a service that references a missing service or transport is disabled. Traefik disables only its routers.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -21,14 +19,14 @@ use super::super::source::{
 
 /// TCP or UDP.
 pub(super) trait Protocol: Sized {
-    /// As keys of documents begin.
+    /// The prefix of the services' keys in a document.
     const KIND: &'static str;
     type Options;
     type Service: ?Sized;
 
     fn services(source: &Source) -> &Objects<Self::Options>;
 
-    /// The error for a name that leads nowhere.
+    /// The error for an unknown service.
     fn missing(name: &str) -> Reason;
 
     fn build(
@@ -39,14 +37,14 @@ pub(super) trait Protocol: Sized {
     ) -> Result<Arc<Self::Service>, Reason>;
 }
 
-/// What a service was built of; with the same parts it stays.
+/// A built service with its inputs. It is reused while they are unchanged.
 struct Kept<P: Protocol> {
     options: Arc<P::Options>,
     needs: Vec<Need>,
     service: Arc<P::Service>,
 }
 
-/// A part of a service: its name, and the address that says which object it is; 0 where it could not be had.
+/// A dependency's name, and the memory address that identifies its instance. The address is 0 if it could not be built.
 enum Need {
     Service(String, usize),
     Transport(String, usize),
@@ -71,7 +69,7 @@ fn address<T: ?Sized>(object: &Arc<T>) -> usize {
     Arc::as_ptr(object).cast::<()>() as usize
 }
 
-/// What came of building a service.
+/// The result of building a service.
 type Outcome<P> = Result<Arc<<P as Protocol>::Service>, Reason>;
 
 /// Builds services, each at most once.
@@ -101,12 +99,12 @@ impl<'a, P: Protocol> Services<'a, P> {
         }
     }
 
-    /// What was built.
+    /// Returns the built services.
     pub(super) fn finish(self) -> Built<P> {
         self.built.into_inner()
     }
 
-    /// What went wrong with a service that was asked for.
+    /// The build error of a referenced service.
     pub(super) fn error(&self, name: &str) -> Option<Reason> {
         self.results.borrow().get(name)?.as_ref().err().cloned()
     }
@@ -155,7 +153,7 @@ impl<'a, P: Protocol> Services<'a, P> {
         Ok(service)
     }
 
-    /// True if nothing that the service was built of has changed.
+    /// Whether the service's options and dependencies are unchanged.
     fn unchanged(&self, kept: &Kept<P>, options: &Arc<P::Options>) -> bool {
         Arc::ptr_eq(&kept.options, options)
             && kept.needs.iter().all(|need| match need {
@@ -176,7 +174,7 @@ impl Need {
     }
 }
 
-/// Looks up for one service and notes what it was given.
+/// Resolves the references of one service, and records them as its dependencies.
 pub(super) struct Lookup<'a, 'b, P: Protocol> {
     services: &'b Services<'a, P>,
     provider: &'b str,
@@ -275,7 +273,7 @@ impl udp::Lookup for Lookup<'_, '_, OverUdp> {
 /// The transport of services that name none.
 const DEFAULT_TRANSPORT: &str = "default@internal";
 
-/// A transport's options, and what came of building it.
+/// A transport's options, and the result of building it.
 type Made = (Arc<ServersTransport>, Result<Arc<Transport>, Reason>);
 
 /// Transports by qualified name.

@@ -22,7 +22,7 @@ use super::{Place, Source, read, source_positions};
 use crate::Entries;
 use crate::invalid_objects::{self, shown};
 
-/// A file that was changed so lately may change again without a new time of change.
+/// A file that was modified this recently may change again without a new modification time.
 const YOUNG: Duration = Duration::from_secs(1);
 /// How long a file is empty before that counts.
 pub(super) const EMPTY_SETTLE: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(super) const EMPTY_SETTLE: Duration = Duration::from_secs(1);
 const SHARE_FROM: usize = 256;
 pub(super) const CERTIFICATES: &str = "tls/certificates/";
 
-/// The last content of each file that could be used, and all of it together.
+/// The last valid content of each file, and the merged result.
 #[derive(Default)]
 pub(super) struct Known {
     files: BTreeMap<PathBuf, File>,
@@ -83,7 +83,7 @@ struct File {
     problems: Vec<String>,
     /// Files that it names and that could not be read.
     unread: Box<[String]>,
-    /// It has been used.
+    /// The file has been parsed successfully at least once.
     good: bool,
     /// Since when the file is empty, as long as that does not count.
     empty: Option<Instant>,
@@ -100,7 +100,7 @@ pub(super) struct Found {
     pub(super) unknown: bool,
 }
 
-/// Differs where a file may differ.
+/// The metadata that changes when a file does.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Mark {
     device: u64,
@@ -286,7 +286,7 @@ impl Known {
             renderings.log(path, source.template.as_ref().unwrap_or(rendered), rendered);
         }
         let text = Sha256::digest(&source.rendered).into();
-        // Only then does the file's mark show every change.
+        // Only then does the file's metadata show every change.
         let mark_with =
             |named: &NamedFiles| mark.filter(|_| source.template.is_none() && named.is_empty());
         if let Some(file) = self.files.get_mut(path).filter(|file| file.text == text)

@@ -1,15 +1,15 @@
-//! `file`: dynamic configuration from a file or a folder.
+//! `file`: dynamic configuration from a file or a directory.
 //!
 //! Traefik v3: file provider.
 //!
-//! Differs: an object with a mistake, such as an option that nobody knows, costs that object, where Traefik refuses all files. It
-//! stays as it was when it last had none, and so does what names it and has changed, too. Where there is no such content it is
-//! disabled, and so is what names it; their requests are answered 404, and go to no other router. In a folder, a file that
-//! cannot be used at all keeps its own last good content and the others go live; where there is no such content, nothing new
-//! counts, as there. Contents of certificate files are looked at again every 5 s, not only when the
-//! configuration file changes; while they are missing or do not fit, what names them stays as it was. A file that has
-//! become empty counts as empty after a second: whoever writes a file in its place empties it first, and may be read
-//! just then. A peer that starts in a cluster leaves active what may stand in files that it cannot read.
+//! Differs: an error, such as an unknown option, affects only its object, whereas Traefik rejects all files. The object keeps its
+//! last valid version, and so do changed objects that reference it. Without a valid version, it and its dependents are disabled:
+//! their requests get 404, and reach no other router. In a directory, an unusable file keeps its last valid content, and the
+//! other files are applied. If it has none, no change is applied, as in Traefik.
+//!
+//! Certificate files are polled every 5 s, not only when the configuration file changes. While they are missing or do not match,
+//! the objects that reference them stay unchanged. A file counts as empty only after a second, because writing in place truncates
+//! it first. A peer that starts in a cluster keeps the active objects that its unreadable files may define.
 
 mod credentials;
 pub(super) mod inline;
@@ -45,11 +45,11 @@ pub struct FileProvider {
     source: Source,
     watch: bool,
     known: Arc<Mutex<Known>>,
-    /// What is known is the same, in other memory.
+    /// Signals that the cached entries are unchanged, but now share memory with the active ones.
     moved: Notify,
 }
 
-/// What is read.
+/// The path to read.
 #[derive(Debug, Clone)]
 pub enum Source {
     File(PathBuf),
@@ -67,7 +67,7 @@ impl FileProvider {
                     "providers.file: set `filename` or `directory`".to_owned(),
                 ));
             }
-            // Traefik prefers the folder where both are set.
+            // Traefik prefers the directory if both are set.
             (file, "") => Source::File(file.into()),
             (_, folder) => Source::Folder(folder.into()),
         };
@@ -76,13 +76,13 @@ impl FileProvider {
         Ok(Self { source, watch: options.watch, known, moved: Notify::new() })
     }
 
-    /// The files that are read, in the order in which they count, and why folders below are not. Blocks.
+    /// The files in order of precedence, and the errors of unreadable subdirectories. Blocks.
     pub fn files(&self) -> Result<(Vec<PathBuf>, Vec<String>), ProviderError> {
         let files = read::files(&self.source).map_err(ProviderError::Source)?;
         Ok((files.paths, files.unread.into_iter().map(|(_, problem)| problem).collect()))
     }
 
-    /// The files that are read, those whose contents they take in, and all objects as JSON. Blocks.
+    /// The configuration files and the files that they reference, and all objects as JSON. Blocks.
     pub fn dependencies(&self) -> Result<(Vec<PathBuf>, Entries), ProviderError> {
         let mut paths = self.files()?.0;
         for path in paths.clone() {
@@ -135,7 +135,7 @@ impl Provider for FileProvider {
                     }
                     source_errors::note(self.name(), &problems);
                     told = problems;
-                    // Where it is only in other memory, the old one must be let go of everywhere.
+                    // Equal entries in a new allocation are sent too, so that the old allocation is freed.
                     if !unknown && sent.as_ref().is_none_or(|sent| !sent.is_copy_of(&entries)) {
                         updates.send(entries.clone())?;
                         sent = Some(entries);

@@ -1,4 +1,4 @@
-//! One file to a configuration: templated, decoded, with the contents of the files that it names.
+//! Reads one file: renders its template, decodes it, and inlines the files that it references.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ use super::named_files::NamedFiles;
 use super::{Source, credentials, inline, model_files, rule_files};
 use crate::Entries;
 
-/// Folders below the one that is read; links in circles end here.
+/// The maximum depth of subdirectories, which also ends symlink loops.
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 10_000;
 
@@ -29,9 +29,9 @@ pub(crate) type UnknownKeys = fn(&Document) -> Vec<decode::Error>;
 /// The files of a source.
 #[derive(Default)]
 pub(super) struct Files {
-    /// In the order in which they count.
+    /// In order of precedence.
     pub(super) paths: Vec<PathBuf>,
-    /// Folders below that cannot be read, such as `lost+found`, and why.
+    /// Unreadable subdirectories, such as `lost+found`, with their errors.
     pub(super) unread: Vec<(PathBuf, String)>,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn files(source: &Source) -> Result<Files, String> {
 fn walk(folder: &Path, depth: usize, files: &mut Files) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", folder.display());
     for path in machine::list(folder).map_err(failed)? {
-        // Kubernetes keeps the real files in hidden folders beside the links to them.
+        // Kubernetes keeps the real files in hidden directories, next to the symlinks to them.
         let hidden = path.file_name().unwrap_or_default().to_string_lossy().starts_with("..");
         if hidden {
             continue;
@@ -78,27 +78,27 @@ fn walk(folder: &Path, depth: usize, files: &mut Files) -> Result<(), String> {
     Ok(())
 }
 
-/// What a file says.
+/// A decoded file, with the details that the provider's cache needs.
 pub(super) struct Read {
     pub(super) configuration: Configuration,
-    /// For what was left out of it.
+    /// Warnings about ignored parts.
     pub(super) warnings: Vec<decode::Error>,
-    /// Of objects that cannot be used; the others can.
+    /// The errors of invalid objects. The other objects are usable.
     pub(super) mistakes: Vec<decode::Error>,
-    /// The other files whose contents it has taken in.
+    /// The files whose contents were inlined.
     pub(super) named: NamedFiles,
-    /// Files that it names and that cannot be read.
+    /// Referenced files that cannot be read.
     pub(super) unread: Vec<String>,
-    /// The file itself, to say where something stands in it.
+    /// The syntax tree, for source positions.
     pub(super) document: Document,
 }
 
-/// A file that is looked at alone: what it says, and where.
+/// A file that was parsed on its own, with its source positions.
 pub struct Looked {
     pub configuration: Configuration,
-    /// For what was left out of it.
+    /// Warnings about ignored parts.
     pub warnings: Vec<decode::Error>,
-    /// Of objects that cannot be used; the others can.
+    /// The errors of invalid objects. The other objects are usable.
     pub mistakes: Vec<decode::Error>,
     pub document: Document,
     /// See [`template::Rendered::unset`].
@@ -110,7 +110,7 @@ pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<Looked, Vec<d
     Looked::at(Text::of_file(path, |_| clock::now())?, unknown_keys)
 }
 
-/// Reads `text` as if it stood in the file `name`.
+/// Parses `text` as the content of the file `name`.
 pub fn read_as_file(
     name: &str,
     text: String,
@@ -136,7 +136,7 @@ impl Looked {
     }
 }
 
-/// The entries of a text that stands in no file.
+/// Decodes YAML that does not come from a file.
 pub fn entries_of(text: &str) -> Result<Entries, String> {
     let failed = |error: decode::Error| error.to_string();
     let document = Document::parse("routes", text, Format::Yaml).map_err(failed)?.handmade();
@@ -148,18 +148,18 @@ pub fn entries_of(text: &str) -> Result<Entries, String> {
     Ok(entries.map(|(key, value)| (key.into(), value.into())).collect())
 }
 
-/// The text of a file, before anything of it is understood.
+/// The text of a file, before parsing.
 pub(super) struct Text {
     shown: String,
     format: Format,
-    /// As it is written, if that is a template.
+    /// The original text, if it is a template.
     pub(super) template: Option<String>,
     pub(super) rendered: String,
     unset: BTreeSet<String>,
 }
 
 impl Text {
-    /// `now` says what time it is for a template, since the epoch.
+    /// `now` returns the Unix time to render a template with.
     pub(super) fn of_file(
         path: &Path,
         now: impl FnOnce(&str) -> Duration,
@@ -170,7 +170,7 @@ impl Text {
             Format::of(path).ok_or_else(|| other("unsupported file extension".to_owned()))?;
         let facts = fs::metadata(machine::path(path)).map_err(|error| other(error.to_string()))?;
         if facts.file_type().is_fifo() {
-            // It would be waited for.
+            // Reading it would block.
             return Err(other("is a pipe".to_owned()));
         }
         let size = facts.len();
@@ -202,7 +202,7 @@ impl Text {
     }
 }
 
-/// What a text says.
+/// Parses and decodes a text, and inlines the files that it references.
 pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
     let shown = text.shown.as_str();
     let document = Document::parse(shown, &text.rendered, text.format)
@@ -232,8 +232,8 @@ pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
     })
 }
 
-/// What can be used of a document that has `first` among its mistakes, and all of them: whoever mends a file wants to know
-/// them at once. An error if one of them is not an object's own.
+/// Returns the valid objects of a document that failed with `first`, and all errors, so that they can be fixed in one pass. Fails
+/// if an error is not confined to one object.
 fn sound(
     document: &Document,
     first: decode::Error,

@@ -1,5 +1,5 @@
-//! `forwardAuth` with variables of nginx in its address, such as `https://$host/oauth2/auth`: the annotation `auth-url` of
-//! ingress-nginx. Whom to ask is known with each request.
+//! `forwardAuth` with nginx variables in its address, such as `https://$host/oauth2/auth`, for the annotation `auth-url` of
+//! ingress-nginx. The address is expanded for each request.
 
 use std::sync::Arc;
 
