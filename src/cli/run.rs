@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use pontoon_compile::Compiled;
-use pontoon_startup::{Inputs, Loaded, Origin, folders, load};
+use pontoon_startup::{Inputs, Loaded, Origin, directories, load};
 
 use super::output;
 use crate::app::handover::Inherited;
@@ -63,13 +63,14 @@ fn says_nothing(loaded: &Loaded) -> bool {
 
 /// What was looked for, and what to type instead.
 fn nothing_found(environment: &[(String, String)]) -> String {
-    let folders = folders(environment);
-    let folders: Vec<String> = folders.iter().map(|one| one.display().to_string()).collect();
-    let folders = folders.join("\n  ");
+    let directories = directories(environment);
+    let directories: Vec<String> =
+        directories.iter().map(|one| one.display().to_string()).collect();
+    let directories = directories.join("\n  ");
     format!(
         "No configuration: no flags, no known TRAEFIK_ variables, and no file named pontoon or traefik with
 .toml, .yaml or .yml in these directories:
-  {folders}
+  {directories}
 
 Try one of these:
   pontoon proxy shop.localhost localhost:3000    proxy one host to one server, without a file

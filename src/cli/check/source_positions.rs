@@ -11,7 +11,7 @@ use pontoon_config::node::{Document, Entry, Node, Position, Value};
 use pontoon_config::reason::Reason;
 use pontoon_dynamic::Configuration;
 use pontoon_provider::compose::{Discovered, Location, Mapping};
-use pontoon_provider::file::Looked;
+use pontoon_provider::file::ParsedFile;
 
 use super::findings::{Findings, add};
 
@@ -32,10 +32,10 @@ pub(crate) struct Files {
 
 impl Files {
     /// Adds what was read of a file.
-    pub(super) fn add(&mut self, looked: Result<Looked, Vec<Error>>, findings: &mut Findings) {
-        self.has_unusable |= looked.is_err();
-        let Looked { configuration, warnings, mistakes, document, unset } = match looked {
-            Ok(looked) => looked,
+    pub(super) fn add(&mut self, parsed: Result<ParsedFile, Vec<Error>>, findings: &mut Findings) {
+        self.has_unusable |= parsed.is_err();
+        let ParsedFile { configuration, warnings, mistakes, document, unset } = match parsed {
+            Ok(parsed) => parsed,
             Err(problems) => {
                 return add(&mut findings.errors, problems.into_iter().map(with_template_line));
             }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_has_changed_or_is_due_is_looked_at() {
+    async fn only_changed_or_due_entries_are_visited() {
         let (book, mut agenda, both) = (Memory::new(), agenda(), wanting(&["a.test", "b.test"]));
         book.add("le", "a.test", &issued(&["a.test"], 2080)).await;
         book.add("le", "b.test", &issued(&["b.test"], 2090)).await;

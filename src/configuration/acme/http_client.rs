@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_may_ask_for_patience() {
+    fn a_ca_may_request_a_retry_delay() {
         let response = |status: u16, after: &str, body: &'static str| {
             let response = Response::builder().status(status).header(RETRY_AFTER, after);
             checked("https://ca.test/order", response.body(Bytes::from(body)).unwrap())

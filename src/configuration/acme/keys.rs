@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_has_the_names_and_a_common_name_unless_told_otherwise() {
+    fn a_request_has_the_names_and_by_default_a_common_name() {
         use x509_parser::prelude::FromDer as _;
 
         let names = ["a.test".to_owned(), "*.b.test".to_owned(), "192.0.2.1".to_owned()];

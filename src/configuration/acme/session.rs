@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_authority_is_told_what_the_options_say() {
+    fn the_options_are_sent_to_the_ca() {
         assert_eq!(contact("a@b.test"), ["mailto:a@b.test"]);
         assert!(contact("").is_empty());
         let identifiers =

@@ -420,7 +420,7 @@ mod tests {
 
     /// Without its file, a resolver would order again at each start, until it hit the CA's rate limit.
     #[test]
-    fn a_file_is_made_where_there_is_none_or_the_reason_is_told() {
+    fn a_missing_file_is_created_or_the_error_is_reported() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("new/directory/acme.json");
         create(&path).unwrap();

@@ -89,7 +89,7 @@ impl<'a> Objects<'a> {
     fn missing(&self, kind: Kind, name: &str) -> Reason {
         let (short, provider) = split(name);
         let source = self.source(provider);
-        let is_written = source.is_some_and(|source| source.has_mistaken(kind.place(), short));
+        let is_written = source.is_some_and(|source| source.has_invalid(kind.place(), short));
         let (absent, object) = match kind {
             Kind::Service => (reason::Kind::Service, format!("the service \"{name}\"")),
             Kind::Middleware => (reason::Kind::Middleware, format!("middleware \"{name}\"")),
@@ -122,7 +122,7 @@ impl<'a> Objects<'a> {
                 .is_none_or(|options| options.is_guard());
         }
         let (short, provider) = split(&key.name);
-        self.source(provider).is_some_and(|source| source.has_mistaken(key.kind.place(), short))
+        self.source(provider).is_some_and(|source| source.has_invalid(key.kind.place(), short))
     }
 
     /// Whether one of these already resolved objects, or a dependency, [may be a guard](Self::may_be_guard). A chain counts only

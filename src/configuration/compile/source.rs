@@ -76,7 +76,7 @@ impl Source {
     }
 
     /// Whether the object is defined but invalid. `kind` is a prefix such as `http/middlewares`.
-    pub(crate) fn has_mistaken(&self, kind: &str, name: &str) -> bool {
+    pub(crate) fn has_invalid(&self, kind: &str, name: &str) -> bool {
         !self.errors.is_empty() && self.errors.contains_key(entry_key(kind, name).as_str())
     }
 

@@ -21,10 +21,10 @@ use super::tls::{Agreed, DEFAULT, Tls};
 pub(crate) type Kept = HashMap<Arc<str>, (Arc<EntryPoint>, usize)>;
 
 /// The options name for hosts whose handshakes are all rejected. No real options can have it.
-const NOTHING: &str = "conflicting client certificates@";
+const REJECT_ALL: &str = "conflicting client certificates@";
 
 /// Added to priorities of TCP routers for one address, so that they come before those for all.
-const NEARER: i64 = 1 << 40;
+const ADDRESS_PRIORITY_BONUS: i64 = 1 << 40;
 
 /// An entry point, or one address of it that routers name.
 #[derive(Clone, Copy)]
@@ -73,9 +73,9 @@ pub(super) fn make(
 ) -> (Plan, Kept) {
     let Routed { routers, streams, tls, same_streams, same_tls } = *routed;
     let mut kept = Kept::new();
-    let more = asked_for(routed, settings, previous);
+    let dynamic = dynamic_entry_points(routed, settings, previous);
     let whole = settings.entry_points.keys().map(|name| Place { name, whole: None });
-    for place in whole.chain(more.iter().map(|name| Place::of(name))) {
+    for place in whole.chain(dynamic.iter().map(|name| Place::of(name))) {
         let old = previous.get(place.name);
         // A newly referenced address also needs the unchanged routers.
         let (removed, added) = if old.is_some() || place.whole.is_none() {
@@ -97,7 +97,7 @@ pub(super) fn make(
     }
     let mut plan = Plan { generation, ..Plan::default() };
     for (name, (entry_point, _)) in &kept {
-        match near_name(name).filter(|_| more.contains::<str>(name)) {
+        match near_name(name).filter(|_| dynamic.contains::<str>(name)) {
             Some((whole, address)) => {
                 let there = plan.near.entry(address).or_default();
                 there.insert(whole.into(), entry_point.clone());
@@ -110,21 +110,26 @@ pub(super) fn make(
 
 /// The ports and addresses that routers reference in addition to the entry points of the startup configuration. All routers are
 /// scanned only if this plan or the previous one has such names.
-fn asked_for(routed: &Routed<'_>, settings: &Settings, previous: &Kept) -> BTreeSet<Text> {
-    let is_more = |name: &str| !settings.entry_points.contains_key(name);
+fn dynamic_entry_points(
+    routed: &Routed<'_>,
+    settings: &Settings,
+    previous: &Kept,
+) -> BTreeSet<Text> {
+    let is_dynamic = |name: &str| !settings.entry_points.contains_key(name);
     let mut found = BTreeSet::new();
     let mut add = |using: &[Text]| {
-        found.extend(using.iter().filter(|name| is_more(name)).cloned());
+        found.extend(using.iter().filter(|name| is_dynamic(name)).cloned());
     };
     routed.streams.tcp.routers.values().for_each(|router| add(&router.report.using));
     routed.streams.udp.routers.values().for_each(|router| add(&router.using));
     let new = routed.routers.added.iter().flat_map(|router| router.report.using.iter());
-    if previous.keys().any(|name| is_more(name)) || new.into_iter().any(|name| is_more(name)) {
+    if previous.keys().any(|name| is_dynamic(name)) || new.into_iter().any(|name| is_dynamic(name))
+    {
         routed.routers.all.iter().for_each(|router| add(&router.report.using));
     }
     // A port must be open for its addresses.
     let whole = found.iter().filter_map(|name| near_name(name)).map(|(whole, _)| whole);
-    let whole: Vec<Text> = whole.filter(|name| is_more(name)).map(Text::from).collect();
+    let whole: Vec<Text> = whole.filter(|name| is_dynamic(name)).map(Text::from).collect();
     found.extend(whole);
     found
 }
@@ -154,22 +159,22 @@ impl<'a> Change<'a> {
         same_tls: bool,
         streams: &Streams,
     ) -> (Arc<EntryPoint>, usize) {
-        let nothing = (Arc::default(), 0);
-        let (before, specials) = old.unwrap_or(&nothing);
+        let empty = (Arc::default(), 0);
+        let (before, custom_tls_count) = old.unwrap_or(&empty);
         let count = |routers: &[&Router]| routers.iter().filter(|one| one.asks_other_tls()).count();
-        let now = (specials + count(&self.added)).saturating_sub(count(&self.removed));
+        let now = (custom_tls_count + count(&self.added)).saturating_sub(count(&self.removed));
         let secure = |routers: &[&Router]| routers.iter().any(|router| router.tls().is_some());
         // The configuration of an entry point also applies to each of its addresses.
         let is_whole = self.place.whole.is_none();
         // If all routers use the default options, no host needs an entry.
-        let as_before = old.is_some()
+        let is_unchanged = old.is_some()
             && is_whole
             && same_tls
-            && match (specials, now) {
+            && match (custom_tls_count, now) {
                 (0, 0) => true,
                 _ => !secure(&self.removed) && !secure(&self.added),
             };
-        let handshakes = if as_before { before.tls.clone() } else { self.handshakes(now) };
+        let handshakes = if is_unchanged { before.tls.clone() } else { self.handshakes(now) };
         let entry_point = EntryPoint {
             plain: before.plain.with(&entries(&self.removed, false), &entries(&self.added, false)),
             secure: before.secure.with(&entries(&self.removed, true), &entries(&self.added, true)),
@@ -199,7 +204,7 @@ impl<'a> Change<'a> {
             {
                 if place.whole.is_some() && router.report.using.iter().any(|one| *one == place.name)
                 {
-                    entry.priority = entry.priority.saturating_add(NEARER);
+                    entry.priority = entry.priority.saturating_add(ADDRESS_PRIORITY_BONUS);
                 }
                 if with_tls { secure.push(entry) } else { plain.push(entry) }
             }
@@ -223,14 +228,14 @@ impl<'a> Change<'a> {
     }
 
     /// Collects the TLS options that the routers of an entry point or address use, by host.
-    fn ask(&self, name: &str, hosts: &mut HashMap<String, Vec<&'a Text>>) {
+    fn collect_tls_options(&self, name: &str, hosts: &mut HashMap<String, Vec<&'a Text>>) {
         let listens = |router: &&Arc<Router>| router.report.using.iter().any(|one| *one == name);
         for router in self.routers.all.iter().filter(listens) {
             if let (Some(options), Some(rule)) = (router.tls(), &router.rule) {
                 for host in rule.hosts() {
-                    let asked = hosts.entry(host).or_default();
-                    if !asked.contains(&options) {
-                        asked.push(options);
+                    let requested = hosts.entry(host).or_default();
+                    if !requested.contains(&options) {
+                        requested.push(options);
                     }
                 }
             }
@@ -238,7 +243,7 @@ impl<'a> Change<'a> {
     }
 
     /// Selects the TLS options of each host. Disabled routers count too, because other routers may receive their requests.
-    fn handshakes(&self, specials: usize) -> Arc<Tables> {
+    fn handshakes(&self, custom_tls_count: usize) -> Arc<Tables> {
         let acceptance = |name: &str| {
             // Options that cannot be built close the connections of their names.
             let known = self.tls.acceptances.get(name).cloned();
@@ -247,20 +252,20 @@ impl<'a> Change<'a> {
             })
         };
         let mut hosts: HashMap<String, Vec<&'a Text>> = HashMap::new();
-        if specials > 0 || self.place.whole.is_some() {
-            self.ask(self.place.name, &mut hosts);
+        if custom_tls_count > 0 || self.place.whole.is_some() {
+            self.collect_tls_options(self.place.name, &mut hosts);
         }
         if let Some(whole) = self.place.whole {
             let mut others = HashMap::new();
-            self.ask(whole, &mut others);
-            for (host, asked) in others {
-                hosts.entry(host).or_insert(asked);
+            self.collect_tls_options(whole, &mut others);
+            for (host, requested) in others {
+                hosts.entry(host).or_insert(requested);
             }
         }
-        let hosts = hosts.into_iter().map(|(host, asked)| {
-            let name = match self.tls.agreed(&asked) {
+        let hosts = hosts.into_iter().map(|(host, requested)| {
+            let name = match self.tls.agreed(&requested) {
                 Agreed::On(name) | Agreed::Missing(name) => acceptance(&name),
-                Agreed::Nothing => acceptance(NOTHING),
+                Agreed::Nothing => acceptance(REJECT_ALL),
             };
             (host, name)
         });

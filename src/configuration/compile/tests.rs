@@ -553,7 +553,7 @@ fn unknown_tls_options_disable_the_router() {
 }
 
 #[test]
-fn a_bad_rule_is_told_again_where_there_is_tls() {
+fn a_bad_rule_is_reported_again_with_tls() {
     let mut configuration = example();
     configuration["http"]["routers"]["a"]["rule"] = json!("Hst(`a`)");
     let error =

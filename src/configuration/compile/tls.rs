@@ -251,9 +251,9 @@ impl Tls {
                 }
             }
         }
-        let is_mistaken = |source: &Arc<Source>| source.has_mistaken("tls/options", DEFAULT);
+        let is_invalid = |source: &Arc<Source>| source.has_invalid("tls/options", DEFAULT);
         match defaults.as_slice() {
-            _ if sources.values().any(is_mistaken) => {
+            _ if sources.values().any(is_invalid) => {
                 // They may require client certificates, so fail closed.
                 let (options, config, certificates) = (DEFAULT.into(), None, None);
                 let closed = Arc::new(Acceptance { options, config, certificates });

@@ -229,16 +229,18 @@ fn router_of(name: &str, key: &str, after: &Compiled, verdict: &mut Verdict) {
 
 /// Problems of certificates, options and stores that were not there before.
 fn tls(provider: &str, keys: &[&str], current: &Compiled, after: &Compiled, verdict: &mut Verdict) {
-    let mine: BTreeSet<&str> = keys.iter().copied().filter(|key| key.starts_with("tls/")).collect();
-    let Some(first) = mine.first() else { return };
+    let written_keys: BTreeSet<&str> =
+        keys.iter().copied().filter(|key| key.starts_with("tls/")).collect();
+    let Some(first) = written_keys.first() else { return };
     let known: HashSet<&Problem> = current.memory.tls.problems.iter().collect();
-    let mut told: HashSet<String> = verdict.faults.iter().map(|fault| fault.key.clone()).collect();
+    let mut reported: HashSet<String> =
+        verdict.faults.iter().map(|fault| fault.key.clone()).collect();
     for problem in after.memory.tls.problems.iter().filter(|problem| !known.contains(problem)) {
         let (short, of) = split(&problem.name);
         let key = entry_key(problem.kind, short);
-        let own = mine.get(key.as_str()).filter(|_| of.is_empty() || of == provider);
+        let own = written_keys.get(key.as_str()).filter(|_| of.is_empty() || of == provider);
         let key = own.unwrap_or(first);
-        if told.insert((*key).to_owned()) {
+        if reported.insert((*key).to_owned()) {
             verdict.fault(key, problem.text.as_str().into(), after);
         }
     }

@@ -248,7 +248,7 @@ mod tests {
 
     /// Without its default TLS options, a server would request no client certificates.
     #[test]
-    fn default_options_of_tls_with_a_mistake_let_nobody_in() {
+    fn invalid_default_tls_options_reject_all_clients() {
         let mut draft = Draft::pruned();
         draft.put(TLS_OPTIONS, "default", json!({"minVersion": "VersionTLS13", "foo": 1}));
         let (configuration, problems) = draft.finish();

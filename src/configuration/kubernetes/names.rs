@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_keeps_a_name_and_the_others_are_told() {
+    fn the_oldest_keeps_a_name_and_the_others_are_reported() {
         let (made, collisions) = Names::default().settled(|names| {
             let young = named(names, MIDDLEWARES, "a", "b-c", "2026-01-02T00:00:00Z");
             let old = named(names, MIDDLEWARES, "a-b", "c", "2026-01-01T00:00:00Z");

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_cannot_be_read_is_told_and_not_used() {
+    fn an_unreadable_object_is_reported_and_not_used() {
         let (mut objects, things) = (Objects::default(), Watched::all::<Thing>());
         objects.put(&things, meta("a", "x"), json!({"size": 1}));
         assert!(objects.put(&things, meta("a", "x"), json!({"size": "big"})));

@@ -376,7 +376,7 @@ mod tests {
 
     /// A closed port and a wrong certificate must give different messages.
     #[test]
-    fn the_cause_of_a_failure_is_told() {
+    fn the_cause_of_a_failure_is_reported() {
         let refused = std::io::Error::other("connection refused");
         let connecting = std::io::Error::other(refused);
         let error = watcher::Error::List(client::Error::transport(connecting));

@@ -202,7 +202,7 @@ impl<'a> Catalog<'a> {
         let inlined = inline::contents(&mut configuration);
         problems.extend(inlined.problems);
         if self.known.get(&name).is_none_or(|known| known.problems != problems) {
-            labels::tell(self.what, &name, &listed.labels, &problems);
+            labels::log_problems(self.what, &name, &listed.labels, &problems);
         }
         self.merged.put(&name, configuration);
         self.known.insert(name, Known { listed, problems, names_files: inlined.any });

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn authorities_may_be_the_files_of_a_folder() {
+    fn cas_may_be_the_files_of_a_directory() {
         let directory = tempfile::tempdir().unwrap();
         for name in ["b.pem", "a.pem"] {
             std::fs::write(directory.path().join(name), format!("-----BEGIN {name}")).unwrap();

@@ -147,9 +147,9 @@ fn unknown_key(document: &Document, entry: &Entry) -> Option<Error> {
 pub(super) fn unserved(document: &Document, startup: &Startup, path: &Path) -> Vec<Error> {
     let plain = |path: &'_ Path| machine::absolute(path).unwrap_or_default();
     let read = startup.providers.file.as_ref().is_some_and(|file| {
-        let (path, folder) = (plain(path), plain(Path::new(&file.directory)));
+        let (path, directory) = (plain(path), plain(Path::new(&file.directory)));
         plain(Path::new(&file.filename)) == path
-            || !file.directory.is_empty() && path.starts_with(folder)
+            || !file.directory.is_empty() && path.starts_with(directory)
     });
     let entries = document.root.entries().unwrap_or_default().iter();
     let sections = entries.filter(|entry| {
@@ -217,13 +217,13 @@ fn find<'a>(root: &'a Node, path: &str) -> Option<&'a Node> {
 }
 
 /// Warnings about options that have no effect, but do not prevent a start.
-pub(super) fn vain(startup: &Startup) -> Vec<String> {
-    let mut sentences = Vec::new();
+pub(super) fn ineffective(startup: &Startup) -> Vec<String> {
+    let mut warnings = Vec::new();
     if let Some(log) = &startup.log
         && !log.level.is_empty()
         && !LEVELS.contains(&log.level.to_ascii_uppercase().as_str())
     {
-        sentences.push(format!(
+        warnings.push(format!(
             "log.level: `{}` is not one of {}: ERROR is used",
             log.level,
             LEVELS.join(", ")
@@ -234,7 +234,7 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
             && !acme.key_type.is_empty()
             && !KEY_TYPES.contains(&acme.key_type.to_ascii_uppercase().as_str())
         {
-            sentences.push(format!(
+            warnings.push(format!(
                 "certificatesResolvers.{name}.acme.keyType: `{}` is not one of {}: RSA4096 is used",
                 acme.key_type,
                 KEY_TYPES.join(", ")
@@ -244,11 +244,11 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
     let has_identity = startup.spiffe.is_some();
     if startup.servers_transport.spiffe.is_some() && !has_identity {
         let what = "serversTransport.spiffe: has no effect without `spiffe.workloadAPIAddr`";
-        sentences.push(what.to_owned());
+        warnings.push(what.to_owned());
     }
     let tcp = startup.tcp_servers_transport.tls.as_ref();
     if tcp.is_some_and(|tls| tls.spiffe.is_some()) && !has_identity {
-        sentences.push(
+        warnings.push(
             "tcpServersTransport.tls.spiffe: without `spiffe.workloadAPIAddr` no server with TLS can be \
              reached"
                 .to_owned(),
@@ -256,21 +256,21 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
     }
     for (name, entry_point) in &startup.entry_points {
         if entry_point.http3.is_some() && entry_point.is_udp() {
-            sentences
+            warnings
                 .push(format!("entryPoints.{name}.http3: has no effect on an entry point for UDP"));
         }
         let redirections = entry_point.http.redirections.as_ref();
         let Some(to) = redirections.and_then(|all| all.entry_point.as_ref()) else { continue };
         let port = to.to.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
         if !port && !startup.entry_points.contains_key(&to.to) {
-            sentences.push(format!(
+            warnings.push(format!(
                 "entryPoints.{name}.http.redirections.entryPoint: 'to' entry point field references a non-existing \
                  entry point: {}",
                 to.to
             ));
         }
     }
-    sentences
+    warnings
 }
 
 /// Errors for invalid values and combinations.

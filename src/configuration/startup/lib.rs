@@ -36,7 +36,7 @@ pub use dns_records::{DnsRecord, RecordData, StaticRecord};
 pub use fitness::Fitness;
 pub use presence::{Dns, FloatingAddress};
 
-pub use load::{Inputs, LoadError, Loaded, Origin, Selected, folders, load, load_document};
+pub use load::{Inputs, LoadError, Loaded, Origin, Selected, directories, load, load_document};
 
 pub use not_built::not_built;
 

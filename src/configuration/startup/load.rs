@@ -153,21 +153,22 @@ impl Selected {
             (environment, origin)
         };
         // A service that is locked out of its own directory must not start with the defaults.
-        if let Some(folder) = search.inaccessible.first()
+        if let Some(directory) = search.inaccessible.first()
             && matches!(origin, Origin::Environment | Origin::Defaults)
             && !check::is_startup(&document)
         {
-            return Err(LoadError::Inaccessible(folder.clone()));
+            return Err(LoadError::Inaccessible(directory.clone()));
         }
         Ok(Self { document, origin, ignored, search })
     }
 
     /// Names the source, and the paths that the search skipped. `None` if it skipped none.
     pub fn passed_over(&self) -> Option<String> {
-        let folders = self.search.inaccessible.iter();
-        let folders = folders.map(|folder| format!("{} (permission denied)", folder.display()));
+        let directories = self.search.inaccessible.iter();
+        let directories =
+            directories.map(|directory| format!("{} (permission denied)", directory.display()));
         let files = self.search.shadowed.iter().map(|file| file.display().to_string());
-        let (origin, all) = (&self.origin, folders.chain(files).collect::<Vec<_>>().join(", "));
+        let (origin, all) = (&self.origin, directories.chain(files).collect::<Vec<_>>().join(", "));
         (!all.is_empty()).then(|| {
             format!("the startup configuration comes from {origin}; passed over {all}: choose with --configFile=FILE")
         })
@@ -213,7 +214,7 @@ fn finish(
         return Err(LoadError::Refused(problems));
     }
     startup.complete();
-    warnings.extend(check::vain(&startup));
+    warnings.extend(check::ineffective(&startup));
     // Only near misses are reported for variables, because other programs may use the same prefix.
     let is_file = matches!(origin, Origin::File(_));
     let unknown = check::unknown(document).into_iter();
@@ -222,11 +223,11 @@ fn finish(
         Origin::File(path) => check::unserved(document, &startup, path),
         Origin::Flags | Origin::Environment | Origin::Defaults => Vec::new(),
     };
-    let unheard = unknown.chain(check::without_value(document));
+    let unused = unknown.chain(check::without_value(document));
     let warnings = ignored
         .into_iter()
         .chain(warnings.into_iter().map(Error::unplaced))
-        .chain(unheard)
+        .chain(unused)
         .collect();
     Ok(Loaded {
         startup,
@@ -307,28 +308,28 @@ impl Search {
 }
 
 /// The directories that are searched for a file, in order.
-pub fn folders(environment: &[(String, String)]) -> Vec<PathBuf> {
+pub fn directories(environment: &[(String, String)]) -> Vec<PathBuf> {
     let variable = |name: &str| {
         let (_, value) = environment.iter().find(|(n, value)| n == name && !value.is_empty())?;
         Some(PathBuf::from(value))
     };
-    let folders = [
+    let directories = [
         Some(PathBuf::from("/etc/pontoon")),
         Some(PathBuf::from("/etc/traefik")),
         variable("XDG_CONFIG_HOME"),
         variable("HOME").map(|home| home.join(".config")),
         Some(PathBuf::from(".")),
     ];
-    folders.into_iter().flatten().collect()
+    directories.into_iter().flatten().collect()
 }
 
 /// The paths to try. In each directory, Pontoon's file name precedes Traefik's.
 fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
     let mut candidates = Vec::new();
-    for folder in folders(environment) {
+    for directory in directories(environment) {
         for name in ["pontoon", "traefik"] {
             for extension in ["toml", "yaml", "yml"] {
-                candidates.push(folder.join(format!("{name}.{extension}")));
+                candidates.push(directory.join(format!("{name}.{extension}")));
             }
         }
     }

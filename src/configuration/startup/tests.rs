@@ -69,7 +69,7 @@ fn ping(path: &str) -> &'static str {
 }
 
 #[test]
-fn files_are_looked_for_in_traefiks_folders() {
+fn traefiks_directories_are_searched() {
     let home = [("HOME", "/home/u"), ("XDG_CONFIG_HOME", "/xdg")];
     let all = [
         "/etc/traefik/traefik.toml",

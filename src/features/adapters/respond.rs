@@ -6,7 +6,7 @@ use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, StatusCode};
 use pontoon_base::log_throttle;
 use pontoon_http::{Body, Failure, FailureKind, Response};
-use pontoon_middleware::{because, in_a_header, status_response};
+use pontoon_middleware::{because, sanitize_header_value, status_response};
 use tracing::error;
 
 pub(crate) const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
@@ -45,7 +45,7 @@ pub(crate) fn same_host(target: &str) -> String {
 }
 
 pub(crate) fn header_value(text: &str) -> Option<HeaderValue> {
-    HeaderValue::from_bytes(in_a_header(text).trim().as_bytes()).ok()
+    HeaderValue::from_bytes(sanitize_header_value(text).trim().as_bytes()).ok()
 }
 
 /// Logs that a server which the middleware depends on has failed.

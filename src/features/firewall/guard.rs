@@ -8,7 +8,7 @@ use pontoon_http::held::{self, Prefix, Purpose};
 use pontoon_http::length_limit::LengthLimit;
 use pontoon_http::{Body, BodyError, Exchange, ProxyError, Request, Response};
 use pontoon_middleware::effect::KeepPlain;
-use pontoon_middleware::{Middleware, Next, broken_off};
+use pontoon_middleware::{Middleware, Next, upstream_body_error};
 use pontoon_waf::{BodyLimit, Rules, Transaction};
 
 use super::inspection::{INLINE_BYTES_MAX, Inspection, Reporter, Stop, verdict};
@@ -122,7 +122,7 @@ async fn check_response(
     verdict(transaction.response_head(&parts))?;
     if transaction.may_refuse(4) {
         let limit = transaction.response_body_limit();
-        let failed = |error: BodyError| broken_off(exchange, &error);
+        let failed = |error: BodyError| upstream_body_error(exchange, &error);
         let Prefix { bytes, is_cut } = hold(inspection, &mut body, limit, failed).await?;
         inspection.phase = 4;
         let cost = bytes.len();

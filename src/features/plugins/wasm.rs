@@ -8,7 +8,7 @@ use pontoon_config::machine;
 use pontoon_http::held::{Lease, Purpose};
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
 use pontoon_middleware::plugin::{OnFailure, answer_with_id, new_id};
-use pontoon_middleware::{Middleware, Next, broken_off, status_response};
+use pontoon_middleware::{Middleware, Next, status_response, upstream_body_error};
 use pontoon_startup::PluginSettings;
 use pontoon_wasm::{Failure, Limits, LoadError, Module, Mount, Pool, Settings, Verdict};
 use tracing::error;
@@ -111,7 +111,7 @@ impl Hosted {
             Failure::Exhausted(error) => Err(error.into()),
             Failure::RequestTooLarge => Ok(status_response(StatusCode::PAYLOAD_TOO_LARGE)),
             Failure::RequestBody(error) => Err(ProxyError::client_body(&error)),
-            Failure::ResponseBody(error) => Err(broken_off(exchange, &error)),
+            Failure::ResponseBody(error) => Err(upstream_body_error(exchange, &error)),
             Failure::ResponseTooLarge | Failure::Trap(_) => {
                 let id = new_id();
                 error!(middleware = self.name, id, error = failure.to_string(), "plugin failed");

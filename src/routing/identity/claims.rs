@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::http::{HeaderName, HeaderValue};
 use pontoon_base::clock;
 use pontoon_json::{items, printed};
-use pontoon_middleware::in_a_header;
+use pontoon_middleware::sanitize_header_value;
 use serde_json::Value;
 
 pub use crate::path::{find, find_all};
@@ -66,10 +66,10 @@ pub fn header_value(claims: &Value, path: &str) -> Option<HeaderValue> {
         Value::Array(list) => list.iter().map(item).collect::<Vec<_>>().join(", ").into(),
         single => printed(single),
     };
-    in_a_header(&text).parse().ok()
+    sanitize_header_value(&text).parse().ok()
 }
 
 /// The name for the access log: the claim at `path`, by default `sub`.
 pub fn username(claims: &Value, path: Option<&str>) -> Option<String> {
-    find(claims, path.unwrap_or("sub")).map(|user| in_a_header(&printed(user)))
+    find(claims, path.unwrap_or("sub")).map(|user| sanitize_header_value(&printed(user)))
 }

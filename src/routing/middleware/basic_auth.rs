@@ -35,7 +35,9 @@ use super::effect::{Credential, Fallback};
 use super::guard::ADMITS_NOBODY;
 use super::secret;
 use super::user_field::UserField;
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
+use super::{
+    Build, BuildContext, BuildError, Middleware, Next, Shared, because, sanitize_header_value,
+};
 
 /// Requires HTTP basic authentication.
 #[options]
@@ -89,7 +91,7 @@ impl Build for BasicAuth {
             None
         });
         let realm = if self.realm.is_empty() { "traefik" } else { &self.realm };
-        let quoted = in_a_header(realm).replace('\\', "\\\\").replace('"', "\\\"");
+        let quoted = sanitize_header_value(realm).replace('\\', "\\\\").replace('"', "\\\"");
         let challenge = HeaderValue::try_from(format!("Basic realm=\"{quoted}\""))
             .map_err(|error| BuildError::option("realm", error.to_string()))?;
         let kinds: BTreeMap<u32, &Hash> =
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn good_passwords_pass_and_the_header_tells_the_name() {
+    async fn good_passwords_pass_and_the_header_has_the_name() {
         for (name, password) in [("sam", "sha-pass"), ("bee", "bee-crypt"), ("fil", "file-pass")] {
             let seen = passed(&staff(), login(name, password)).await;
             assert_eq!(header(seen.headers(), "x-remote-user"), name);
@@ -365,7 +367,7 @@ mod tests {
 
     /// If the router were skipped, its requests could reach one that requires no password.
     #[tokio::test]
-    async fn who_can_let_nobody_in_refuses_everybody() {
+    async fn without_valid_users_all_requests_are_rejected() {
         let of = |user: &str| BasicAuth { users: vec![Secret::from(user.to_owned())], ..staff() };
         let mut all: Vec<BasicAuth> = ["$$apr1$$abcdefgh$$x", "$6$salt$digest", "sha-pass", ""]
             .map(|hash| BasicAuth {

@@ -22,7 +22,7 @@ use self::spool::{Failure, Limits, Whole};
 
 use super::guard::Access;
 use super::{
-    Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off, status_response,
+    Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, upstream_body_error,
 };
 
 /// The default number of bytes kept in memory.
@@ -185,7 +185,7 @@ impl Buffer {
                 Attempt { result: Ok(refusal), may_retry: false }
             }
             Err(Failure::Source(error)) => {
-                Attempt { result: Err(broken_off(&exchange, &error)), may_retry: true }
+                Attempt { result: Err(upstream_body_error(&exchange, &error)), may_retry: true }
             }
             Err(failure @ Failure::Disk(_)) => {
                 let error = ProxyError::Internal(failure.to_string());

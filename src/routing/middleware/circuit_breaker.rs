@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_only_once_a_check_period() {
+    fn evaluates_only_once_per_check_period() {
         let longer = FUSE.replacen('{', r#"{"checkPeriod": "300ms", "#, 1);
         for (options, period) in [(FUSE, 100), (&longer, 300)] {
             let start = Instant::now();

@@ -31,7 +31,7 @@ use self::body::Compressed;
 use super::effect::{Effect, KeepPlain};
 use super::entity_tag::{self, ClientTags};
 use super::guard::Access;
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off};
+use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, upstream_body_error};
 
 /// The default minimum size of a body to compress.
 const BYTES_MIN: u64 = 1024;
@@ -161,7 +161,7 @@ impl Middleware for Compressor {
         match encoding {
             Some(encoding) if is_cached => Box::pin(compressed_once(response, encoding))
                 .await
-                .map_err(|error| broken_off(&exchange, &error)),
+                .map_err(|error| upstream_body_error(&exchange, &error)),
             Some(encoding) => Ok(compressed(response, encoding)),
             None => Ok(response),
         }

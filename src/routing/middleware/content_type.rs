@@ -19,7 +19,7 @@ use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::guard::Access;
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off};
+use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, upstream_body_error};
 
 /// Detects the `Content-Type` of responses that have none.
 #[options]
@@ -58,7 +58,8 @@ impl Middleware for Detector {
             return Ok(response);
         }
         let body = std::mem::take(response.body_mut());
-        let (start, body) = begin(body).await.map_err(|error| broken_off(&exchange, &error))?;
+        let (start, body) =
+            begin(body).await.map_err(|error| upstream_body_error(&exchange, &error))?;
         *response.body_mut() = body;
         if !start.is_empty() {
             let guess = HeaderValue::from_static(sniff::media_type(&start));
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_said_already_stays() {
+    async fn an_existing_content_type_is_kept() {
         for (options, method, headers) in [
             ("{}", "GET", &[("content-type", "a/b")][..]),
             ("{}", "GET", &[("content-type", "")]),

@@ -32,7 +32,9 @@ use super::effect::{Credential, Fallback};
 use super::guard::ADMITS_NOBODY;
 use super::secret;
 use super::user_field::UserField;
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
+use super::{
+    Build, BuildContext, BuildError, Middleware, Next, Shared, because, sanitize_header_value,
+};
 
 /// Requires HTTP digest authentication.
 #[options]
@@ -102,7 +104,7 @@ impl DigestAuth {
             users,
             stand_in: hex::lower(&rand::random::<[u8; 16]>()),
             realm: realm.to_owned(),
-            quoted_realm: in_a_header(realm).replace('\\', "\\\\").replace('"', "\\\""),
+            quoted_realm: sanitize_header_value(realm).replace('\\', "\\\\").replace('"', "\\\""),
             opaque: hex::lower(&rand::random::<[u8; 16]>()),
             nonces: Nonces::new(rand::random(), now),
             header_field,

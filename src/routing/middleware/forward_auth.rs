@@ -38,9 +38,9 @@ use tracing::warn;
 
 use self::authenticator::{ADDRESS, Authenticator};
 use self::nginx::NginxHeaders;
-use self::request_headers::Told;
+use self::request_headers::RequestHeaders;
 use self::response_headers::{Cookies, Copied, Refusal};
-use self::templated_address::Elsewhere;
+use self::templated_address::TemplatedAddress;
 use super::effect::Effect;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, rewrite};
 
@@ -118,11 +118,11 @@ impl Build for ForwardAuth {
             if self.owner.is_some() {
                 return Err(BuildError::option("owner", "needs an address without variables"));
             }
-            return Ok(Arc::new(Elsewhere::new(self, context)?));
+            return Ok(Arc::new(TemplatedAddress::new(self, context)?));
         }
         let gate = self.gate(context.name)?;
         match Authenticator::new(&self.address, self.transport(context)?, self.path().as_ref()) {
-            Ok(authenticator) => Ok(Arc::new(Here { gate, authenticator })),
+            Ok(authenticator) => Ok(Arc::new(FixedAddress { gate, authenticator })),
             Err(error @ BuildError::Option { option: ADDRESS, .. }) => {
                 context.warn(format!("all requests are rejected: {error}"));
                 Ok(Arc::new(Closed { reason: error.to_string() }))
@@ -140,7 +140,7 @@ struct Closed {
 #[async_methods]
 impl Middleware for Closed {
     async fn handle(&self, _: Request, _: Next<'_>) -> Result<Response, ProxyError> {
-        Ok(because(self.reason.clone(), bare(StatusCode::INTERNAL_SERVER_ERROR)))
+        Ok(because(self.reason.clone(), empty_response(StatusCode::INTERNAL_SERVER_ERROR)))
     }
 }
 
@@ -182,7 +182,7 @@ impl ForwardAuth {
         Ok(Gate {
             name: name.into(),
             outcomes: Outcomes::default(),
-            told: Told {
+            request_headers: RequestHeaders {
                 trust: self.trust_forward_header.into(),
                 only: (!self.auth_request_headers.is_empty())
                     .then(|| names(&self.auth_request_headers)),
@@ -210,7 +210,7 @@ impl ForwardAuth {
                 name => header_name("headerField", name),
             },
             body_bytes_max: self.forward_body.then(|| limit(Some(self.max_body_size))),
-            answer_bytes_max: limit(self.max_response_body_size),
+            response_bytes_max: limit(self.max_response_body_size),
             method: match self.method.as_str() {
                 _ if self.preserve_request_method => None,
                 "" => Some(Method::GET),
@@ -252,15 +252,15 @@ fn limit(option: Option<i64>) -> usize {
 }
 
 /// The middleware for an address without variables.
-struct Here {
+struct FixedAddress {
     gate: Gate,
     authenticator: Authenticator,
 }
 
 #[async_methods]
-impl Middleware for Here {
+impl Middleware for FixedAddress {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        self.gate.ask(&self.authenticator, request, next).await
+        self.gate.authenticate(&self.authenticator, request, next).await
     }
 }
 
@@ -269,7 +269,7 @@ struct Gate {
     /// The middleware's qualified name.
     name: Arc<str>,
     outcomes: Outcomes,
-    told: Told,
+    request_headers: RequestHeaders,
     nginx: Option<NginxHeaders>,
     copied: Copied,
     cookies: Cookies,
@@ -277,13 +277,13 @@ struct Gate {
     user: Option<HeaderName>,
     /// Set if the request body is forwarded.
     body_bytes_max: Option<usize>,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
     /// `None`: the client's.
     method: Option<Method>,
 }
 
 impl Gate {
-    async fn ask(
+    async fn authenticate(
         &self,
         authenticator: &Authenticator,
         mut request: Request,
@@ -292,27 +292,31 @@ impl Gate {
         let Authenticator { sender, shown, base, .. } = authenticator;
         let body = match self.body_bytes_max {
             None => Bytes::new(),
-            Some(limit) => match keep_body(&mut request, limit).await? {
+            Some(limit) => match buffer_body(&mut request, limit).await? {
                 Some(body) => body,
-                None => return Ok(bare(StatusCode::UNAUTHORIZED)),
+                None => return Ok(empty_response(StatusCode::UNAUTHORIZED)),
             },
         };
-        let mut question = self.question(authenticator, &request, body);
-        let span = span(sender.server(), &request, &mut question);
-        let fetched = sender.fetch(question, TIMEOUT, self.answer_bytes_max).await;
+        let mut auth_request = self.auth_request(authenticator, &request, body);
+        let span = span(sender.server(), &request, &mut auth_request);
+        let fetched = sender.fetch(auth_request, TIMEOUT, self.response_bytes_max).await;
         if let Some(mut span) = span {
             match &fetched {
-                Ok(answer) => {
-                    span.response(answer.status(), answer.version(), Some(answer.headers()));
+                Ok(auth_response) => {
+                    span.response(
+                        auth_response.status(),
+                        auth_response.version(),
+                        Some(auth_response.headers()),
+                    );
                 }
                 Err(error) => span.fail(error.to_string()),
             }
         }
-        let answer = match fetched {
-            Ok(answer) => answer,
+        let auth_response = match fetched {
+            Ok(auth_response) => auth_response,
             Err(error) => {
                 let reason = format!("Error calling {shown}. Cause: {error}");
-                let refusal = bare(match error {
+                let refusal = empty_response(match error {
                     FetchError::TooLarge(_) => StatusCode::UNAUTHORIZED,
                     FetchError::Local { .. } => StatusCode::SERVICE_UNAVAILABLE,
                     FetchError::Connect { .. }
@@ -323,23 +327,27 @@ impl Gate {
                 return Ok(self.failed(shown, &error, because(reason, refusal)));
             }
         };
-        if answer.status().is_server_error() {
-            let error = format!("it responded with {}", answer.status().as_u16());
-            return Ok(self.failed(shown, &error, self.refusal.response(answer, &request, base)?));
+        if auth_response.status().is_server_error() {
+            let error = format!("it responded with {}", auth_response.status().as_u16());
+            return Ok(self.failed(
+                shown,
+                &error,
+                self.refusal.response(auth_response, &request, base)?,
+            ));
         }
         self.outcomes.succeeded();
-        let name = self.user.as_ref().and_then(|field| answer.headers().get(field));
+        let name = self.user.as_ref().and_then(|field| auth_response.headers().get(field));
         let name = name.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
-        if !answer.status().is_success() {
+        if !auth_response.status().is_success() {
             if let Some(name) = name {
                 request.exchange().note_username(name);
             }
-            return self.refusal.response(answer, &request, base);
+            return self.refusal.response(auth_response, &request, base);
         }
         let identity = Identity::new(Scheme::ForwardAuth, &self.name, name.unwrap_or_default());
         request.exchange().identify(Arc::new(identity));
-        self.copied.apply(&mut request, answer.headers())?;
-        let Some(cookies) = self.cookies.of(answer.headers()) else {
+        self.copied.apply(&mut request, auth_response.headers())?;
+        let Some(cookies) = self.cookies.of(auth_response.headers()) else {
             return next.run(request).await;
         };
         // Errors become responses here already, since they get the cookies, too.
@@ -362,7 +370,7 @@ impl Gate {
     }
 
     /// Builds the request to the authenticator.
-    fn question(
+    fn auth_request(
         &self,
         authenticator: &Authenticator,
         request: &Request,
@@ -370,14 +378,14 @@ impl Gate {
     ) -> ::http::Request<Bytes> {
         let method = self.method.as_ref().unwrap_or(request.method());
         let method = if *method == Method::CONNECT { Method::GET } else { method.clone() };
-        let mut headers = self.told.headers(request);
+        let mut headers = self.request_headers.headers(request);
         if let Some(nginx) = &self.nginx {
             nginx.apply(&mut headers, request);
         }
-        let mut question = authenticator.client.request(method, headers, body);
+        let mut auth_request = authenticator.client.request(method, headers, body);
         // With NTLM, the authenticator knows the client by the connection.
-        question.extensions_mut().insert(request.exchange().connection.clone());
-        question
+        auth_request.extensions_mut().insert(request.exchange().connection.clone());
+        auth_request
     }
 }
 
@@ -385,23 +393,26 @@ impl Gate {
 fn span(
     server: &Server,
     request: &Request,
-    question: &mut ::http::Request<Bytes>,
+    auth_request: &mut ::http::Request<Bytes>,
 ) -> Option<Box<Span>> {
-    let head =
-        RequestHead { method: question.method(), uri: question.uri(), headers: question.headers() };
+    let head = RequestHead {
+        method: auth_request.method(),
+        uri: auth_request.uri(),
+        headers: auth_request.headers(),
+    };
     let span = server.client_span("AuthRequest", request.span()?, head);
-    span.context().write(question.headers_mut());
+    span.context().write(auth_request.headers_mut());
     Some(Box::new(span))
 }
 
 /// Buffers the body of `request`, which keeps a copy. `None` if it exceeds `limit`.
-async fn keep_body(request: &mut Request, limit: usize) -> Result<Option<Bytes>, ProxyError> {
+async fn buffer_body(request: &mut Request, limit: usize) -> Result<Option<Bytes>, ProxyError> {
     let lease = Lease::new(request.exchange(), Purpose::Required);
     held::read_all(request.parts_mut().1, limit, lease).await.map_err(held::Error::of_client)
 }
 
 /// A response without a body.
-fn bare(status: StatusCode) -> Response {
+fn empty_response(status: StatusCode) -> Response {
     let mut response = Response::new(Body::Empty);
     *response.status_mut() = status;
     response

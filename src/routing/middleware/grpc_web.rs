@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_are_told_what_the_service_has_answered() {
+    async fn metrics_record_the_response_of_the_service() {
         let call = call("application/grpc-web-text", "");
         let exchange = call.exchange().clone();
         let response = run_with(&options(&["*"]), call, |_| Ok(grpc_response())).await.unwrap();

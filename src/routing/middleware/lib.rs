@@ -378,7 +378,7 @@ impl Options {
 }
 
 /// The error for a response body that failed before anything was sent to the client.
-pub fn broken_off(exchange: &Exchange, error: &BodyError) -> ProxyError {
+pub fn upstream_body_error(exchange: &Exchange, error: &BodyError) -> ProxyError {
     let server = exchange.record().server_address.as_deref().unwrap_or("the service").to_owned();
     ProxyError::Upstream { server, reason: error.to_string() }
 }
@@ -416,7 +416,7 @@ pub fn optional_header(option: &'static str, name: &str) -> Result<Option<Header
 }
 
 /// Makes `text` a valid header value by replacing control characters with spaces. Go replaces only line breaks.
-pub fn in_a_header(text: &str) -> String {
+pub fn sanitize_header_value(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 

@@ -66,7 +66,7 @@ mod tests {
     use crate::testing::{forwarded, header, refused};
 
     #[tokio::test]
-    async fn replaces_the_path_and_tells_the_old_one() {
+    async fn replaces_the_path_and_forwards_the_old_one() {
         let seen = forwarded(&ReplacePath { path: "/new%20one".into() }, "/old%2Fone?q=1").await;
         assert_eq!(seen.uri(), "/new%20one?q=1");
         assert_eq!(header(seen.headers(), "x-replaced-path"), "/old%2Fone");

@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rewrites_and_tells_the_old_path() {
+    async fn rewrites_and_forwards_the_old_path() {
         let seen = forwarded(&replacing("^/who/([a-z]+)", "/user/${1}"), "/who/ann%2F?q=1").await;
         assert_eq!(seen.uri(), "/user/ann%2F?q=1");
         assert_eq!(header(seen.headers(), "x-replaced-path"), "/who/ann%2F");
     }
 
     #[tokio::test]
-    async fn a_prefix_is_told_in_the_place_of_the_old_path() {
+    async fn a_prefix_is_forwarded_instead_of_the_old_path() {
         for (prefix, wanted) in [("", "/sent"), ("/p/$1", "/p/a")] {
             let options = ReplacePathRegex {
                 forwarded_prefix: Some(prefix.to_owned()),

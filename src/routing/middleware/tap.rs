@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 use self::destination::Destination;
 use self::record::{Described, Head};
 use super::guard::Access;
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, broken_off};
+use super::{
+    Build, BuildContext, BuildError, Middleware, Next, Shared, because, upstream_body_error,
+};
 
 /// Bytes of a body that are recorded, whatever the options allow.
 const BODY_BYTES_MAX: usize = 32 << 20;
@@ -211,7 +213,7 @@ impl Middleware for Recorder {
         let taken =
             side.peek(response.body_mut(), &exchange).await.map_err(|error| match error {
                 held::Error::Exhausted(error) => error.into(),
-                held::Error::Aborted(error) => broken_off(&exchange, &error),
+                held::Error::Aborted(error) => upstream_body_error(&exchange, &error),
             })?;
         if side.destination.deliver(response_head.record(&taken)).await {
             Ok(response)

@@ -140,7 +140,7 @@ mod tests {
     use crate::challenge::Challenge;
 
     #[tokio::test]
-    async fn a_new_name_gets_an_account_and_is_told_its_alias() {
+    async fn a_new_name_gets_an_account_and_its_alias_is_reported() {
         let account = json!({"fulldomain": "s1.auth.test", "subdomain": "s1", "username": "u", "password": "p", "allowfrom": []});
         let provider = Provider::start(move |received| match &*received.call {
             "POST /register" => Some((201, account.to_string())),

@@ -261,7 +261,7 @@ mod tests {
 
     /// Behind a name server without SOA records, `exec` and `httpreq` could not be used at all.
     #[tokio::test]
-    async fn own_programs_need_no_zone_where_nobody_looks() {
+    async fn own_programs_need_no_zone_without_a_propagation_check() {
         let options = DnsChallenge {
             provider: "exec".to_owned(),
             resolvers: vec!["127.0.0.1:1".to_owned()],

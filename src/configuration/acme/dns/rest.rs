@@ -334,7 +334,7 @@ mod tests {
 
     /// Covers form bodies, and errors with a success status.
     #[tokio::test]
-    async fn forms_are_encoded_and_refusals_are_told() {
+    async fn forms_are_encoded_and_rejections_are_reported() {
         let provider = Provider::start(|received| {
             let response = match &*received.call {
                 "POST /api/zones/records/add" => r#"{"status":"ok"}"#,

@@ -181,7 +181,7 @@ fn an_order_that_fails_keeps_no_other_waiting() {
 }
 
 #[test]
-fn a_failure_is_tried_again_when_its_time_has_come_or_somebody_asks() {
+fn a_failure_is_retried_when_due_or_on_request() {
     let later = Record { failures: 1, next_try: NOW + 60, ..Record::default() };
     let mut world = World::default().wants(&["a.test"]).records(&["a.test"], later);
     assert_eq!((world.due().len(), world.next()), (0, Some(NOW + 60)));
@@ -346,7 +346,7 @@ fn on_demand_certificates_are_renewed_while_allowed_and_failures_are_remembered(
 }
 
 #[test]
-fn what_nobody_asks_for_is_renewed_for_thirty_days_and_goes_when_it_ends() {
+fn an_unused_certificate_is_renewed_for_thirty_days_and_removed_on_expiry() {
     let unused = |since: u64, age| {
         let unused_since = if since == 0 { 0 } else { NOW - since * DAY };
         let record = Record { unused_since, ..Record::default() };
@@ -466,7 +466,7 @@ fn the_other_names_of_a_failing_order_go_on_without_it() {
 
 /// A name that can no longer be validated, such as a sold domain, would fail each renewal.
 #[test]
-fn a_name_that_nobody_asks_for_does_not_end_the_others() {
+fn an_unused_name_does_not_end_the_others() {
     let due = |failures| {
         let record = Record { failures, ..Record::default() };
         let both = ["keep.test", "sold.test"];

@@ -120,7 +120,7 @@ impl<'a> Guards<'a> {
         let (name, provider) = split(&id.name);
         let source = self.sources.get(provider);
         if id.kind != MIDDLEWARES {
-            return source.is_some_and(|source| source.has_mistaken(id.kind, name));
+            return source.is_some_and(|source| source.has_invalid(id.kind, name));
         }
         let options = source.and_then(|source| source.middlewares.get(name));
         options.is_none_or(|it| it.kinds() != ["chain"] && it.is_guard())

@@ -25,7 +25,7 @@ struct Parts {
     /// The chains that are being expanded, outermost first.
     open: Vec<String>,
     /// The number of names visited so far.
-    looked: usize,
+    visited: usize,
 }
 
 impl<'a> Objects<'a> {
@@ -56,8 +56,8 @@ impl<'a> Objects<'a> {
             parts.found.push(Err(circle("middleware", names)));
             return;
         }
-        parts.looked += 1;
-        if parts.looked > PARTS_MAX {
+        parts.visited += 1;
+        if parts.visited > PARTS_MAX {
             let problem = "too many chains and middlewares in one";
             let text = format!("could not instantiate middleware {name}: {problem}");
             parts.found.push(Err(text.into()));
@@ -84,7 +84,7 @@ impl<'a> Objects<'a> {
         }
         parts.open.push(name.to_owned());
         for inner in inner {
-            if parts.looked > PARTS_MAX {
+            if parts.visited > PARTS_MAX {
                 break;
             }
             self.expand(&inner, parts);

@@ -38,20 +38,20 @@ pub(super) trait Protocol: Sized {
 }
 
 /// A built service with its inputs. It is reused while they are unchanged.
-struct Kept<P: Protocol> {
+struct Cached<P: Protocol> {
     options: Arc<P::Options>,
-    needs: Vec<Need>,
+    dependencies: Vec<Dependency>,
     service: Arc<P::Service>,
 }
 
 /// A dependency's name, and the memory address that identifies its instance. The address is 0 if it could not be built.
-enum Need {
+enum Dependency {
     Service(String, usize),
     Transport(String, usize),
 }
 
 /// Built services by qualified name.
-pub(super) struct Built<P: Protocol>(HashMap<String, Kept<P>>);
+pub(super) struct Built<P: Protocol>(HashMap<String, Cached<P>>);
 
 impl<P: Protocol> Default for Built<P> {
     fn default() -> Self {
@@ -61,7 +61,7 @@ impl<P: Protocol> Default for Built<P> {
 
 impl<P: Protocol> Built<P> {
     pub(super) fn get(&self, name: &str) -> Option<&Arc<P::Service>> {
-        self.0.get(name).map(|kept| &kept.service)
+        self.0.get(name).map(|cached| &cached.service)
     }
 }
 
@@ -137,35 +137,42 @@ impl<'a, P: Protocol> Services<'a, P> {
         let options = source.and_then(|source| P::services(source).get(short));
         let options = options.ok_or_else(|| P::missing(name))?;
         let previous = self.previous.0.get(name);
-        let unchanged = previous.filter(|kept| self.unchanged(kept, options));
-        let kept = if let Some(Kept { options, needs, service }) = unchanged {
-            let needs = needs.iter().map(Need::copied).collect();
-            Kept::<P> { options: options.clone(), needs, service: service.clone() }
+        let unchanged = previous.filter(|cached| self.unchanged(cached, options));
+        let cached = if let Some(Cached { options, dependencies, service }) = unchanged {
+            let dependencies = dependencies.iter().map(Dependency::copied).collect();
+            Cached::<P> { options: options.clone(), dependencies, service: service.clone() }
         } else {
             let is_limited = is_limited(self.sources, P::KIND, name);
-            let lookup = Lookup { services: self, provider, is_limited, needs: RefCell::default() };
-            let before = previous.map(|kept| &kept.service);
+            let lookup =
+                Lookup { services: self, provider, is_limited, dependencies: RefCell::default() };
+            let before = previous.map(|cached| &cached.service);
             let service = P::build(options, name, &lookup, before)?;
-            Kept { options: options.clone(), needs: lookup.needs.into_inner(), service }
+            Cached {
+                options: options.clone(),
+                dependencies: lookup.dependencies.into_inner(),
+                service,
+            }
         };
-        let service = kept.service.clone();
-        self.built.borrow_mut().0.insert(name.to_owned(), kept);
+        let service = cached.service.clone();
+        self.built.borrow_mut().0.insert(name.to_owned(), cached);
         Ok(service)
     }
 
     /// Whether the service's options and dependencies are unchanged.
-    fn unchanged(&self, kept: &Kept<P>, options: &Arc<P::Options>) -> bool {
-        Arc::ptr_eq(&kept.options, options)
-            && kept.needs.iter().all(|need| match need {
-                Need::Service(name, was) => self.get(name).is_ok_and(|now| address(&now) == *was),
-                Need::Transport(name, was) => {
+    fn unchanged(&self, cached: &Cached<P>, options: &Arc<P::Options>) -> bool {
+        Arc::ptr_eq(&cached.options, options)
+            && cached.dependencies.iter().all(|dependency| match dependency {
+                Dependency::Service(name, was) => {
+                    self.get(name).is_ok_and(|now| address(&now) == *was)
+                }
+                Dependency::Transport(name, was) => {
                     self.transports.get(name).is_ok_and(|now| address(&now) == *was)
                 }
             })
     }
 }
 
-impl Need {
+impl Dependency {
     fn copied(&self) -> Self {
         match self {
             Self::Service(name, address) => Self::Service(name.clone(), *address),
@@ -179,7 +186,7 @@ pub(super) struct Lookup<'a, 'b, P: Protocol> {
     services: &'b Services<'a, P>,
     provider: &'b str,
     is_limited: bool,
-    needs: RefCell<Vec<Need>>,
+    dependencies: RefCell<Vec<Dependency>>,
 }
 
 impl<P: Protocol> Lookup<'_, '_, P> {
@@ -187,7 +194,7 @@ impl<P: Protocol> Lookup<'_, '_, P> {
         let name = qualify(name, self.provider);
         let result = self.services.get(&name);
         let address = result.as_ref().map_or(0, address);
-        self.needs.borrow_mut().push(Need::Service(name, address));
+        self.dependencies.borrow_mut().push(Dependency::Service(name, address));
         result
     }
 }
@@ -231,7 +238,7 @@ impl tcp::service::Lookup for Lookup<'_, '_, OverTcp> {
         };
         let result = self.services.transports.get(&name);
         let address = result.as_ref().map_or(0, address);
-        self.needs.borrow_mut().push(Need::Transport(name, address));
+        self.dependencies.borrow_mut().push(Dependency::Transport(name, address));
         let transport = result.map_err(tcp::service::BuildError::Other)?;
         Ok(if self.is_limited { transport.limited() } else { transport })
     }
@@ -274,29 +281,29 @@ impl udp::Lookup for Lookup<'_, '_, OverUdp> {
 const DEFAULT_TRANSPORT: &str = "default@internal";
 
 /// A transport's options, and the result of building it.
-type Made = (Arc<ServersTransport>, Result<Arc<Transport>, Reason>);
+type BuiltTransport = (Arc<ServersTransport>, Result<Arc<Transport>, Reason>);
 
 /// Transports by qualified name.
-pub(super) type MadeTransports = HashMap<String, Made>;
+pub(super) type BuiltTransports = HashMap<String, BuiltTransport>;
 
 /// Builds transports, each at most once.
 pub(super) struct Transports<'a> {
     sources: &'a Sources,
     settings: &'a Settings,
-    previous: &'a MadeTransports,
-    made: RefCell<MadeTransports>,
+    previous: &'a BuiltTransports,
+    made: RefCell<BuiltTransports>,
 }
 
 impl<'a> Transports<'a> {
     pub(super) fn new(
         sources: &'a Sources,
         settings: &'a Settings,
-        previous: &'a MadeTransports,
+        previous: &'a BuiltTransports,
     ) -> Self {
         Self { sources, settings, previous, made: RefCell::default() }
     }
 
-    pub(super) fn finish(self) -> MadeTransports {
+    pub(super) fn finish(self) -> BuiltTransports {
         self.made.into_inner()
     }
 
@@ -314,8 +321,8 @@ impl<'a> Transports<'a> {
             let text = format!("servers transport not found {name}");
             Reason::missing(Kind::TcpTransport, name, text)
         })?;
-        let kept = self.previous.get(name).filter(|kept| Arc::ptr_eq(&kept.0, options));
-        let made = kept.cloned().unwrap_or_else(|| {
+        let cached = self.previous.get(name).filter(|cached| Arc::ptr_eq(&cached.0, options));
+        let made = cached.cloned().unwrap_or_else(|| {
             let built = Transport::build(options, self.settings.identity.as_ref());
             let built = built.map_err(|error| format!("servers transport {name}: {error}").into());
             (options.clone(), built)

@@ -20,7 +20,7 @@ use super::super::object_report::{ObjectReport, RouterReport, Status, StreamServ
 use super::super::source::{abridged, is_rejected, qualify, split};
 use super::super::tls::{DEFAULT, Tls};
 use super::findings::{Context, Findings, reports};
-use super::services::{Built, MadeTransports, OverTcp, Services, Transports};
+use super::services::{Built, BuiltTransports, OverTcp, Services, Transports};
 
 /// A TCP router, compiled.
 pub struct Router {
@@ -65,7 +65,7 @@ pub struct Tcp {
     pub services: BTreeMap<Arc<str>, StreamServiceReport>,
     pub middlewares: BTreeMap<Arc<str>, ObjectReport<MiddlewareOptions>>,
     built: Built<OverTcp>,
-    transports: MadeTransports,
+    transports: BuiltTransports,
     made: Made,
 }
 
@@ -278,7 +278,7 @@ impl Work<'_> {
         let source = self.context.sources.get(provider);
         let options = source.and_then(|source| source.tcp_middlewares.get(short));
         let options = options.ok_or_else(|| {
-            if source.is_some_and(|source| source.has_mistaken("tcp/middlewares", short)) {
+            if source.is_some_and(|source| source.has_invalid("tcp/middlewares", short)) {
                 return format!("middleware \"{name}\" has an error").into();
             }
             let text = format!("middleware \"{name}\" does not exist");

@@ -465,7 +465,7 @@ spec: {parentRefs: [{name: parent}], routes: [{match: Path(`/`), services: [{nam
 }
 
 #[test]
-fn options_say_where_to_look() {
+fn options_select_what_is_watched() {
     let json = format!(r#"{{{SOURCE}, "namespaces": ["n"], "labelSelector": "a=b"}}"#);
     assert_source(&options::<KubernetesCrd>(&json), &["n"], "a=b");
 }

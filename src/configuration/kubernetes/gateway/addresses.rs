@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_is_none_is_told() {
+    fn an_invalid_range_is_reported() {
         let published = StatusAddress { range: "192.0.2.8-12".to_owned(), ..Default::default() };
         assert_eq!(
             Range::of(&published).unwrap_err(),

@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_look_at_labels_and_expressions() {
+    fn selectors_match_labels_and_expressions() {
         let selector: Selector = serde_json::from_value(serde_json::json!({
             "matchLabels": {"a": "1"},
             "matchExpressions": [

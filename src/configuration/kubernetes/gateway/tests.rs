@@ -134,7 +134,7 @@ http:
 }
 
 #[test]
-fn a_status_that_is_told_already_is_not_written_again() {
+fn an_unchanged_status_is_not_written_again() {
     let made = translated(GATEWAY);
     let status =
         status(&made, "Gateway", "edge").to_string().replace("@now", "2026-01-01T00:00:00Z");
@@ -345,7 +345,7 @@ fn filters_of_a_backend_count_for_its_rule() {
 }
 
 #[test]
-fn a_policy_tells_what_has_become_of_it() {
+fn a_policy_reports_its_status() {
     let policy = |name: &str, target: &str, validation: &str| {
         format!(
             "
@@ -468,7 +468,7 @@ spec: {parentRefs: [{name: edge}], rules: [{matches: [{method: {service: a.B, me
 }
 
 #[test]
-fn options_say_where_to_look_and_how_often_to_write() {
+fn options_select_what_is_watched_and_the_write_rate() {
     let json = format!(
         r#"{{{SOURCE}, "namespaces": ["n"], "labelSelector": "a=b", "qps": 7, "burst": 8}}"#
     );
@@ -1066,7 +1066,7 @@ fn a_more_precise_host_comes_before_a_longer_path() {
 
 /// Beside another program with the same name of a controller, each took the other's entries away.
 #[test]
-fn what_is_said_of_the_gateways_of_others_is_not_ours() {
+fn the_status_for_foreign_gateways_is_not_ours() {
     let provider = gateways(options(r#"{"namespaces": ["default"]}"#), Vec::new());
     let foreign = listening("foreign", &["name: http, protocol: HTTP, port: 80"]);
     let cluster = GATEWAY.to_owned() + &foreign.replace("pontoon", "others");
@@ -1104,7 +1104,7 @@ fn routes_are_counted_once_unless_another_program_counts_otherwise() {
 }
 
 #[test]
-fn references_are_looked_at_though_no_listener_takes_the_route() {
+fn references_are_checked_even_if_no_listener_accepts_the_route() {
     let spec =
         "parentRefs: [{name: edge, port: 81}], rules: [{backendRefs: [{name: gone, port: 80}]}]";
     let made = translated(&(GATEWAY.to_owned() + &route("r", spec)));

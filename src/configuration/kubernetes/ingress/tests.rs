@@ -310,7 +310,7 @@ status: {loadBalancer: {ingress: [{hostname: lb.test}]}}
 }
 
 #[test]
-fn options_say_where_to_look() {
+fn options_select_what_is_watched() {
     let json = format!(r#"{{{SOURCE}, "namespaces": ["n"], "labelSelector": "a=b"}}"#);
     assert_source(&ingresses(&options(&json)), &["n"], "a=b");
 }

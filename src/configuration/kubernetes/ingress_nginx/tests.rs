@@ -165,7 +165,7 @@ fn a_canary_without_servers_or_of_elsewhere_takes_nothing() {
 }
 
 #[test]
-fn what_may_keep_somebody_out_closes_the_ingress() {
+fn an_unusable_guard_closes_the_ingress() {
     for (annotation, value) in [
         ("configuration-snippet", "deny all;"),
         ("server-snippet", "deny all;"),
@@ -218,7 +218,7 @@ fn a_secret_for_servers_may_have_authorities_only() {
 
 /// None of these may disable the ingress.
 #[test]
-fn what_keeps_nobody_out_is_passed_over() {
+fn unusable_annotations_other_than_guards_are_ignored() {
     for (annotation, value) in
         [("backend-protocol", "FCGI"), ("limit-rps", "x"), ("mirror-target", "https://b.test")]
     {
@@ -293,7 +293,7 @@ fn paths_hosts_and_headers_are_rewritten_as_in_traefik() {
 }
 
 #[test]
-fn clients_are_told_apart_by_what_an_annotation_says() {
+fn an_annotation_selects_how_clients_are_distinguished() {
     for (by, wanted) in [("$remote_addr", ""), ("$http_x_user", "$http_x_user")] {
         let cluster = ingress("i", "web", "/", &[("upstream-hash-by", by)]);
         let http = http(translated(KubernetesIngressNginx::default(), &cluster));
@@ -481,7 +481,7 @@ fn a_default_backend_is_for_the_hosts_of_its_rules() {
 }
 
 #[test]
-fn options_say_where_to_look() {
+fn options_select_what_is_watched() {
     let of = |more: &str| NginxIngresses {
         options: options(&format!("{{{SOURCE}, {more}}}")),
         entry_points: Vec::new(),

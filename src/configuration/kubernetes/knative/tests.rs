@@ -78,7 +78,7 @@ fn local_services_have_entry_points_of_their_own() {
 }
 
 #[test]
-fn knative_is_told_once_for_each_generation() {
+fn the_status_is_written_once_per_generation() {
     let service = KnativeService { name: "edge".to_owned(), namespace: "pontoon".to_owned() };
     let private_service = Some(KnativeService { name: "inner".to_owned(), ..service.clone() });
     let options = Knative { public_service: Some(service), private_service, ..Knative::default() };
@@ -98,7 +98,7 @@ fn knative_is_told_once_for_each_generation() {
 }
 
 #[test]
-fn options_say_where_to_look() {
+fn options_select_what_is_watched() {
     let json = format!(r#"{{{SOURCE}, "namespaces": ["n"], "labelSelector": "a=b"}}"#);
     assert_source(&options::<Knative>(&json), &["n"], "a=b");
 }

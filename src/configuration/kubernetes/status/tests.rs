@@ -107,7 +107,7 @@ async fn what_others_write_meanwhile_stays() {
 
 /// A new status must not get the delay of a reverted one.
 #[tokio::test]
-async fn what_is_new_is_told_at_once() {
+async fn a_new_status_is_written_immediately() {
     let (mut writer, object) = writer(&Method::PATCH);
     let (_sender, wanted) = watch::channel(Vec::new());
     let current_reason =

@@ -314,7 +314,7 @@ mod tests {
 
     /// As Podman 5.8 lists a container that is not healthy and has the network of its host.
     #[test]
-    fn a_list_that_does_not_tell_all_is_noticed() {
+    fn an_incomplete_list_is_detected() {
         let listed = |state: &str, more: Value| -> Listed {
             let mut one = json!({
                 "Id": "1", "Names": ["/web"], "State": state, "Status": "Up 2 minutes", "Ports": [],

@@ -12,7 +12,7 @@ use crate::Entries;
 use crate::file::inline;
 use crate::labels::alike::{holders, other_name};
 use crate::labels::extras::Extras;
-use crate::labels::tell;
+use crate::labels::log_problems;
 use crate::replicas::inventory::{self, Engine};
 use crate::replicas::{Replica, SingleHost};
 
@@ -211,7 +211,7 @@ impl<'a> Known<'a> {
         problems.retain(|_| !is_dormant);
         let is_logged = before.as_ref().is_some_and(|before| before.problems == problems);
         if !is_logged {
-            tell("container", &container.name, &container.labels, &problems);
+            log_problems("container", &container.name, &container.labels, &problems);
         }
         let mut replica = Replica {
             name: format!("{}-{id}", container.service),

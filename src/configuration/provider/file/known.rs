@@ -23,7 +23,7 @@ use crate::Entries;
 use crate::invalid_objects::{self, shown};
 
 /// A file that was modified this recently may change again without a new modification time.
-const YOUNG: Duration = Duration::from_secs(1);
+const MTIME_GRANULARITY: Duration = Duration::from_secs(1);
 /// How long a file is empty before that counts.
 pub(super) const EMPTY_SETTLE: Duration = Duration::from_secs(1);
 /// Once this many active entries have changed, the cached files are searched for equal ones to share.
@@ -32,7 +32,7 @@ pub(super) const CERTIFICATES: &str = "tls/certificates/";
 
 /// The last valid content of each file, and the merged result.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct FileCache {
     files: BTreeMap<PathBuf, File>,
     merged: Entries,
     /// The keys that are defined in more than one file.
@@ -67,7 +67,7 @@ impl Renderings {
 #[derive(Default)]
 struct File {
     /// Its metadata when it was read; `None` if it must be read every time.
-    mark: Option<Mark>,
+    fingerprint: Option<Fingerprint>,
     /// The digest of its own text, without the files that it references.
     text: [u8; 32],
     /// While these and `text` stay the same, it is not parsed again. `None` where it has to be.
@@ -90,7 +90,7 @@ struct File {
 }
 
 /// The result of one scan of the source.
-pub(super) struct Found {
+pub(super) struct Scan {
     pub(super) entries: Entries,
     pub(super) problems: Vec<String>,
     /// A file may be in the middle of being written.
@@ -102,7 +102,7 @@ pub(super) struct Found {
 
 /// The metadata that changes when a file does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Mark {
+struct Fingerprint {
     device: u64,
     inode: u64,
     size: u64,
@@ -110,18 +110,18 @@ struct Mark {
     changed: (i64, i64),
 }
 
-impl Mark {
+impl Fingerprint {
     /// `None` if the metadata is unavailable, or the file has only just changed.
     fn of(path: &Path) -> Option<Self> {
-        let facts = fs::metadata(path).ok()?;
-        let modified = facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let metadata = fs::metadata(path).ok()?;
+        let modified = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
         let age = clock::now().checked_sub(modified)?;
-        (age > YOUNG).then(|| Self {
-            device: facts.dev(),
-            inode: facts.ino(),
-            size: facts.size(),
-            modified: (facts.mtime(), facts.mtime_nsec()),
-            changed: (facts.ctime(), facts.ctime_nsec()),
+        (age > MTIME_GRANULARITY).then(|| Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.size(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
         })
     }
 }
@@ -171,7 +171,7 @@ pub(super) fn certificate_key(number: usize) -> String {
     format!("{CERTIFICATES}{number:06}")
 }
 
-impl Known {
+impl FileCache {
     /// `log_rendered`: logs files after templating.
     pub(super) fn new(log_rendered: bool, unknown_keys: read::UnknownKeys) -> Self {
         Self {
@@ -217,7 +217,7 @@ impl Known {
     }
 
     /// Scans the files of a source, and returns all objects and problems. It blocks, so do not call it on a runtime thread.
-    pub(super) fn look(&mut self, source: &Source) -> Result<Found, String> {
+    pub(super) fn scan(&mut self, source: &Source) -> Result<Scan, String> {
         let read::Files { paths, unread } = read::files(source)?;
         let wanted: BTreeSet<&PathBuf> = paths.iter().collect();
         let hidden = |path: &Path| unread.iter().any(|(directory, _)| path.starts_with(directory));
@@ -229,10 +229,10 @@ impl Known {
             }
         }
         for path in &paths {
-            let mark = Mark::of(path);
+            let fingerprint = Fingerprint::of(path);
             let known = self.files.get(path);
-            if mark.is_none() || known.is_none_or(|file| file.mark != mark) {
-                self.read(path, mark);
+            if fingerprint.is_none() || known.is_none_or(|file| file.fingerprint != fingerprint) {
+                self.read(path, fingerprint);
             }
         }
         let mut problems: Vec<String> =
@@ -258,20 +258,24 @@ impl Known {
             problems.push("until that is fixed, no changes from files are applied".to_owned());
         }
         let entries = self.complete(partly, &mut problems);
-        Ok(Found { entries, problems, unsettled, unknown })
+        Ok(Scan { entries, problems, unsettled, unknown })
     }
 
-    fn read(&mut self, path: &Path, mark: Option<Mark>) {
-        if let Err(found) = self.try_read(path, mark) {
+    fn read(&mut self, path: &Path, fingerprint: Option<Fingerprint>) {
+        if let Err(found) = self.try_read(path, fingerprint) {
             let file = self.files.entry(path.to_owned()).or_default();
-            (file.mark, file.named, file.empty) = (None, None, None);
+            (file.fingerprint, file.named, file.empty) = (None, None, None);
             let kept = if file.good { "; its last valid content is kept" } else { "" };
             let messages = found.iter().map(|problem| format!("{}{kept}", problem.line()));
             file.problems = messages.collect();
         }
     }
 
-    fn try_read(&mut self, path: &Path, mark: Option<Mark>) -> Result<(), Vec<decode::Error>> {
+    fn try_read(
+        &mut self,
+        path: &Path,
+        fingerprint: Option<Fingerprint>,
+    ) -> Result<(), Vec<decode::Error>> {
         let known = self.files.get(path).map(|file| file.template);
         let mut seen = ([0; 32], Duration::ZERO);
         let now = |template: &str| {
@@ -287,19 +291,20 @@ impl Known {
         }
         let text = Sha256::digest(&source.rendered).into();
         // Only then does the file's metadata show every change.
-        let mark_with =
-            |named: &NamedFiles| mark.filter(|_| source.template.is_none() && named.is_empty());
+        let fingerprint_with = |named: &NamedFiles| {
+            fingerprint.filter(|_| source.template.is_none() && named.is_empty())
+        };
         if let Some(file) = self.files.get_mut(path).filter(|file| file.text == text)
             && let Some(named) = file.named.as_ref().filter(|named| named.are_unchanged())
         {
-            (file.mark, file.template) = (mark_with(named), seen);
+            (file.fingerprint, file.template) = (fingerprint_with(named), seen);
             return Ok(());
         }
-        let read = read::understand(&source)?.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
+        let read = read::parse(&source)?.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
         let mut file = File { good: true, text, template: seen, ..File::default() };
         let found = read.warnings.iter().chain(&read.mistakes);
         file.problems = found.map(decode::Error::line).collect();
-        file.mark = mark_with(&read.named);
+        file.fingerprint = fingerprint_with(&read.named);
         let (mut entries, mut certificates) = (Vec::new(), Vec::new());
         let known = self.files.get(path);
         let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
@@ -330,8 +335,8 @@ impl Known {
         file.lines = entries.iter().map(line).collect();
         (file.entries, file.certificates) = (entries.into(), certificates.into());
         // After an error, the result also depends on the file's previous contents.
-        let is_sound = file.problems.len() == read.warnings.len() && read.unread.is_empty();
-        (file.named, file.unread) = (is_sound.then_some(read.named), read.unread.into());
+        let is_valid = file.problems.len() == read.warnings.len() && read.unread.is_empty();
+        (file.named, file.unread) = (is_valid.then_some(read.named), read.unread.into());
         self.put(path, file, Instant::now());
         Ok(())
     }
@@ -342,7 +347,7 @@ impl Known {
             && let Some(known) = self.files.get_mut(path).filter(|known| !known.is_empty())
             && now.saturating_duration_since(*known.empty.get_or_insert(now)) < EMPTY_SETTLE
         {
-            (known.mark, known.named) = (None, None);
+            (known.fingerprint, known.named) = (None, None);
             return;
         }
         self.replace(path, Some(new));
@@ -517,14 +522,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("pipe.yml");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let found = Known::default().look(&Source::Folder(directory.path().to_owned())).unwrap();
+        let found =
+            FileCache::default().scan(&Source::Directory(directory.path().to_owned())).unwrap();
         assert!(found.unknown && found.problems.len() == 2, "{:?}", found.problems);
     }
 
     #[test]
     fn a_file_that_is_emptied_to_be_written_keeps_its_content_for_a_moment() {
         let (path, start) = (Path::new("app.yml"), Instant::now());
-        let mut known = Known::default();
+        let mut known = FileCache::default();
         let half = EMPTY_SETTLE / 2;
         let mut put = |content: &[(u8, u8)], halves: u32| {
             known.put(path, file(content), start + halves * half);
@@ -564,22 +570,22 @@ mod tests {
              http: {{middlewares: {{staff: {{basicAuth: {{usersFile: {users}}}}}}}}}\n"
         );
         let source = Source::File(write("app.yml", &text).into());
-        let mut known = Known::default();
-        let mut look = || {
-            let found = known.look(&source).unwrap();
+        let mut known = FileCache::default();
+        let mut scan = || {
+            let found = known.scan(&source).unwrap();
             (found.entries, found.problems.len())
         };
-        let (first, problems) = look();
+        let (first, problems) = scan();
         assert_eq!((first.len(), problems), (2, 0));
         write("a.crt", &new);
-        assert_eq!(look(), (first.clone(), 1), "the key does not fit yet");
+        assert_eq!(scan(), (first.clone(), 1), "the key does not fit yet");
         write("a.key", &new_key);
-        let (second, problems) = look();
+        let (second, problems) = scan();
         assert!(second != first && problems == 0);
         for name in ["a.crt", "users"] {
             fs::remove_file(directory.path().join(name)).unwrap();
         }
-        assert_eq!(look(), (second, 4), "each file and each object is told");
+        assert_eq!(scan(), (second, 4), "each file and each object is told");
     }
 
     #[test]
@@ -596,10 +602,10 @@ mod tests {
         write("app.yml", &text);
         write("users", "ann:{SHA}x\n");
         write("a.conf", "# a\n");
-        let (path, mut known) = (directory.path().join("app.yml"), Known::default());
+        let (path, mut known) = (directory.path().join("app.yml"), FileCache::default());
         // Only parsing sets the lines again.
         let mut is_parsed = || {
-            let found = known.look(&Source::File(path.clone())).unwrap();
+            let found = known.scan(&Source::File(path.clone())).unwrap();
             assert_eq!(found.problems, [""; 0]);
             !std::mem::take(&mut known.files.get_mut(&path).unwrap().lines).is_empty()
         };
@@ -626,11 +632,11 @@ mod tests {
             |rule: &str| format!("http: {{routers: {{{rule}: {{rule: {rule}, service: app}}}}}}");
         fs::write(file("one.yml"), router("one")).unwrap();
         fs::write(file("two.yml"), router("two")).unwrap();
-        let source = Source::Folder(directory.path().to_owned());
-        let mut known = Known::default();
-        assert_eq!(known.look(&source).unwrap().entries.len(), 2);
+        let source = Source::Directory(directory.path().to_owned());
+        let mut known = FileCache::default();
+        assert_eq!(known.scan(&source).unwrap().entries.len(), 2);
         fs::write(file("two.yml"), "http: [").unwrap();
-        assert_eq!(known.look(&source).unwrap().entries.len(), 2);
+        assert_eq!(known.scan(&source).unwrap().entries.len(), 2);
 
         // Another peer was the leader in between, and published a newer version.
         let mut newest = known.merged.clone();
@@ -640,16 +646,16 @@ mod tests {
         };
         let entries = newest.iter().map(entry).collect();
         known.resume(&Document { revision: Default::default(), entries });
-        let found = known.look(&source).unwrap();
+        let found = known.scan(&source).unwrap();
         assert_eq!((found.entries, found.problems.len()), (newest, 2));
         fs::remove_file(file("two.yml")).unwrap();
-        assert_eq!(known.look(&source).unwrap().entries.len(), 1, "it was deleted");
+        assert_eq!(known.scan(&source).unwrap().entries.len(), 1, "it was deleted");
     }
 
     /// A peer must not hold both the parsed and the replicated copy in memory.
     #[test]
     fn what_is_in_force_is_not_kept_a_second_time() {
-        let mut known = Known::default();
+        let mut known = FileCache::default();
         let content = |range: std::ops::Range<u16>, bytes: &str| File {
             entries: range
                 .map(|key| (format!("http/routers/{key:03}").into(), bytes.into()))
@@ -683,7 +689,7 @@ mod tests {
 
     /// An unreadable subdirectory, such as `lost+found`, must not hide the other files.
     #[test]
-    fn a_folder_that_cannot_be_read_leaves_the_others_alone() {
+    fn an_unreadable_directory_does_not_affect_the_others() {
         let directory = tempfile::tempdir().unwrap();
         let below = directory.path().join("below");
         fs::create_dir(&below).unwrap();
@@ -693,14 +699,14 @@ mod tests {
             fs::write(path.join(format!("{name}.yml")), text).unwrap();
         };
         write(&below, "one");
-        let source = Source::Folder(directory.path().to_owned());
-        let mut known = Known::default();
-        assert_eq!(known.look(&source).unwrap().entries.len(), 1);
+        let source = Source::Directory(directory.path().to_owned());
+        let mut known = FileCache::default();
+        assert_eq!(known.scan(&source).unwrap().entries.len(), 1);
         let lock = |mode| fs::set_permissions(&below, fs::Permissions::from_mode(mode)).unwrap();
         lock(0);
         write(directory.path(), "two");
         let may_all = fs::read_dir(&below).is_ok();
-        let found = known.look(&source).unwrap();
+        let found = known.scan(&source).unwrap();
         lock(0o700);
         assert_eq!(found.entries.len(), 2, "what was known of it stays");
         assert_eq!(found.problems.len(), usize::from(!may_all), "root may read everything");
@@ -714,7 +720,7 @@ mod tests {
                 1..20,
             ),
         ) {
-            let mut known = Known::default();
+            let mut known = FileCache::default();
             let mut files = BTreeMap::new();
             for (number, content) in steps {
                 let path = PathBuf::from(number.to_string());

@@ -36,15 +36,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::{Entries, Place, Provider, ProviderError, Updates, source_errors};
-use known::{EMPTY_SETTLE, Found, Known};
+use known::{EMPTY_SETTLE, FileCache, Scan};
 
-pub use read::{Looked, entries_of, read_as_file, read_file};
+pub use read::{ParsedFile, entries_of, read_as_file, read_file};
 
 /// The file provider.
 pub struct FileProvider {
     source: Source,
     watch: bool,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<FileCache>>,
     /// Signals that the cached entries are unchanged, but now share memory with the active ones.
     moved: Notify,
 }
@@ -53,7 +53,7 @@ pub struct FileProvider {
 #[derive(Debug, Clone)]
 pub enum Source {
     File(PathBuf),
-    Folder(PathBuf),
+    Directory(PathBuf),
 }
 
 impl FileProvider {
@@ -69,10 +69,12 @@ impl FileProvider {
             }
             // Traefik prefers the directory if both are set.
             (file, "") => Source::File(file.into()),
-            (_, folder) => Source::Folder(folder.into()),
+            (_, directory) => Source::Directory(directory.into()),
         };
-        let known =
-            Arc::new(Mutex::new(Known::new(options.debug_log_generated_template, unknown_keys)));
+        let known = Arc::new(Mutex::new(FileCache::new(
+            options.debug_log_generated_template,
+            unknown_keys,
+        )));
         Ok(Self { source, watch: options.watch, known, moved: Notify::new() })
     }
 
@@ -87,30 +89,30 @@ impl FileProvider {
         let mut paths = self.files()?.0;
         for path in paths.clone() {
             let text = read::Text::of_file(&path, |_| pontoon_base::clock::now());
-            if let Ok(read) = text.and_then(|text| read::understand(&text)) {
+            if let Ok(read) = text.and_then(|text| read::parse(&text)) {
                 paths.extend(read.named.paths());
             }
         }
-        Ok((paths, self.known.lock().look(&self.source).map_err(ProviderError::Source)?.entries))
+        Ok((paths, self.known.lock().scan(&self.source).map_err(ProviderError::Source)?.entries))
     }
 
     /// What it would publish if it started while `active` is served. `None` if it would leave that as it is.
     pub async fn preview(self, active: &Arc<Document>) -> Option<Entries> {
         self.resume(active).await;
-        self.look().await.ok().filter(|found| !found.unknown).map(|found| found.entries)
+        self.scan().await.ok().filter(|found| !found.unknown).map(|found| found.entries)
     }
 
     fn start_watch(&self) -> watch::Watch {
         watch::Watch::new(&[match &self.source {
-            Source::File(file) => (watch::folder_of(file), RecursiveMode::NonRecursive),
-            Source::Folder(folder) => (folder.clone(), RecursiveMode::Recursive),
+            Source::File(file) => (watch::directory_of(file), RecursiveMode::NonRecursive),
+            Source::Directory(directory) => (directory.clone(), RecursiveMode::Recursive),
         }])
     }
 
-    async fn look(&self) -> Result<Found, String> {
+    async fn scan(&self) -> Result<Scan, String> {
         let (source, known) = (self.source.clone(), self.known.clone());
-        let look = move || known.lock().look(&source);
-        tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?
+        let scan = move || known.lock().scan(&source);
+        tokio::task::spawn_blocking(scan).await.map_err(|error| error.to_string())?
     }
 }
 
@@ -122,19 +124,19 @@ impl Provider for FileProvider {
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
         let mut watch = self.watch.then(|| self.start_watch());
-        let mut told = Vec::new();
+        let mut logged = Vec::new();
         let mut sent: Option<Entries> = None;
         let mut reload = hangup();
         loop {
             let mut again = None;
-            match self.look().await {
-                Ok(Found { entries, problems, unsettled, unknown }) => {
+            match self.scan().await {
+                Ok(Scan { entries, problems, unsettled, unknown }) => {
                     again = unsettled.then_some(EMPTY_SETTLE);
-                    for problem in problems.iter().filter(|problem| !told.contains(*problem)) {
+                    for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
                         error!("{problem}");
                     }
                     source_errors::note(self.name(), &problems);
-                    told = problems;
+                    logged = problems;
                     // Equal entries in a new allocation are sent too, so that the old allocation is freed.
                     if !unknown && sent.as_ref().is_none_or(|sent| !sent.is_copy_of(&entries)) {
                         updates.send(entries.clone())?;
@@ -142,11 +144,11 @@ impl Provider for FileProvider {
                     }
                 }
                 Err(error) if self.watch => {
-                    if !told.contains(&error) {
+                    if !logged.contains(&error) {
                         error!(%error, "cannot read the configuration; keeping the last one");
                     }
-                    told = vec![error];
-                    source_errors::note(self.name(), &told);
+                    logged = vec![error];
+                    source_errors::note(self.name(), &logged);
                 }
                 Err(error) => return Err(ProviderError::Source(error)),
             }
@@ -166,16 +168,16 @@ impl Provider for FileProvider {
         }
     }
 
-    async fn resume(&self, in_force: &Arc<Document>) {
-        let (known, in_force) = (self.known.clone(), in_force.clone());
-        let resume = move || known.lock().resume(&in_force);
+    async fn resume(&self, active: &Arc<Document>) {
+        let (known, active) = (self.known.clone(), active.clone());
+        let resume = move || known.lock().resume(&active);
         if let Err(error) = tokio::task::spawn_blocking(resume).await {
             error!(%error, "cannot take over the active configuration");
         }
     }
 
     async fn digest(&self) -> Option<String> {
-        self.look().await.ok()?;
+        self.scan().await.ok()?;
         let known = self.known.clone();
         tokio::task::spawn_blocking(move || known.lock().digest()).await.ok()
     }

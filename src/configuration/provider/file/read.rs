@@ -46,18 +46,18 @@ pub(super) fn files(source: &Source) -> Result<Files, String> {
             }
             Ok(Files { paths: vec![file.clone()], unread: Vec::new() })
         }
-        Source::Folder(folder) => {
+        Source::Directory(directory) => {
             let mut files = Files::default();
-            walk(folder, DEPTH_MAX, &mut files)?;
+            walk(directory, DEPTH_MAX, &mut files)?;
             files.paths.sort();
             Ok(files)
         }
     }
 }
 
-fn walk(folder: &Path, depth: usize, files: &mut Files) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", folder.display());
-    for path in machine::list(folder).map_err(failed)? {
+fn walk(directory: &Path, depth: usize, files: &mut Files) -> Result<(), String> {
+    let failed = |error: std::io::Error| format!("{}: {error}", directory.display());
+    for path in machine::list(directory).map_err(failed)? {
         // Kubernetes keeps the real files in hidden directories, next to the symlinks to them.
         let hidden = path.file_name().unwrap_or_default().to_string_lossy().starts_with("..");
         if hidden {
@@ -94,7 +94,7 @@ pub(super) struct Read {
 }
 
 /// A file that was parsed on its own, with its source positions.
-pub struct Looked {
+pub struct ParsedFile {
     pub configuration: Configuration,
     /// Warnings about ignored parts.
     pub warnings: Vec<decode::Error>,
@@ -106,8 +106,8 @@ pub struct Looked {
 }
 
 /// Reads a file.
-pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<Looked, Vec<decode::Error>> {
-    Looked::at(Text::of_file(path, |_| clock::now())?, unknown_keys)
+pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<ParsedFile, Vec<decode::Error>> {
+    ParsedFile::new(Text::of_file(path, |_| clock::now())?, unknown_keys)
 }
 
 /// Parses `text` as the content of the file `name`.
@@ -116,8 +116,8 @@ pub fn read_as_file(
     text: String,
     format: Format,
     unknown_keys: UnknownKeys,
-) -> Result<Looked, Vec<decode::Error>> {
-    Looked::at(Text::new(name.to_owned(), text, format, |_| clock::now())?, unknown_keys)
+) -> Result<ParsedFile, Vec<decode::Error>> {
+    ParsedFile::new(Text::new(name.to_owned(), text, format, |_| clock::now())?, unknown_keys)
 }
 
 impl Read {
@@ -128,10 +128,10 @@ impl Read {
     }
 }
 
-impl Looked {
-    fn at(text: Text, unknown_keys: UnknownKeys) -> Result<Self, Vec<decode::Error>> {
+impl ParsedFile {
+    fn new(text: Text, unknown_keys: UnknownKeys) -> Result<Self, Vec<decode::Error>> {
         let Read { configuration, warnings, mistakes, document, .. } =
-            understand(&text)?.checked(unknown_keys);
+            parse(&text)?.checked(unknown_keys);
         Ok(Self { configuration, warnings, mistakes, document, unset: text.unset })
     }
 }
@@ -168,12 +168,13 @@ impl Text {
         let other = |message: String| vec![decode::Error::of_file(&shown, message)];
         let format =
             Format::of(path).ok_or_else(|| other("unsupported file extension".to_owned()))?;
-        let facts = fs::metadata(machine::path(path)).map_err(|error| other(error.to_string()))?;
-        if facts.file_type().is_fifo() {
+        let metadata =
+            fs::metadata(machine::path(path)).map_err(|error| other(error.to_string()))?;
+        if metadata.file_type().is_fifo() {
             // Reading it would block.
             return Err(other("is a pipe".to_owned()));
         }
-        let size = facts.len();
+        let size = metadata.len();
         if size > SIZE_MAX as u64 {
             return Err(other(format!("{size} bytes, {SIZE_MAX} at most")));
         }
@@ -203,16 +204,16 @@ impl Text {
 }
 
 /// Parses and decodes a text, and inlines the files that it references.
-pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
+pub(super) fn parse(text: &Text) -> Result<Read, Vec<decode::Error>> {
     let shown = text.shown.as_str();
     let document = Document::parse(shown, &text.rendered, text.format)
         .map_err(|error| vec![error])?
         .handmade();
     let decoded = Configuration::decode_whole(&document);
-    let ((mut configuration, passed_over), mistakes) = match decoded {
+    let ((mut configuration, ignored), mistakes) = match decoded {
         Ok(decoded) => (decoded, Vec::new()),
         Err(first) => {
-            let (configuration, mistakes) = sound(&document, first)?;
+            let (configuration, mistakes) = decode_valid_objects(&document, first)?;
             ((configuration, Vec::new()), mistakes)
         }
     };
@@ -221,7 +222,7 @@ pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
     model_files::resolve(&mut configuration, &mut inlined);
     rule_files::resolve(&mut configuration, &mut inlined);
     let left_out = inlined.problems.into_iter().map(|text| decode::Error::of_file(shown, text));
-    let warnings = passed_over.into_iter().chain(left_out);
+    let warnings = ignored.into_iter().chain(left_out);
     Ok(Read {
         configuration,
         warnings: warnings.collect(),
@@ -234,7 +235,7 @@ pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
 
 /// Returns the valid objects of a document that failed with `first`, and all errors, so that they can be fixed in one pass. Fails
 /// if an error is not confined to one object.
-fn sound(
+fn decode_valid_objects(
     document: &Document,
     first: decode::Error,
 ) -> Result<(Configuration, Vec<decode::Error>), Vec<decode::Error>> {

@@ -135,7 +135,7 @@ pub(super) fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let wanted = Regex::new(&format!("^{}$", regex::escape(name).replace(r"\*", ".*")))
         .map_err(io::Error::other)?;
-    let directory = super::watch::folder_of(&pattern);
+    let directory = super::watch::directory_of(&pattern);
     let mut paths = machine::list(&directory)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

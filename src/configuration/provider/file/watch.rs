@@ -71,7 +71,7 @@ impl Watch {
 }
 
 /// A file's parent directory; the working directory for a bare name.
-pub(super) fn folder_of(file: &Path) -> PathBuf {
+pub(super) fn directory_of(file: &Path) -> PathBuf {
     match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
         _ => PathBuf::from("."),

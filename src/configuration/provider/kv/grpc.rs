@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_of_grpc_is_told_with_its_message() {
+    fn a_grpc_status_is_reported_with_its_message() {
         let mut headers = HeaderMap::new();
         assert!(check("x", StatusCode::OK, &headers).is_ok());
         headers.insert("grpc-status", HeaderValue::from_static("7"));

@@ -90,7 +90,12 @@ fn refused(instance: &Instance<'_>, rule: &DefaultRule, problems: &[String]) -> 
 }
 
 /// Logs an instance's problems. One without Traefik labels may not be meant to be served at all.
-pub fn tell(what: &str, name: &str, labels: &BTreeMap<String, String>, problems: &[String]) {
+pub fn log_problems(
+    what: &str,
+    name: &str,
+    labels: &BTreeMap<String, String>,
+    problems: &[String],
+) {
     let meant = labels.keys().any(|label| is_ours(label));
     for problem in problems {
         if meant {

@@ -12,7 +12,7 @@ use pontoon_cluster::records::{Kind, Write};
 use pontoon_cluster::{Expected, level};
 use pontoon_http::{Request, Response};
 use pontoon_json::{get, text};
-use pontoon_middleware::in_a_header;
+use pontoon_middleware::sanitize_header_value;
 
 use super::address::{host_name, parameter, return_address};
 use super::authorize::Attempt;
@@ -174,7 +174,7 @@ impl Oidc {
         if let Some(omitted) = log_throttle::due(&self.name, "login") {
             tracing::warn!(middleware = &*self.name, reason, omitted, "a login has failed");
         }
-        let message = format!("the login has failed: {}", in_a_header(reason));
+        let message = format!("the login has failed: {}", sanitize_header_value(reason));
         self.failure(request, StatusCode::UNAUTHORIZED, message, to)
     }
 

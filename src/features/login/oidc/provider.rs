@@ -13,7 +13,7 @@ use pontoon_identity::client::{self, Client};
 use pontoon_identity::issuer::Issuer;
 use pontoon_identity::key::{Key, Token};
 use pontoon_json::{get, items, printed, text};
-use pontoon_middleware::in_a_header;
+use pontoon_middleware::sanitize_header_value;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -274,7 +274,7 @@ impl Provider {
             }
         }
         let message = format!("the {name} endpoint has responded with {status} {details:.400}");
-        in_a_header(message.trim_end_matches([':', ' ']))
+        sanitize_header_value(message.trim_end_matches([':', ' ']))
     }
 
     /// Posts a form as this client. It is sent again only if the provider has not accepted the client, and so has not used it.

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_breaks_is_told() {
+    async fn a_body_error_is_reported() {
         let frames = [Ok(Frame::data(Bytes::from_static(b"abc"))), Err("gone".into())];
         let body = Body::stream(StreamBody::new(stream::iter(frames)));
         let failure = Whole::read(body, SMALL, Lease::default()).await.unwrap_err();

@@ -34,7 +34,7 @@ async fn the_service_gets_a_body_whose_length_is_known() {
 }
 
 #[tokio::test]
-async fn a_larger_request_is_413_and_nobody_is_asked() {
+async fn a_larger_request_is_413_and_not_forwarded() {
     let limited = options(r#"{"maxRequestBodyBytes": 5}"#);
     for body in [streamed(&["abc", "def"]), Body::from("abcdef")] {
         let response =
@@ -71,7 +71,7 @@ async fn a_side_whose_buffer_is_off_streams_whatever_its_limit() {
 
 /// The service's byte counter must not get the length of the proxy's own response.
 #[tokio::test]
-async fn what_the_server_has_sent_is_told_where_the_client_does_not_get_it() {
+async fn the_upstream_response_is_recorded_if_the_client_does_not_get_it() {
     for (body, bytes) in [(Body::from("0123456789"), 10), (streamed(&["abc", "def", "g"]), 6)] {
         let limited = options(r#"{"maxResponseBodyBytes": 5}"#);
         let incoming = post(Body::Empty);

@@ -176,7 +176,7 @@ fn a_target_is_the_same_after_the_entry_point_has_cleaned_it() {
 
 /// If the router were skipped, its requests could reach one that requires no password.
 #[tokio::test]
-async fn who_can_let_nobody_in_refuses_everybody() {
+async fn without_valid_users_all_requests_are_rejected() {
     let of = |user: &str| DigestAuth {
         users: vec![Secret::from(user.to_owned())],
         users_file: FileOrContent::default(),

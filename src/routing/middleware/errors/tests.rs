@@ -79,7 +79,7 @@ async fn the_page_has_the_status_of_the_error_and_nothing_else_of_it() {
 }
 
 #[tokio::test]
-async fn pages_for_ingress_nginx_are_told_what_went_wrong_and_say_the_status() {
+async fn pages_for_ingress_nginx_receive_the_error_and_set_the_status() {
     let options =
         r#"{"status": ["404"], "service": "pages", "nginxHeaders": {"X-Namespaces": "a"}}"#;
     let sent = [("accept", "text/html"), ("x-code", "1"), ("x-namespaces", "b"), ("x_code", "2")];
@@ -137,7 +137,7 @@ async fn a_status_without_a_body_gets_none() {
 }
 
 #[tokio::test]
-async fn the_url_tells_of_tls() {
+async fn the_url_reflects_tls() {
     let options = r#"{"status": ["500"], "service": "pages", "query": "p q?u={url}"}"#;
     let (_, received) = run_with(options, secure("GET", "/", &[("host", "a.test")]), 500).await;
     assert_eq!(received[0].uri(), "/p%20q?u=https%3A%2F%2Fa.test%2F");

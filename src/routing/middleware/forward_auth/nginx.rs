@@ -7,7 +7,7 @@ use pontoon_http::{Request, Template};
 
 use crate::claimed::{Names, take_off};
 use crate::headers::custom::header_name;
-use crate::{BuildError, in_a_header, request_id};
+use crate::{BuildError, request_id, sanitize_header_value};
 
 const OPTION: &str = "nginxHeaders";
 
@@ -49,7 +49,9 @@ impl NginxHeaders {
         }
         take_off(headers, &self.names);
         for (name, template) in &self.templates {
-            match HeaderValue::from_bytes(in_a_header(&template.expand(request)).as_bytes()) {
+            match HeaderValue::from_bytes(
+                sanitize_header_value(&template.expand(request)).as_bytes(),
+            ) {
                 Ok(value) if !value.is_empty() => headers.insert(name, value),
                 _ => headers.remove(name),
             };

@@ -50,13 +50,13 @@ impl From<Option<bool>> for Trust {
 }
 
 /// Builds the headers of the request to the authenticator.
-pub(super) struct Told {
+pub(super) struct RequestHeaders {
     pub(super) trust: Trust,
     /// The only headers that are passed on; `None`: all.
     pub(super) only: Option<Vec<HeaderName>>,
 }
 
-impl Told {
+impl RequestHeaders {
     /// The headers of the request to the authenticator.
     pub(super) fn headers(&self, request: &Request) -> HeaderMap {
         let sent = request.headers();

@@ -8,7 +8,7 @@ use pontoon_http::{Body, ProxyError, Request, Response, Template, alias};
 
 use super::location::Base;
 use crate::claimed::{Fields, Names, claim};
-use crate::in_a_header;
+use crate::sanitize_header_value;
 
 /// The authenticator must not change a request's destination, framing or protocol.
 const KEPT: [HeaderName; 7] = [
@@ -175,7 +175,7 @@ impl Refusal {
 }
 
 fn redirect(url: &str) -> Result<Response, ProxyError> {
-    let url = HeaderValue::try_from(in_a_header(url))
+    let url = HeaderValue::try_from(sanitize_header_value(url))
         .map_err(|error| ProxyError::Internal(format!("where to sign in: {error}")))?;
     let mut response = Response::new(Body::Empty);
     *response.status_mut() = StatusCode::FOUND;

@@ -12,7 +12,7 @@ use super::authenticator::Authenticator;
 use super::{Closed, ForwardAuth, Gate};
 use crate::{BuildContext, BuildError, Middleware, Next};
 
-pub(super) struct Elsewhere {
+pub(super) struct TemplatedAddress {
     gate: Gate,
     address: Template,
     transport: Arc<Transport>,
@@ -20,7 +20,7 @@ pub(super) struct Elsewhere {
     _client: Option<Client>,
 }
 
-impl Elsewhere {
+impl TemplatedAddress {
     pub(super) fn new(
         options: &ForwardAuth,
         context: &BuildContext<'_>,
@@ -36,10 +36,10 @@ impl Elsewhere {
 }
 
 #[async_methods]
-impl Middleware for Elsewhere {
+impl Middleware for TemplatedAddress {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         match Authenticator::new(&self.address.expand(&request), self.transport.clone(), None) {
-            Ok(authenticator) => self.gate.ask(&authenticator, request, next).await,
+            Ok(authenticator) => self.gate.authenticate(&authenticator, request, next).await,
             Err(error) => Closed { reason: error.to_string() }.handle(request, next).await,
         }
     }

@@ -10,23 +10,23 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::testing::{header, refused, request, response, secure, text, warnings};
 
-fn here(json: &str) -> Here {
+fn fixed_address(json: &str) -> FixedAddress {
     let mut options: ForwardAuth = serde_json::from_str(json).unwrap();
     if options.address.is_empty() {
         options.address = "http://auth.test:8000/check?x=1".to_owned();
     }
     let transport = Transport::of_client(&Default::default(), IDLE_CONNECTIONS_MAX).unwrap();
     let authenticator = Authenticator::new(&options.address, transport, None);
-    Here { gate: options.gate("auth@file").unwrap(), authenticator: authenticator.unwrap() }
+    FixedAddress { gate: options.gate("auth@file").unwrap(), authenticator: authenticator.unwrap() }
 }
 
 fn gate(json: &str) -> Gate {
-    here(json).gate
+    fixed_address(json).gate
 }
 
-fn question(json: &str, request: &Request) -> ::http::Request<Bytes> {
-    let Here { gate, authenticator } = here(json);
-    gate.question(&authenticator, request, Bytes::new())
+fn auth_request(json: &str, request: &Request) -> ::http::Request<Bytes> {
+    let FixedAddress { gate, authenticator } = fixed_address(json);
+    gate.auth_request(&authenticator, request, Bytes::new())
 }
 
 /// The response that a rejected client gets.
@@ -35,13 +35,13 @@ fn refusal(
     auth_response: ::http::Response<Bytes>,
     request: &Request,
 ) -> Result<Response, ProxyError> {
-    let Here { gate, authenticator } = here(json);
+    let FixedAddress { gate, authenticator } = fixed_address(json);
     gate.refusal.response(auth_response, request, &authenticator.base)
 }
 
 /// The headers that the authenticator receives for a request from 192.0.2.1.
 fn auth_headers(json: &str, request: &Request) -> HeaderMap {
-    question(json, request).headers().clone()
+    auth_request(json, request).headers().clone()
 }
 
 const FORGED: [(&str, &str); 9] = [
@@ -90,7 +90,7 @@ fn trust_forward_header_has_three_states() {
 }
 
 #[test]
-fn the_port_is_told_where_it_is_said_whom_to_trust() {
+fn the_port_is_sent_if_trust_is_configured() {
     let strict = |request: &Request| {
         let headers = auth_headers(r#"{"trustForwardHeader": false}"#, request);
         header(&headers, "x-forwarded-port").to_owned()
@@ -147,7 +147,7 @@ fn hop_by_hop_headers_stay_here() {
 
 /// As in Traefik, Go's `User-Agent` replaces a missing one, unless `trustForwardHeader` is set.
 #[test]
-fn a_client_without_a_name_is_given_one_where_nothing_is_said_of_trust() {
+fn a_client_without_a_name_is_given_one_if_trust_is_unset() {
     let name = |json: &str, sent: &[(&str, &str)]| {
         header(&auth_headers(json, &request("GET", "/", sent)), "user-agent").to_owned()
     };
@@ -169,10 +169,11 @@ fn a_client_without_a_name_is_given_one_where_nothing_is_said_of_trust() {
 
 #[test]
 fn preserve_request_method_asks_with_the_clients_method() {
-    let question =
-        |json: &str, method: &str| question(json, &request(method, "/x", &[])).method().to_string();
-    assert_eq!(question("{}", "DELETE"), "GET");
-    assert_eq!(question(r#"{"preserveRequestMethod": true}"#, "DELETE"), "DELETE");
+    let auth_request = |json: &str, method: &str| {
+        auth_request(json, &request(method, "/x", &[])).method().to_string()
+    };
+    assert_eq!(auth_request("{}", "DELETE"), "GET");
+    assert_eq!(auth_request(r#"{"preserveRequestMethod": true}"#, "DELETE"), "DELETE");
 }
 
 #[test]
@@ -182,7 +183,7 @@ fn a_name_and_a_password_of_the_address_are_sent_where_the_client_sends_none() {
     assert_eq!(header(&auth_headers(json, &request("GET", "/", &[])), "authorization"), value);
     let own = request("GET", "/", &[("authorization", "Bearer x")]);
     assert_eq!(header(&auth_headers(json, &own), "authorization"), "Bearer x");
-    assert_eq!(question(json, &own).uri(), "/");
+    assert_eq!(auth_request(json, &own).uri(), "/");
 }
 
 fn map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
@@ -232,7 +233,7 @@ fn auth_response_headers_are_copied_and_never_the_clients() {
 }
 
 #[test]
-fn auth_response_headers_regex_looks_at_names_as_go_writes_them() {
+fn auth_response_headers_regex_matches_canonical_names() {
     let json = r#"{"authResponseHeadersRegex": "^X-Auth-"}"#;
     let sent = map(&[
         ("host", "shop.test"),
@@ -321,8 +322,8 @@ async fn variables_say_whom_to_ask_and_where_to_sign_in() {
         String::from_utf8(read).unwrap()
     };
     let incoming = request("GET", "/a?b", &[("host", "127.0.0.1")]);
-    let (question, auth_response) = tokio::join!(serve, response(&options, incoming));
-    assert!(question.starts_with("POST /check?to=%2Fa%3Fb HTTP/1.1"), "{question}");
+    let (auth_request, auth_response) = tokio::join!(serve, response(&options, incoming));
+    assert!(auth_request.starts_with("POST /check?to=%2Fa%3Fb HTTP/1.1"), "{auth_request}");
     assert_eq!(auth_response.status(), 302);
     assert_eq!(header(auth_response.headers(), "location"), "https://127.0.0.1/start?rd=/a?b");
     // Without them, a dollar sign is one.
@@ -336,15 +337,15 @@ async fn variables_say_whom_to_ask_and_where_to_sign_in() {
 async fn a_body_that_is_sent_along_reaches_the_server_too() {
     let mut incoming = request("POST", "/", &[]);
     incoming.replace_body(Body::from("12345"));
-    assert_eq!(keep_body(&mut incoming, 5).await.unwrap().unwrap(), "12345");
+    assert_eq!(buffer_body(&mut incoming, 5).await.unwrap().unwrap(), "12345");
     assert_eq!(text(incoming.take_body()).await, "12345");
     incoming
         .replace_body(Body::Empty.behind(Bytes::from_static(b"12"), Some(map(&[("x-sum", "3")]))));
-    assert_eq!(keep_body(&mut incoming, 5).await.unwrap().unwrap(), "12");
+    assert_eq!(buffer_body(&mut incoming, 5).await.unwrap().unwrap(), "12");
     let whole = incoming.take_body().collect().await.unwrap();
     assert_eq!(whole.trailers(), Some(&map(&[("x-sum", "3")])));
     incoming.replace_body(Body::from("123456"));
-    assert_eq!(keep_body(&mut incoming, 5).await.unwrap(), None);
+    assert_eq!(buffer_body(&mut incoming, 5).await.unwrap(), None);
 }
 
 #[test]
@@ -389,7 +390,7 @@ async fn without_a_usable_address_nobody_may_pass() {
 }
 
 #[test]
-fn what_is_no_name_of_a_header_is_not_looked_for() {
+fn invalid_header_names_are_ignored() {
     let sent = request("GET", "/", &[("cookie", "a=b")]);
     assert!(!auth_headers(r#"{"authRequestHeaders": ["a b"]}"#, &sent).contains_key("cookie"));
     assert_eq!(
@@ -407,8 +408,10 @@ async fn a_sign_in_by_connection_lets_nobody_else_in() {
     }
     for header in ["authorization", "proxy-authorization"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let Here { gate, authenticator } =
-            here(&format!(r#"{{"address": "http://{}"}}"#, listener.local_addr().unwrap()));
+        let FixedAddress { gate, authenticator } = fixed_address(&format!(
+            r#"{{"address": "http://{}"}}"#,
+            listener.local_addr().unwrap()
+        ));
         let serve = async {
             let (mut first, _) = listener.accept().await.unwrap();
             auth_response(&mut first).await;
@@ -422,13 +425,13 @@ async fn a_sign_in_by_connection_lets_nobody_else_in() {
         };
         let ann = request("GET", "/", &[(header, "NTLM TlRM")]);
         let bob = request("GET", "/", &[]);
-        let ask = async {
+        let authenticate = async {
             for client in [&ann, &bob] {
-                let question = gate.question(&authenticator, client, Bytes::new());
-                authenticator.client.fetch(question, TIMEOUT, 0).await.unwrap();
+                let auth_request = gate.auth_request(&authenticator, client, Bytes::new());
+                authenticator.client.fetch(auth_request, TIMEOUT, 0).await.unwrap();
             }
         };
-        let (has_his_own, ()) = tokio::join!(serve, ask);
-        assert!(has_his_own, "{header}");
+        let (has_own_connection, ()) = tokio::join!(serve, authenticate);
+        assert!(has_own_connection, "{header}");
     }
 }

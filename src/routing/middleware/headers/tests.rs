@@ -121,7 +121,7 @@ async fn preflights_are_answered_here() {
 }
 
 #[tokio::test]
-async fn preflights_tell_the_headers_that_browsers_may_show() {
+async fn preflights_list_the_exposed_headers() {
     let plain = r#"{"accessControlExposeHeaders": ["X-A", "X-B"]}"#;
     let any = r#"{"accessControlExposeHeaders": ["*"], "accessControlAllowCredentials": true}"#;
     for (options, wanted) in [(plain, "X-A,X-B"), (any, "")] {
@@ -173,7 +173,7 @@ async fn wildcards_with_credentials_echo_what_was_asked() {
 }
 
 #[tokio::test]
-async fn responses_tell_origin_exposed_headers_and_vary() {
+async fn responses_have_origin_exposed_headers_and_vary() {
     let options = headers(
         r#"{"accessControlAllowOriginListRegex": ["^https://[a-z]+\\.test$"], "addVaryHeader": true,
             "accessControlExposeHeaders": ["X-A", "X-B"]}"#,

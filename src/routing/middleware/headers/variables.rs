@@ -7,7 +7,7 @@ use pontoon_http::{Request, Template};
 
 use super::Headers;
 use super::custom::header_name;
-use crate::{BuildError, claimed, in_a_header, request_id};
+use crate::{BuildError, claimed, request_id, sanitize_header_value};
 
 type Templates = Vec<(HeaderName, Template)>;
 type Fields = Vec<(HeaderName, HeaderValue)>;
@@ -50,7 +50,7 @@ impl Variables {
         let fields = |templates: &Templates| {
             let field = |(name, template): &(HeaderName, Template)| {
                 let value = HeaderValue::from_bytes(
-                    in_a_header(&template.expand(request)).trim().as_bytes(),
+                    sanitize_header_value(&template.expand(request)).trim().as_bytes(),
                 )
                 .ok();
                 Some((name.clone(), value.filter(|value| !value.is_empty())?))

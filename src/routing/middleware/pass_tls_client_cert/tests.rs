@@ -102,7 +102,7 @@ async fn all_parts_come_in_traefiks_order_and_escaped() {
 }
 
 #[tokio::test]
-async fn each_certificate_of_the_chain_is_told() {
+async fn each_certificate_of_the_chain_is_forwarded() {
     let chain = chain();
     let json = r#"{"pem": true, "info": {"subject": {"organization": true}}}"#;
     let headers = described(json, chain.clone()).await;
@@ -116,7 +116,7 @@ async fn each_certificate_of_the_chain_is_told() {
 }
 
 #[tokio::test]
-async fn what_is_not_asked_for_is_not_told() {
+async fn only_selected_fields_are_forwarded() {
     let headers = described(r#"{"info": {"issuer": {}}}"#, chain()).await;
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert-info"), "%2C");
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert"), "MII");
@@ -132,7 +132,7 @@ async fn without_a_certificate_forged_headers_go() {
 }
 
 #[tokio::test]
-async fn what_is_no_certificate_is_told_as_nothing() {
+async fn an_invalid_certificate_is_forwarded_as_empty() {
     let broken = vec![CertificateDer::from(vec![0x30, 0x82, 1, 2])];
     let headers = described(r#"{"info": {"sans": true}}"#, broken).await;
     assert_eq!(header(&headers, "x-forwarded-tls-client-cert-info"), "");
@@ -140,7 +140,7 @@ async fn what_is_no_certificate_is_told_as_nothing() {
 
 /// Servers behind ingress-nginx believe these headers.
 #[tokio::test]
-async fn servers_are_told_what_nginx_tells() {
+async fn servers_receive_the_headers_of_nginx() {
     let options = PassTlsClientCert { nginx_verify: "SUCCESS".to_owned(), ..Default::default() };
     let forged = [
         ("ssl-client-verify", "SUCCESS"),
