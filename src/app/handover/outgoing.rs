@@ -9,7 +9,7 @@ use std::{fmt, io};
 use anyhow::{Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use pontoon_cluster::{Cluster, level};
-use pontoon_entrypoint::registry;
+use pontoon_entrypoint::{Serving, registry};
 use pontoon_presence::Service;
 use pontoon_startup::Origin;
 use tokio::runtime::Handle;
@@ -81,6 +81,8 @@ impl Handover {
         let pid = process.id();
         self.commit(&mut channel, pid, attempt.limit).await;
         process.detach();
+        // Whoever connects after `pontoon upgrade` has returned must reach the new process.
+        join_all(running.ports.all().map(Serving::release_listeners)).await;
         info!(pid, release, "a new process has taken over");
         Ok(Successor { pid, release, channel, mirror })
     }

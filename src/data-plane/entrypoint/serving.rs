@@ -191,6 +191,11 @@ impl Serving {
         self.end(Duration::ZERO, limit).await
     }
 
+    /// Leaves all new connections to another process.
+    pub async fn release_listeners(&self) {
+        self.stop_accepting(self.parts.iter()).await;
+    }
+
     /// Leaves all datagrams to another process. HTTP/3 requests get `grace`, and UDP sessions still forward replies.
     pub async fn release_datagrams(&self, grace: Duration) {
         join_all(self.quic.iter().map(|listener| listener.release(grace))).await;
