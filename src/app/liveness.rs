@@ -31,9 +31,12 @@ pub(crate) fn prefix(purpose: &str) -> io::Result<String> {
     Ok(format!("pontoon/{purpose}/{}/", space.display()))
 }
 
-/// What the kernel says of sockets; where it says nothing, none is found.
+/// The sockets for `purpose`. There are none if `/proc` is unreadable.
 pub(crate) fn sockets(purpose: &str) -> BTreeSet<String> {
-    let listed = std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default();
+    // The kernel resumes each page by position, so one reading can miss a socket while others close. Their names need not be UTF-8.
+    let listed =
+        [(); 2].map(|()| std::fs::read("/proc/self/net/unix").unwrap_or_default()).concat();
+    let listed = String::from_utf8_lossy(&listed);
     prefix(purpose).map(|prefix| named(&listed, &prefix)).unwrap_or_default()
 }
 
