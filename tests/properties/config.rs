@@ -21,10 +21,12 @@ pub fn dynamic_config(bytes: &[u8]) {
         Ok(document) => document,
         Err(error) => return assert!(!error.to_string().is_empty()),
     };
-    let (configuration, errors) = Configuration::decode_each(&document);
+    let (mut configuration, errors) = Configuration::decode_each(&document);
     for error in &errors {
         assert!(!error.to_string().is_empty());
     }
+    // An object that does not decode has no JSON form, so it must be reported instead.
+    assert!(std::mem::take(&mut configuration.mistakes).is_empty() || !errors.is_empty());
     let written = serde_json::to_string(&configuration).expect("a configuration can be written");
     let again = Document::parse("again", &written, Format::Json).expect("what was written is JSON");
     let again = Configuration::decode(&again).expect("what was written can be decoded");

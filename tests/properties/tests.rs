@@ -260,6 +260,15 @@ proptest! {
         super::dynamic_config(&[&[notation], text.as_bytes()].concat());
     }
 
+    /// Random words seldom get as far as an object.
+    #[test]
+    fn dynamic_objects_hold(
+        kind in "(http|tcp|udp|tls):\n (routers|services|middlewares|options):\n  b:[ \n]",
+        object in made_of(DYNAMIC_WORDS, 4),
+    ) {
+        super::dynamic_config(format!("y{kind}{object}").as_bytes());
+    }
+
     #[test]
     fn startup_configurations_hold(text in made_of(STARTUP_WORDS, 12), origin in proptest::sample::select(b"ytjfe".to_vec())) {
         super::startup_config(&[&[origin], text.as_bytes()].concat());

@@ -101,6 +101,8 @@ def prepare_environment() -> None:
             os.environ[variable] = os.path.abspath(os.environ[variable])
     # Libraries are installed for the interpreter that runs the tests.
     os.environ["PYTHON"] = sys.executable
+    # A commit passes or fails in the same way on each run. Set the variable to try other inputs.
+    os.environ.setdefault("PROPTEST_RNG_SEED", "1")
     for program, remedy in [("cargo", "Rust 1.95 or newer"), ("cc", "a C compiler"), ("make", "it")]:
         if not shutil.which(program):
             raise SetupError(f"{program} is missing: install {remedy}")
