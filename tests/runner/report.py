@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -11,12 +12,23 @@ from .model import STAGES, Selection, Test
 from .pool import STOLEN_SHARE, Result, StolenTime
 
 SLOWEST_SHOWN = 5
+CAUSES_SHOWN = 10
+CAUSE_LENGTH = 500
 # They take minutes, so they start first even before any duration is known.
 LONGEST = ("real_peers::gateway_api::", "combinations::all_pairs")
 
 
 def duration(seconds: float) -> str:
     return f"{seconds:.1f} s" if seconds < 60 else f"{seconds // 60:.0f} min {int(seconds % 60)} s"
+
+
+def cause(output: str) -> str:
+    """The first panic, or the first exception with the line of the test that raised it, or else the end."""
+    if panic := re.search(r"panicked at .*", output, re.DOTALL):
+        return panic[0][:CAUSE_LENGTH]
+    if error := re.search(r"(line \d+, in test\w+\n).*?^(\w.*)", output, re.DOTALL | re.MULTILINE):
+        return (error[1] + error[2])[:CAUSE_LENGTH]
+    return output[-CAUSE_LENGTH:]
 
 
 class Report:
@@ -67,6 +79,9 @@ class Report:
         for result in self.results:
             if result.failure and not result.fails_run:
                 print(f"failed as listed in tests/outdated.toml: {result.test.label}")
+        # The end of a long log is often all that is read or kept.
+        for result in [result for result in self.results if result.fails_run][:CAUSES_SHOWN]:
+            print(f"-- {result.test.label}\n{cause(result.output)}")
         for failure in self.failures():
             print("FAILED", failure)
         passed = sum(not result.failure for result in self.results)
