@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_base::date;
 use pontoon_compile::explain::{Explanation, Middleware, Server, Service, Way};
 use pontoon_compile::source::qualify;
 use pontoon_compile::{Compiled, Report};
@@ -10,7 +11,6 @@ use pontoon_service::ServerStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::certificates::instant;
 use super::items::{Item, Kind};
 
 /// Most servers of a service, and most parts of one, that are shown.
@@ -85,7 +85,7 @@ impl Flow {
             entry_point: FlowEntryPoint { name: entry_point.to_owned(), address: address.cloned() },
             certificate: pair.map(|pair| FlowCertificate {
                 names: pair.names.clone(),
-                not_after: instant(pair.not_after),
+                not_after: date::rfc3339(pair.not_after),
             }),
             middlewares: Vec::new(),
             service: None,

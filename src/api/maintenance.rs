@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_cluster::{ProposeError, ReadError, Reply};
 use pontoon_config::decode::nearest_of;
 use pontoon_control::plan::maintenance::{self, notices, pending};
@@ -179,7 +180,7 @@ fn notice(request: &ApiRequest) -> Result<Notice, Problem> {
         message,
         allow,
         by: request.head.author.clone(),
-        since: certificates::instant(certificates::now()),
+        since: date::rfc3339(certificates::now()),
     };
     notice.build().map_err(|error| invalid(&error))?;
     let fits = serde_json::to_vec(&notice).is_ok_and(|bytes| bytes.len() <= NOTICE_BYTES_MAX);

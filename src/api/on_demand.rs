@@ -9,7 +9,7 @@ use pontoon_acme::on_demand::is_host_name;
 use pontoon_acme::permission::Permission;
 use pontoon_acme::state::{Place, key_of, place_of};
 use pontoon_acme::{customers, status};
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_feature::api::problem::Problem;
@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::certificates::OrderState;
 use super::parts::{ApiRequest, ApiState, PathValues, RequestHead};
-use super::{certificates, json_response, list};
+use super::{json_response, list};
 
 /// Names in one request.
 const EDITS_MAX: usize = 10_000;
@@ -191,6 +191,6 @@ fn state(inventory: &Inventory, resolver: &str, name: &str) -> NameState {
         resolver: resolver.to_owned(),
         listed: has(Kind::AllowedNames),
         order,
-        not_after: certificate.map(|it| certificates::instant(it.pair.not_after)),
+        not_after: certificate.map(|it| date::rfc3339(it.pair.not_after)),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
 use pontoon_control as control;
@@ -184,9 +185,7 @@ impl ServerView {
             protocol: self.protocol,
             healthy: self.healthy,
             check: check.map(|check| check.said.clone()),
-            check_since: check
-                .and_then(|check| i64::try_from(check.since).ok())
-                .map(certificates::instant),
+            check_since: check.and_then(|check| i64::try_from(check.since).ok()).map(date::rfc3339),
             addresses: addresses.collect(),
             via: self.via.clone(),
             sessions: self.sessions,
@@ -415,7 +414,7 @@ impl ApiState {
             let decision = Decision {
                 state,
                 by: head.author.clone(),
-                since: certificates::instant(certificates::now()),
+                since: date::rfc3339(certificates::now()),
             };
             if !dry {
                 revision = self.store_override(head, key, expected, &decision).await?;

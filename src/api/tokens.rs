@@ -14,8 +14,8 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use pontoon_base::{clock, date};
 use pontoon_config::value::text_of;
+use pontoon_feature::api::HostPattern;
 use pontoon_feature::api::problem::Problem;
-use pontoon_feature::api::{HostPattern, instant};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
@@ -128,7 +128,7 @@ pub(super) fn authenticate<'a>(
         Some(time) => Err(unauthorized(&format!(
             "token `{}` expired at {}: an admin can create a new one",
             token.name,
-            instant(time)
+            date::rfc3339(time)
         ))),
         None => Ok(token),
     }
@@ -211,7 +211,7 @@ impl Tokens {
         let add = |hash: Sha256, token: &Token| {
             hash.chain_update(token.digest)
                 .chain_update(token.role.as_str())
-                .chain_update(token.expires.map(instant).unwrap_or_default())
+                .chain_update(token.expires.map(date::rfc3339).unwrap_or_default())
                 .chain_update(token.limits.as_ref().map(ToString::to_string).unwrap_or_default())
         };
         pontoon_base::hex::lower(&tokens.iter().fold(Sha256::new(), add).finalize())

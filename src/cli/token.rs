@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use pontoon_api::tokens::{self, TokenLimits, generate, is_name};
-use pontoon_feature::api::instant;
+use pontoon_base::date;
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -150,7 +150,7 @@ fn for_file(name: &str, role: Role, restrictions: &Restrictions) -> anyhow::Resu
     let (token, sha256) = generate().context("no random numbers")?;
     let mut words = vec![format!("{name} {} sha256:{sha256}", role.as_str())];
     if let Some(expires) = &restrictions.expires {
-        words.push(format!("expires={}", instant(tokens::expiry(expires)?)));
+        words.push(format!("expires={}", date::rfc3339(tokens::expiry(expires)?)));
     }
     words.extend(restrictions.limits(role)?.map(|limits| limits.to_string()));
     output::line(&format!("token: {token}"));

@@ -7,10 +7,11 @@ use pontoon_acme::customers::is_needed;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, place_of};
 use pontoon_acme::status::impaired;
+use pontoon_base::date;
 use pontoon_tls::Pair;
 
 use super::finding::{Finding, Findings, Severity};
-use crate::certificates::{fingerprint, instant, life, now, status};
+use crate::certificates::{fingerprint, life, now, status};
 
 const DAY: i64 = 24 * 3600;
 pub(crate) const PREMATURE: &str = "certificate_premature";
@@ -95,7 +96,7 @@ fn premature(pair: &Pair, start: i64) -> Finding {
     let finding = Finding::new(Severity::Bad, "certificates", &fingerprint, PREMATURE);
     Finding { hosts: pair.names.clone(), ..finding }.with_text(
         format!("The certificate of {name} is not valid yet"),
-        format!("Clients reject it until {}.", instant(start)),
+        format!("Clients reject it until {}.", date::rfc3339(start)),
         "Use the previous one until then, or correct this machine's clock.".to_owned(),
     )
 }
@@ -112,7 +113,7 @@ fn failed_at(record: &Record) -> Option<i64> {
 /// What to do about an order that fails.
 pub(crate) fn retry_hint(record: &Record) -> String {
     let next = i64::try_from(record.next_try).ok().filter(|time| *time > now());
-    let next = next.map(|time| format!(" The next retry is at {}.", instant(time)));
+    let next = next.map(|time| format!(" The next retry is at {}.", date::rfc3339(time)));
     let advice = if record.failures == 0 {
         CA_HINT
     } else {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use pontoon_base::hex;
+use pontoon_base::{date, hex};
 use pontoon_compile::Compiled;
 use pontoon_config::decode;
 use pontoon_feature::problems::{ProblemObject, ReportedProblem};
@@ -11,7 +11,7 @@ use pontoon_provider::Place;
 use sha2::{Digest as _, Sha256};
 
 use crate::ControlPlane;
-use crate::certificates::{instant, now};
+use crate::certificates::now;
 use crate::elements::location;
 use crate::items::Kind;
 
@@ -153,7 +153,7 @@ impl Finding {
             title: self.title,
             detail: self.detail,
             hint: self.hint,
-            since: instant(self.since.unwrap_or(onset)),
+            since: date::rfc3339(self.since.unwrap_or(onset)),
             source: location(source),
         }
     }

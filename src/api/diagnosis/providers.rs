@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_base::date;
 use pontoon_control::documents::Store;
 use pontoon_provider::source_errors::{Retained, Trouble};
 
 use super::finding::{Finding, Severity, place_in};
 use crate::ControlPlane;
-use crate::certificates::instant;
 
 pub(super) const SOURCE_ERROR: &str = "provider_error";
 
@@ -69,7 +69,7 @@ fn effect(store: &Store, provider: &str) -> (Severity, &'static str) {
 
 fn retention(provider: &str, Retained { routers, objects, until }: Retained) -> Finding {
     let title = format!("The provider {provider} came back without most of its routes");
-    let until = instant(i64::try_from(until).unwrap_or(i64::MAX));
+    let until = date::rfc3339(until);
     let detail = format!(
         "{objects} missing object(s), {routers} of them router(s), stay active until {until}."
     );

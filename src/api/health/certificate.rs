@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use pontoon_acme::state::{Record, place_of};
 use pontoon_acme::status::impaired;
+use pontoon_base::date;
 use pontoon_compile::hosts::Handshake;
 use pontoon_tls::Pair;
 
 use super::router::Termination;
 use super::site::{Certificate, Fault, State};
 use super::{CERTIFICATE_OVERDUE, Health, TLS_FAILING, with_wildcard};
-use crate::certificates::{fingerprint, instant};
+use crate::certificates::fingerprint;
 use crate::diagnosis::{CA_HINT, PREMATURE, RESOLVER_HINT, retry_hint};
 
 const NAME_A_RESOLVER: &str = "Name a resolver in the router's `tls.certResolver`, or add a certificate to `tls.certificates`. \
@@ -29,7 +30,10 @@ impl Health<'_> {
         let (state, fault) = match &tls.handshake {
             Handshake::Serves(pair) if pair.covers(host) => {
                 let (state, fault) = self.validity(host, pair);
-                return (Certificate { state, not_after: Some(instant(pair.not_after)) }, fault);
+                return (
+                    Certificate { state, not_after: Some(date::rfc3339(pair.not_after)) },
+                    fault,
+                );
             }
             Handshake::Serves(_) => {
                 let detail = "Visitors get the default certificate, which browsers reject.";

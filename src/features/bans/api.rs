@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_config::value;
 use pontoon_feature::api::{
     Access, Call, Outcome, Partial, Problem, Route, WriteProgress, Written, blocking,
-    gathered_response, json_response, page_of, timestamp,
+    gathered_response, json_response, page_of,
 };
 use pontoon_http::Response;
 use pontoon_peers::Gathered;
@@ -69,7 +70,7 @@ impl From<Entry<'_>> for ActiveBan {
         Self {
             address: index::text(entry.network),
             reason: entry.reason.into_owned(),
-            until: timestamp(entry.until),
+            until: date::rfc3339(entry.until.as_secs()),
             middleware: Some(entry.middleware.into_owned()).filter(|name| !name.is_empty()),
             list: Some(entry.list.to_owned()).filter(|name| !name.is_empty()),
             stored: entry.key.is_some(),
@@ -147,7 +148,7 @@ async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
     let risks = risks::assess(&networks, caller(&bans, &call));
     let body = AddedBans {
         addresses: networks.iter().copied().map(index::text).collect(),
-        until: timestamp(pontoon_base::clock::now() + duration),
+        until: date::rfc3339((pontoon_base::clock::now() + duration).as_secs()),
         warnings: warnings(&bans, &risks),
         risks,
     };

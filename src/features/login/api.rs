@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use pontoon_base::date;
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Table};
 use pontoon_feature::api::{
-    Access, Call, Outcome, Problem, Query, Route, blocking, json_response, page_of, timestamp,
+    Access, Call, Outcome, Problem, Query, Route, blocking, json_response, page_of,
 };
 use pontoon_http::Response;
 use schemars::JsonSchema;
@@ -41,8 +42,8 @@ impl From<Listed> for ActiveLogin {
             user: login.user,
             subject: login.subject,
             middleware: login.middleware,
-            since: timestamp(login.since),
-            until: timestamp(login.until),
+            since: date::rfc3339(login.since.as_secs()),
+            until: date::rfc3339(login.until.as_secs()),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use pontoon_base::clock;
-use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response, timestamp};
+use pontoon_base::{clock, date};
+use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response};
 use pontoon_feature::problems::{ProblemObject, ReportedProblem};
 use pontoon_startup::Webhook;
 use schemars::JsonSchema;
@@ -56,7 +56,10 @@ async fn test(_: Arc<Webhooks>, call: Call) -> Outcome {
 }
 
 async fn send(peer: &str, name: String, options: Webhook) -> WebhookTest {
-    let (id, time) = (digest(format!("{peer}/{name}/{:?}", clock::now())), timestamp(clock::now()));
+    let (id, time) = (
+        digest(format!("{peer}/{name}/{:?}", clock::now())),
+        date::rfc3339(clock::now().as_secs()),
+    );
     let problem = ReportedProblem {
         id: id.clone(),
         kind: "test".to_owned(),

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use pontoon_base::state_file;
+use pontoon_base::{date, state_file};
 use pontoon_feature::Severity;
-use pontoon_feature::api::timestamp;
 use pontoon_feature::problems::ReportedProblem;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +61,7 @@ impl Entry {
             move |(number, transition, time)| Event {
                 id: digest(format!("{scope}/{}/{number}", self.problem.id)),
                 transition,
-                time: timestamp(std::time::Duration::from_secs(time)),
+                time: date::rfc3339(time),
                 problem: self.problem.clone(),
                 number,
             },

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderValue, header};
-use pontoon_base::clock;
-use pontoon_feature::api::{Call, Outcome, gathered_response, timestamp};
+use pontoon_base::{clock, date};
+use pontoon_feature::api::{Call, Outcome, gathered_response};
 use pontoon_peers::Topic;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ impl ShadowPair {
     pub(crate) fn new(request: &About, asked: &str, hit: &Hit, confirmed_by: ConfirmedBy) -> Self {
         let common = asked.bytes().zip(hit.question.bytes()).take_while(|(a, b)| a == b).count();
         Self {
-            time: timestamp(clock::now()),
+            time: date::rfc3339(clock::now().as_secs()),
             peer: String::new(),
             id: hit.id.clone(),
             middleware: request.middleware.clone(),

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header};
-use pontoon_base::{clock, hex};
+use pontoon_base::{clock, date, hex};
 use pontoon_cluster::{Command, Expected, PatchDocument, Reply, Revision};
 use pontoon_config::decode;
-use pontoon_feature::api::{
-    Call, Outcome, Problem, await_consistency, json_response, merge_patch, timestamp,
-};
+use pontoon_feature::api::{Call, Outcome, Problem, await_consistency, json_response, merge_patch};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -61,7 +59,7 @@ pub(crate) async fn create(gateway: Arc<Gateway>, call: Call) -> Outcome {
     let secret = format!("sk-pontoon-{}", hex::lower(&rand::random::<[u8; 24]>()));
     let options = KeyOptions {
         sha256: hex::lower(&Sha256::digest(&secret)),
-        created: timestamp(clock::now()),
+        created: date::rfc3339(clock::now().as_secs()),
         by: call.author.clone(),
         ..parse(&call.body)?
     };

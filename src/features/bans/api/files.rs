@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_feature::api::{
-    Access, Call, Outcome, Problem, Route, Written, blocking, json_response, problem, timestamp,
+    Access, Call, Outcome, Problem, Route, Written, blocking, json_response, problem,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -80,7 +80,7 @@ fn list(call: &Call) -> Vec<BanList> {
         .map(|(name, it)| BanList {
             name: name.to_owned(),
             entries: it.entries,
-            until: timestamp(it.until),
+            until: date::rfc3339(it.until.as_secs()),
         })
         .collect()
 }
@@ -166,7 +166,7 @@ fn prepare_store(bans: &Bans, call: &Call) -> Result<Change<ImportedBans>, Probl
         added: update.added,
         removed: update.removed,
         skipped,
-        until: timestamp(now + terms.duration),
+        until: date::rfc3339((now + terms.duration).as_secs()),
         warnings: notes,
         risks,
     };
