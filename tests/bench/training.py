@@ -20,6 +20,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import training_model
+
 # They have no type annotations, so the type checker must not follow the imports.
 peers: Any = importlib.import_module("peers")
 proxybench: Any = importlib.import_module("proxybench")
@@ -46,7 +48,7 @@ CLIENTS = [(1500, ["-c1"]), (6000, ["-c24"]), (200, ["-c100"])]
 PROTOCOLS = [("http", ["--h1"]), ("https", ["--h1"]), ("https", ["-m6"])]
 
 
-def routes(home: Path, upstream: int) -> dict[str, Any]:
+def routes(home: Path, upstream: int, model: str) -> dict[str, Any]:
     server = f"http://127.0.0.1:{upstream}"
     routers: dict[str, Any] = {}
     services: dict[str, Any] = {"app": {"loadBalancer": {"servers": [{"url": server}]}}}
@@ -55,7 +57,7 @@ def routes(home: Path, upstream: int) -> dict[str, Any]:
         routers[name] = {"rule": f"Host(`{name}.test`) && PathPrefix(`/`)", "service": "app", "middlewares": chain}
         routers[f"{name}-tls"] = {**routers[name], "tls": {}}
     for name in ("whole", "burst"):
-        services[name] = {"ai": {"targets": [{"model": name, "baseUrl": f"{server}/{name}", "token": "none"}]}}
+        services[name] = {"ai": {"targets": [{"model": name, "baseUrl": model, "token": "none"}]}}
         routers[name] = {"rule": f"Host(`{name}.test`)", "service": name}
     return {
         "http": {"routers": routers, "services": services, "middlewares": MIDDLEWARES},
@@ -95,12 +97,15 @@ def main() -> None:
             home, upstream = Path(directory), peers.Backend(directory)
             stack.callback(upstream.end)
             proxybench.make_cert(argparse.Namespace(workdir=directory))
-            (home / "routes.json").write_text(json.dumps(routes(home, upstream.port)))
+            model = stack.enter_context(training_model.serve())
+            (home / "routes.json").write_text(json.dumps(routes(home, upstream.port, model)))
             startup = f"providers: {{file: {{filename: {home}/routes.json}}}}\naccessLog: {{format: {log_format}}}\n"
             peer = peers.alone(binary, directory, startup)
             stack.callback(peer.end)
             peer.start()
             visit(home, peer.web)
+        if status := peer.process.returncode:
+            raise SystemExit(f"the proxy has exited with {status}, so it may not have written its counts")
 
 
 if __name__ == "__main__":
