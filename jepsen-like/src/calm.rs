@@ -10,7 +10,7 @@ use crate::history::Span;
 use crate::journal::Calm;
 use crate::output;
 use crate::peers::Peers;
-use crate::workload::{RunContext, Workload, certificates, limits};
+use crate::workload::{RunContext, Workload, certificates, limits, slow_limits};
 
 const LENGTH_MIN: Duration = Duration::from_secs(10);
 /// The interval between two attempts, or two polls of a peer.
@@ -38,9 +38,16 @@ pub(crate) async fn run(
             None => Ok(()),
         }
     };
-    let ((), ordered, waited) = tokio::join!(offer, order, peers.pause(LENGTH_MIN));
-    setting.journal.open().calms.push(Calm { span: Span { from, to: clock.now() }, recovered });
-    waited.and(ordered)
+    let measure = async {
+        let ((), ordered, waited) = tokio::join!(offer, order, peers.pause(LENGTH_MIN));
+        setting.journal.open().calms.push(Calm { span: Span { from, to: clock.now() }, recovered });
+        waited.and(ordered)
+    };
+    // This takes longer, which must not give the other workloads more time to make progress.
+    let spends = setting.journal.open().plan.has(Workload::SlowLimits);
+    let spend = async { if spends { slow_limits::spend(setting).await } else { Ok(()) } };
+    let (measured, spent) = tokio::join!(Box::pin(measure), Box::pin(spend));
+    measured.and(spent)
 }
 
 /// Waits until a write succeeds and every peer is ready and has applied it; false if that takes too long.

@@ -26,6 +26,9 @@ pub(crate) fn figures(history: &History) -> Vec<String> {
             offer.passed, offer.sent
         ));
     }
+    if history.plan.has(Workload::SlowLimits) {
+        figures.push(checker::slow_limits::summary(history));
+    }
     figures.extend(checker::budgets::figures(history));
     for round in &history.rounds {
         figures.push(format!("{}: {}", round.fault, checker::liveness::summary(round)));

@@ -133,6 +133,33 @@ pub(crate) struct SparseLoad {
     pub(crate) responses: Vec<(usize, u16)>,
 }
 
+/// The clients of the limit that does not refill within a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlowLimitResults {
+    /// The peers run different releases, so the cluster may not replicate limits yet.
+    pub(crate) is_mixed: bool,
+    pub(crate) clients: Vec<SlowClient>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlowClient {
+    /// The requests of its first visit, and those of them that were admitted.
+    pub(crate) sent: usize,
+    pub(crate) spent: usize,
+    /// By this time, that visit must be in the log.
+    pub(crate) saved: Timestamp,
+    /// Its requests since then, in the order of their ends.
+    pub(crate) later: Vec<SlowRequest>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlowRequest {
+    pub(crate) peer: usize,
+    pub(crate) span: Span,
+    /// 0 if there was no response.
+    pub(crate) status: u16,
+}
+
 /// A session that began while faults were injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LearnedSession {
@@ -364,6 +391,7 @@ enum Record {
     Round(Round),
     Offer(OfferedLoad),
     Sparse(SparseLoad),
+    SlowLimits(SlowLimitResults),
     Learned(LearnedSession),
     BeforeRestart(FinalState),
     End(FinalState),
@@ -401,6 +429,7 @@ pub(crate) struct History {
     pub(crate) rounds: Vec<Round>,
     pub(crate) offers: Vec<OfferedLoad>,
     pub(crate) sparse_loads: Vec<SparseLoad>,
+    pub(crate) slow_limits: SlowLimitResults,
     pub(crate) learned: Vec<LearnedSession>,
     /// What the peers agreed on after the load, before all were restarted.
     pub(crate) before_restart: Vec<FinalState>,
@@ -454,6 +483,7 @@ impl History {
             Record::Round(one) => self.rounds.push(one),
             Record::Offer(one) => self.offers.push(one),
             Record::Sparse(one) => self.sparse_loads.push(one),
+            Record::SlowLimits(all) => self.slow_limits = all,
             Record::Learned(one) => self.learned.push(one),
             Record::BeforeRestart(one) => self.before_restart.push(one),
             Record::End(one) => self.ends.push(one),
@@ -486,6 +516,7 @@ impl History {
             .chain(self.rounds.into_iter().map(Record::Round))
             .chain(self.offers.into_iter().map(Record::Offer))
             .chain(self.sparse_loads.into_iter().map(Record::Sparse))
+            .chain([Record::SlowLimits(self.slow_limits)])
             .chain(self.learned.into_iter().map(Record::Learned))
             .chain(self.before_restart.into_iter().map(Record::BeforeRestart))
             .chain(self.ends.into_iter().map(Record::End))

@@ -27,7 +27,7 @@ use crate::workload::guards::{self, Guard};
 use crate::workload::revocations::{self, Revocation};
 use crate::workload::{
     RunContext, Workload, budgets, certificates, changes, documents, floating, limits as limited,
-    members, provider, relays, reloads, sessions, sets, traffic, watch,
+    members, provider, relays, reloads, sessions, sets, slow_limits, traffic, watch,
 };
 use crate::{calm, liveness, output, report, server, stalls};
 
@@ -86,6 +86,11 @@ impl Load {
                 Workload::Limits => {
                     for peer in 0..plan.peers {
                         tasks.spawn(limited::run(peer, setting.clone()));
+                    }
+                }
+                Workload::SlowLimits => {
+                    for peer in 0..plan.peers {
+                        tasks.spawn(slow_limits::run(peer, setting.clone()));
                     }
                 }
                 Workload::Sessions => sessions::start(servers, &mut tasks, setting),
@@ -298,7 +303,7 @@ async fn execute(
     setting: &RunContext,
     mut others: Fixtures,
 ) -> anyhow::Result<()> {
-    let RunContext { client, clock, journal, .. } = setting;
+    let RunContext { client, clock, .. } = setting;
     peers.wait_up().await?;
     wait_leader(client).await?;
     let servers = &mut others.servers;
@@ -336,9 +341,24 @@ async fn execute(
         certificates::await_orders(authority, setting).await?;
     }
     liveness::run(peers, setting, authority).await?;
+    finish(plan, peers, &mut load, setting, authority).await
+}
+
+/// Ends the load, and records what the peers have before and after all of them are killed.
+async fn finish(
+    plan: &Plan,
+    peers: &mut Peers,
+    load: &mut Load,
+    setting: &RunContext,
+    authority: Option<&Authority>,
+) -> anyhow::Result<()> {
+    let RunContext { client, clock, journal, .. } = setting;
     load.end().await?;
     let before_restart = await_convergence(peers, client).await?;
     journal.open().before_restart = before_restart;
+    if plan.has(Workload::SlowLimits) {
+        slow_limits::crash_one(peers, setting).await?;
+    }
     if plan.has(Workload::Budgets) {
         output::progress(clock.now(), "the last quotas are spent");
         budgets::spend_last(peers, setting).await?;
@@ -359,6 +379,9 @@ async fn execute(
     }
     if let Some(authority) = authority {
         certificates::record_final_state(authority, setting).await?;
+    }
+    if plan.has(Workload::SlowLimits) {
+        slow_limits::return_after_all(setting).await;
     }
     output::progress(clock.now(), &journal.progress());
     Ok(())
@@ -386,6 +409,9 @@ async fn set_up(
     }
     if plan.has(Workload::Limits) {
         limited::set_up(setting).await?;
+    }
+    if plan.has(Workload::SlowLimits) {
+        slow_limits::set_up(setting).await?;
     }
     if plan.has(Workload::Sessions) {
         sessions::set_up(homes, setting).await?;

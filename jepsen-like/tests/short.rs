@@ -33,6 +33,10 @@ fn holds(seed: &str, more: &[&str]) {
     run.args(["run", "--seed", seed, "--folder"]).arg(folder.path()).args(more);
     // These are left to long runs: the faults here are too close together to judge a recovery.
     run.args(["--without", "relays,reloads"]);
+    // It mostly waits, and guests leave it little to check, so it has a run of its own.
+    if !more.contains(&"slow-limits") {
+        run.args(["--without", "slow-limits"]);
+    }
     let output = run.output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -101,6 +105,12 @@ mod real_peers {
     fn a_floating_address_never_has_two_holders() {
         let faults = ["--faults", "kill,partition,pause,restart", "--no-liveness"];
         super::holds("5", &[&["--steps", "8", "--workloads", "floating"][..], &faults].concat());
+    }
+
+    #[test]
+    fn a_spent_limit_stays_spent_when_peers_crash() {
+        let faults = ["--faults", "kill,power,restart,partition", "--no-liveness"];
+        super::holds("4", &[&["--steps", "6", "--workloads", "slow-limits"][..], &faults].concat());
     }
 
     #[test]

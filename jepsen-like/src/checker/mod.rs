@@ -21,6 +21,7 @@ pub(crate) mod reloads;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
+pub(crate) mod slow_limits;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 
@@ -40,6 +41,7 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
         "limits",
         "no window exceeds what burst and average allow; 95 % of a load below the limit passes",
     ),
+    ("slow-limits", "what a client has spent is not given again when one peer or all crash"),
     ("sessions", "no session leaves its server"),
     ("provider", "the version never goes back, and rises again after each fault"),
     ("certificates", "each order and renewal is issued once, and every peer serves it promptly"),
@@ -70,14 +72,13 @@ pub(crate) fn limit(history: &History) -> limits::Limit {
 /// Runs the checkers for the workloads of a run. Each violation comes with its checker's name.
 pub(crate) fn check_all(history: &History) -> Vec<String> {
     let History { operations, outages, stalls, .. } = history;
-    let absences = history.absences();
+    let (absences, has) = (history.absences(), |workload| history.plan.has(workload));
     // Some things are only known at the end, which a run that broke off has not reached.
     let ended = !history.ends.is_empty();
     let mut wrong = Vec::new();
     let mut say = |name: &str, found: Vec<String>| {
         wrong.extend(found.into_iter().map(|text| format!("{name}: {text}")));
     };
-    let has = |workload| history.plan.has(workload);
     if has(Workload::Documents) {
         say("registers", registers::check(operations));
         say("linearizable", linearizable::check(operations));
@@ -100,6 +101,9 @@ pub(crate) fn check_all(history: &History) -> Vec<String> {
     if has(Workload::Limits) && ended {
         say("limits", limits::check_offers(&history.offers, stalls));
         say("limits", limits::check_sparse(&history.sparse_loads, stalls));
+    }
+    if has(Workload::SlowLimits) && ended {
+        say("slow-limits", slow_limits::check(history));
     }
     if has(Workload::Sessions) {
         say("sessions", sessions::check(history));

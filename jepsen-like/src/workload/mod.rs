@@ -14,6 +14,7 @@ pub(crate) mod reloads;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
+pub(crate) mod slow_limits;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 
@@ -40,6 +41,7 @@ pub(crate) enum Workload {
     Watch,
     Traffic,
     Limits,
+    SlowLimits,
     Sessions,
     Provider,
     Certificates,
@@ -74,6 +76,7 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "proxied requests through every peer, with bodies, while routers change",
     ),
     (Workload::Limits, "limits", "loads above and below a rate limit over all peers"),
+    (Workload::SlowLimits, "slow-limits", "clients that spend a slow rate limit, and return later"),
     (
         Workload::Sessions,
         "sessions",
