@@ -461,11 +461,8 @@ fn base_path(path: &str) -> String {
 
 /// Learned sessions, between requests and the other peers.
 async fn share_sessions(startup: &Startup, store: &Store, sessions: &Sessions, tasks: &Group) {
-    control::sessions::prepare(store, sessions).await;
     let interval = startup.cluster.clone().unwrap_or_default().sync_interval.into();
-    let (stop, store) = (tasks.stop_token(), store.clone());
-    tasks.spawn(control::sessions::follow(store.clone(), sessions.clone(), stop.clone()));
-    tasks.spawn(control::sessions::send(store, sessions.clone(), interval, stop));
+    control::sessions::start(store, sessions, interval, tasks).await;
 }
 
 /// Writes the bound addresses, `NAME ADDRESS` a line, to the file that the environment names.

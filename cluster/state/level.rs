@@ -16,7 +16,7 @@ use crate::records::Kind;
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
 /// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans; shared logins; ends of maintenance; named ban lists; gzipped country databases; the status of resolvers; owners of AI objects |
-/// | 6 | 0.4 | the marks of sets that a limited token has written |
+/// | 6 | 0.4 | the marks of sets that a limited token has written; checkpoints of rate limits; summonses for their shares |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub const OWN: u32 = 6;
@@ -76,6 +76,18 @@ pub const AI_OBJECTS: u32 = 5;
 
 /// From this level on a set is marked when a limited token writes it. Earlier peers would neither obey nor delete the mark.
 pub const LIMITED_SETS: u32 = 6;
+
+/// From this level on peers send each other new sticky sessions before the log has them.
+pub const SHARED_SESSIONS: u32 = 6;
+
+/// A peer whose release understands this level announces the versions of topics in its reports, and exchanges those on a stream.
+pub const VERSIONS: u32 = 6;
+
+/// From this level on peers write checkpoints of their slow rate limits.
+pub const RATE_CHECKPOINTS: u32 = 6;
+
+/// From this level on the leader summons the peers when it moves shares of a limit. Before, they have to poll it.
+pub const LIMIT_SUMMONS: u32 = 6;
 
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {

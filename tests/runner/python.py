@@ -63,7 +63,10 @@ WITH_PROGRAMS = {
     "edge::site_health::Dashboard::": Requirements(),  # chromium, pebble
     "edge::compile_first::PreviousPeer::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::compile_first::PreviousTakeover::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::health_checks::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::peer_reports::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::sets::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
+    "edge::shared_sessions::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::site_health::Mixed::": Requirements("PONTOON_TEST_PREVIOUS", stage="upgrade"),
     "edge::ldap::": Requirements(),
     "edge::lemonldap::": Requirements(stage="release"),
@@ -73,6 +76,7 @@ WITH_PROGRAMS = {
     "edge::notifications::Alone::prometheus_": Requirements(),
     "edge::openapi::Generated::": Requirements(libraries=("openapi-client", "schemas"), stage="release"),
     "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
+    "edge::slow_limits::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::real_logins::": Requirements(stage="release"),
     "edge::sets::Dashboard::": Requirements(),  # chromium
     "edge::validation::Certificates::": Requirements(),  # openssl

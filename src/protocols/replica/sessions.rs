@@ -3,6 +3,8 @@
 //! Requests look here and note here. `control::sessions` carries what is noted to the other peers, and what they have
 //! noted here. What clients send is kept as keyed hashes only.
 
+mod sharing;
+
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hasher as _;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -15,6 +17,9 @@ use pontoon_state::known_fault::{self, KnownFault};
 use pontoon_state::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated, Sessions as All};
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use tokio::sync::Notify;
+use tokio::time::Instant;
+
+pub use self::sharing::{Backlog, may_wait};
 
 /// Parts of what is noted, each behind a lock of its own.
 const SHARDS: usize = 16;
@@ -41,7 +46,9 @@ pub struct Sessions(Arc<Inner>);
 struct Inner {
     secret: Arc<OnceLock<Secret>>,
     known: Mutex<Known>,
-    /// Something was noted, or a scope is new.
+    /// The cluster's time at its last command about sessions.
+    now_ms: Arc<AtomicU64>,
+    /// See [`Sessions::news`].
     news: Arc<Notify>,
 }
 
@@ -63,7 +70,8 @@ pub struct Limits {
 pub struct Scope {
     secret: Arc<OnceLock<Secret>>,
     news: Arc<Notify>,
-    applied: ArcSwap<Applied>,
+    now_ms: Arc<AtomicU64>,
+    applied: ArcSwap<Replicated>,
     /// By key: what the cluster has not applied yet.
     noted: [Mutex<Noted>; SHARDS],
     /// How many entries `noted` has.
@@ -76,25 +84,19 @@ pub struct Scope {
 
 type Noted = hashed::Map<u128, Note>;
 
-/// What the cluster has applied of a scope.
-#[derive(Default)]
-struct Applied {
-    scope: Replicated,
-    /// The cluster's time then.
-    now_ms: u64,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Note {
     server: u64,
     instead_of: u64,
     /// Above 0 if the server itself has assigned the session. A peer's choice is only a guess, and yields to the log.
     retries: u8,
+    /// When it was received from another peer, or confirmed by all.
+    shared: Option<Instant>,
 }
 
 impl Note {
     fn guess(server: u64, instead_of: u64) -> Self {
-        Self { server, instead_of, retries: 0 }
+        Self { server, instead_of, retries: 0, shared: None }
     }
 }
 
@@ -108,7 +110,10 @@ impl Sessions {
             let scope = Arc::new(Scope {
                 secret: self.0.secret.clone(),
                 news: self.0.news.clone(),
-                applied: ArcSwap::from_pointee(known.applied_of(service)),
+                now_ms: self.0.now_ms.clone(),
+                applied: ArcSwap::from_pointee(
+                    known.applied.scopes.get(service).cloned().unwrap_or_default(),
+                ),
                 noted: Default::default(),
                 noted_count: AtomicUsize::new(0),
                 early: Mutex::default(),
@@ -151,15 +156,22 @@ impl Sessions {
         {
             return;
         }
-        known.applied = applied;
-        for (name, scope) in &known.scopes {
-            scope.applied.store(Arc::new(known.applied_of(name)));
+        let is_same = |old: &Replicated, new: &Replicated| old.sessions.is_copy_of(&new.sessions);
+        for change in known.applied.scopes.differences(&applied.scopes, is_same) {
+            if let Some(scope) = known.scopes.get(change.key) {
+                scope.applied.store(Arc::new(change.new.cloned().unwrap_or_default()));
+                scope.forget_applied();
+            }
         }
+        self.0.now_ms.store(applied.now_ms, Relaxed);
+        known.applied = applied;
+        self.0.news.notify_one();
     }
 
     /// Figures for metrics: sessions of each service, and how many were dropped for want of room.
     pub fn figures(&self) -> (Vec<(Arc<str>, usize)>, u64) {
-        let known = self.0.known.lock();
+        let mut known = self.0.known.lock();
+        known.forget_unused();
         let mut counts: BTreeMap<Arc<str>, usize> =
             known.scopes.keys().map(|name| (name.clone(), 0)).collect();
         let applied = known.applied.scopes.iter();
@@ -167,22 +179,26 @@ impl Sessions {
         (counts.into_iter().collect(), known.applied.dropped)
     }
 
-    /// Waits until something is noted where nothing was, or a service begins to learn.
+    /// Waits until something is noted or applied, or a service begins to learn.
     pub async fn news(&self) {
         self.0.news.notified().await;
     }
 
     /// What is noted, up to `max` sessions; services that are gone and have nothing noted are forgotten.
     pub fn noted(&self, max: usize) -> Vec<LearnScope> {
+        self.select(max, |_| true)
+    }
+
+    fn select(&self, max: usize, is_selected: fn(&Note) -> bool) -> Vec<LearnScope> {
         let mut known = self.0.known.lock();
-        known.scopes.retain(|_, scope| Arc::strong_count(scope) > 1 || scope.has_notes());
+        known.forget_unused();
         let mut left = max;
         let mut all = Vec::new();
         for (name, scope) in &known.scopes {
             if left > 0 && scope.has_notes() {
-                let sessions = scope.notes(left);
+                let sessions = scope.notes(left, is_selected);
                 left -= sessions.len();
-                all.push(scope.report(name, sessions));
+                all.extend((!sessions.is_empty()).then(|| scope.report(name, sessions)));
             }
         }
         all
@@ -201,9 +217,8 @@ impl Sessions {
 }
 
 impl Known {
-    fn applied_of(&self, service: &str) -> Applied {
-        let scope = self.applied.scopes.get(service).cloned().unwrap_or_default();
-        Applied { scope, now_ms: self.applied.now_ms }
+    fn forget_unused(&mut self) {
+        self.scopes.retain(|_, scope| Arc::strong_count(scope) > 1 || scope.has_notes());
     }
 }
 
@@ -221,7 +236,7 @@ impl Scope {
         // The note is read first, because it is removed only after its entry has been applied.
         let note = self.has_notes().then(|| self.shard(key).lock().get(&key).copied()).flatten();
         let applied = self.applied.load();
-        let session = applied.scope.sessions.get(&key);
+        let session = applied.sessions.get(&key);
         if let Some(note) = note {
             let is_first_guess = note.retries == 0 && note.instead_of == 0;
             return Some(session.filter(|_| is_first_guess).map_or(note.server, |it| it.server));
@@ -232,11 +247,14 @@ impl Scope {
         {
             return None;
         }
-        let report_after = self.ttl_ms.load(Relaxed) / REPORTS;
-        if applied.now_ms.saturating_sub(session.used_ms) >= report_after {
+        if self.is_report_due(session.used_ms) {
             self.note(key, Note::guess(session.server, 0));
         }
         Some(session.server)
+    }
+
+    fn is_report_due(&self, used_ms: u64) -> bool {
+        self.now_ms.load(Relaxed).saturating_sub(used_ms) >= self.ttl_ms.load(Relaxed) / REPORTS
     }
 
     /// Gives a session to a server. `instead_of` is the one that it had and that cannot have it any more, or 0. The
@@ -248,7 +266,7 @@ impl Scope {
 
     /// Gives a session to the server whose response has set its value. This replaces the guess of any peer.
     pub fn assign(&self, value: &[u8], server: u64, limits: Limits) {
-        let note = Note { server, instead_of: 0, retries: ASSIGNMENT_RETRIES };
+        let note = Note { retries: ASSIGNMENT_RETRIES, ..Note::guess(server, 0) };
         let Some(key) = self.key(value) else { return self.note_early(value, note) };
         let bound = self.find(key);
         // A server that only repeats the value of a request does not turn a guess into an assignment.
@@ -301,36 +319,31 @@ impl Scope {
         let shard_max = fair.max(SHARD_NOTES_MIN);
         let mut shard = self.shard(key).lock();
         if let Some(before) = shard.get(&key) {
-            // Another core has recorded an assignment since this guess was made.
-            if before.retries > 0 && note.retries == 0 && note.instead_of != before.server {
+            // Another core or peer has placed the session since this guess was made.
+            let is_outdated = note.retries == 0 && note.instead_of != before.server;
+            if is_outdated && (before.retries > 0 || note.instead_of == 0) {
                 return;
             }
             // The cluster still knows the one before that.
             if note.instead_of == before.server && before.instead_of != 0 {
                 note.instead_of = before.instead_of;
             }
-            shard.insert(key, note);
-            return;
-        }
-        // Only without a quorum are there so many: then any one goes.
-        if shard.len() >= shard_max
-            && let Some(gone) = shard.keys().next().copied()
-        {
+        } else if shard.len() < shard_max {
+            self.noted_count.fetch_add(1, Relaxed);
+        } else if let Some(gone) = shard.keys().next().copied() {
+            // Only without a quorum are there so many: then any one goes.
             shard.remove(&gone);
-            self.noted_count.fetch_sub(1, Relaxed);
         }
         shard.insert(key, note);
         drop(shard);
-        if self.noted_count.fetch_add(1, Relaxed) == 0 {
-            self.news.notify_one();
-        }
+        self.news.notify_one();
     }
 
     fn has_notes(&self) -> bool {
         self.noted_count.load(Relaxed) > 0
     }
 
-    fn notes(&self, max: usize) -> Vec<NewSession> {
+    fn notes(&self, max: usize, is_selected: fn(&Note) -> bool) -> Vec<NewSession> {
         let mut notes = Vec::new();
         for shard in &self.noted {
             let shard = shard.lock();
@@ -339,7 +352,8 @@ impl Scope {
                 server: note.server,
                 instead_of: note.instead_of,
             };
-            notes.extend(shard.iter().map(session).take(max - notes.len()));
+            let selected = shard.iter().filter(|(_, note)| is_selected(note));
+            notes.extend(selected.map(session).take(max - notes.len()));
         }
         notes
     }
@@ -361,9 +375,9 @@ impl Scope {
             let is_reported =
                 |note: &&mut Note| note.server == *server && note.instead_of == *instead_of;
             let Some(note) = shard.get_mut(key).filter(is_reported) else { continue };
-            let winner = applied.scope.sessions.get(key).map_or(*server, |session| session.server);
+            let winner = applied.sessions.get(key).map_or(*server, |session| session.server);
             if winner != *server && note.retries > 0 {
-                (note.instead_of, note.retries) = (winner, note.retries - 1);
+                *note = Note { retries: note.retries - 1, ..Note::guess(*server, winner) };
             } else {
                 shard.remove(key);
                 self.noted_count.fetch_sub(1, Relaxed);
@@ -374,7 +388,7 @@ impl Scope {
     /// How many sessions each server has, as the cluster knows them.
     pub fn counts(&self) -> HashMap<u64, usize> {
         let mut counts = HashMap::new();
-        for session in self.applied.load().scope.sessions.values() {
+        for session in self.applied.load().sessions.values() {
             *counts.entry(session.server).or_default() += 1;
         }
         counts

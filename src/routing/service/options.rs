@@ -212,8 +212,8 @@ pub struct Sticky {
 /// `sticky.learn`: binds the value of one key to the server that got its first request, on all peers. Pontoon extension.
 ///
 /// Exactly one of `header`, `query`, `cookie` and `clientIP` is set; a request without it is balanced as if there was no
-/// `sticky`. Peers tell each other of new sessions every `cluster.syncInterval`; without a cluster, sessions end with the
-/// process.
+/// `sticky`. Peers tell each other of new sessions every `cluster.syncInterval`; they are on disk about a second
+/// later. Without a cluster, sessions end with the process.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

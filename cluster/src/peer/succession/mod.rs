@@ -122,6 +122,19 @@ impl Replica {
         exclusive_tasks.track_future(async { task.await.unwrap_or(()) })
     }
 
+    /// Runs a short task when [`Self::release`] begins, while this process can still write.
+    pub fn before_release<F: Future<Output = ()>>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let Succession { releasing, exclusive_tasks, .. } = self.succession();
+        let (releasing, task) = (releasing.clone(), Box::pin(task));
+        exclusive_tasks.track_future(async move {
+            releasing.cancelled().await;
+            task.await;
+        })
+    }
+
     /// Whether the data directory belongs to another process, or is about to.
     pub fn is_released(&self) -> bool {
         self.succession().releasing.is_cancelled()
@@ -143,6 +156,7 @@ impl Replica {
             let (status, trouble) = (cluster.status(), cluster.unready());
             *succession.last_status.lock() = Some(status);
             *succession.trouble.lock() = trouble;
+            cluster.0.core.reports.notify_status_change();
             quiesce(&succession.local_calls).await;
             cluster.close().await;
             cluster.0.core.base.lead.retire();

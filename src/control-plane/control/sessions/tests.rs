@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pontoon_cluster::{LearnSessions, Sessions as All};
-use pontoon_replica::sessions::{Limits, Scope, Sessions};
+use pontoon_cluster::{LearnScope, LearnSessions, Sessions as All};
+use pontoon_replica::sessions::{Limits, Scope, Sessions, may_wait};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use tokio::time::Instant;
 
 const LIMITS: Limits = Limits { ttl_ms: 3_600_000, sessions_max: 1000 };
 const PEERS: usize = 3;
@@ -71,6 +72,8 @@ impl Peer {
 struct World {
     peers: Vec<Peer>,
     log: Vec<Entry>,
+    /// What peers have sent each other directly. It may arrive again at any time.
+    announced: Vec<LearnScope>,
     now_ms: u64,
     chance: StdRng,
     /// Where sessions were when all peers agreed, if their server never leaves.
@@ -82,7 +85,14 @@ impl World {
         let peer = |_| start(All::default(), STAYING.to_vec(), 0);
         let chance = StdRng::seed_from_u64(seed);
         let peers = (0..PEERS).map(peer).collect();
-        Self { peers, log: Vec::new(), now_ms: 1, chance, homes: BTreeMap::new() }
+        Self {
+            peers,
+            log: Vec::new(),
+            announced: Vec::new(),
+            now_ms: 1,
+            chance,
+            homes: BTreeMap::new(),
+        }
     }
 
     fn request(&mut self, peer: usize, key: u128) {
@@ -109,9 +119,20 @@ impl World {
         }
     }
 
+    fn share(&mut self, peer: usize) {
+        let (own, now) = (&self.peers[peer].sessions, Instant::now());
+        for report in own.unshared(100).into_iter().filter(may_wait) {
+            let mut others = (0..PEERS).filter(|other| *other != peer);
+            if others.all(|other| self.peers[other].sessions.adopt(&report, now)) {
+                own.mark_shared(&report, now);
+            }
+            self.announced.push(report);
+        }
+    }
+
     fn step(&mut self) {
         let peer = self.chance.random_range(0..PEERS);
-        match self.chance.random_range(0..100) {
+        match self.chance.random_range(0..120) {
             0..50 => {
                 let key = self.chance.random_range(1..=KEYS);
                 self.request(peer, key);
@@ -131,7 +152,12 @@ impl World {
                 let old = &self.peers[peer];
                 self.peers[peer] = start(old.state.clone(), old.servers.clone(), old.applied);
             }
-            _ => self.agree(),
+            98..100 => self.agree(),
+            100..105 if !self.announced.is_empty() => {
+                let late = &self.announced[self.chance.random_range(0..self.announced.len())];
+                self.peers[peer].sessions.adopt(late, Instant::now());
+            }
+            _ => self.share(peer),
         }
     }
 
@@ -163,7 +189,7 @@ fn no_session_leaves_a_server_that_stays_in_a_thousand_orders() {
     for seed in 0..1000 {
         let mut world = World::new(seed);
         let run = std::panic::AssertUnwindSafe(|| {
-            for _ in 0..300 {
+            for _ in 0..360 {
                 world.step();
             }
             world.agree();
