@@ -185,6 +185,12 @@ impl Table {
         self.records.iter_from(prefix).take_while(move |(key, _)| key.starts_with(prefix))
     }
 
+    /// The times and keys of the records that expire later than `time_ms`, earliest first.
+    pub fn expiring_after(&self, time_ms: u64) -> impl Iterator<Item = &(u64, Arc<str>)> {
+        let first = (time_ms.saturating_add(1), Arc::<str>::from(""));
+        self.by_expiry.iter_from(&first).map(|(entry, ())| entry)
+    }
+
     /// What counts against [`Kind::bytes_max`].
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -249,9 +255,19 @@ impl Records {
         self.0.iter().all(|table| table.records.is_empty())
     }
 
-    /// True if one is a copy of the other, unchanged. Equal ones need not be.
-    pub fn is_copy_of(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).all(|(one, other)| one.records.is_copy_of(&other.records))
+    /// True if these kinds are unchanged copies of those in `other`. Equal ones need not be.
+    pub fn shares(&self, kinds: &[Kind], other: &Self) -> bool {
+        kinds.iter().all(|&kind| self.of(kind).records.is_copy_of(&other.of(kind).records))
+    }
+
+    /// A copy that keeps no records of other kinds in memory.
+    #[must_use]
+    pub fn only(&self, kinds: &[Kind]) -> Self {
+        let mut copy = Self::default();
+        for &kind in kinds {
+            copy.of_mut(kind).clone_from(self.of(kind));
+        }
+        copy
     }
 
     /// When the next record expires, in milliseconds since 1970.
@@ -374,7 +390,7 @@ mod tests {
         let batch = [put("b", Expected::Any, 0), put("a", Expected::At(Revision(7)), 0)];
         let conflict = Reply::Conflict { key: Some("a".into()), current: Revision(1) };
         assert_eq!(records.write(&batch, Revision(2), 2), conflict);
-        assert!(records.is_copy_of(&before));
+        assert!(records.shares(&Kind::ALL, &before));
     }
 
     #[test]

@@ -20,6 +20,16 @@ use super::policy;
 use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, key_of, place_of};
 use super::wanted::wildcard_for;
 
+/// A write of another kind leaves the inventory valid, and with it all that is derived from it.
+const KINDS: [Kind; 6] = [
+    Kind::Chains,
+    Kind::Certificates,
+    Kind::Orders,
+    Kind::AllowedNames,
+    Kind::RequestedNames,
+    Kind::AcmeOperations,
+];
+
 type Issuers = Arc<[CertificateDer<'static>]>;
 
 /// A stored certificate.
@@ -132,15 +142,15 @@ impl Inventory {
         let identity =
             |(name, document): (&String, &Arc<Document>)| (name.len(), Arc::as_ptr(document));
         self.has_records == has_records
-            && self.records.is_copy_of(records)
+            && self.records.shares(&KINDS, records)
             && own(documents).map(identity).eq(self.documents.iter().map(identity))
     }
 
     /// Takes over the replicated state. `has_records`: the cluster is at the feature level for records.
-    pub fn update(&mut self, documents: &Documents, records: Arc<Records>, has_records: bool) {
+    pub fn update(&mut self, documents: &Documents, records: &Records, has_records: bool) {
         let before = self.clone();
         self.documents = own(documents).map(|(name, it)| (name.clone(), it.clone())).collect();
-        (self.records, self.has_records) = (records, has_records);
+        (self.records, self.has_records) = (Arc::new(records.only(&KINDS)), has_records);
         let pointer = |inventory: &Self| inventory.documents.get(DOCUMENT).map(Arc::as_ptr);
         if pointer(self) != pointer(&before) {
             self.state =
@@ -417,6 +427,23 @@ mod tests {
     use super::*;
     use crate::book::testing::{Memory, issued};
     use crate::book::{Batch, Book as _};
+
+    #[test]
+    fn only_records_about_certificates_outdate_it() {
+        let record = pontoon_state::records::Record {
+            revision: Revision(1),
+            expires_ms: 0,
+            value: Value::default(),
+        };
+        for kind in Kind::ALL {
+            let (mut inventory, documents) = (Inventory::default(), Documents::default());
+            let mut records = Records::default();
+            inventory.update(&documents, &records, true);
+            records.load(kind, "le/a.test", record.clone());
+            let is_current = inventory.is_current(&documents, &records, true);
+            assert_eq!(is_current, kind > Kind::AcmeOperations, "{kind:?}");
+        }
+    }
 
     fn keys<'a>(all: impl IntoIterator<Item = &'a Arc<Certificate>>) -> Vec<&'a str> {
         all.into_iter().map(|one| &*one.key).collect()

@@ -1,7 +1,7 @@
 //! The part of the answer cache that one peer holds: in memory, and least recently used first out.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use pontoon_ai_formats::question::distance;
@@ -137,6 +137,10 @@ impl Stored {
         self.entry.ttl.is_none_or(|ttl| now - self.at < ttl)
     }
 
+    fn expiry(&self) -> Option<Instant> {
+        self.at.checked_add(self.entry.ttl?)
+    }
+
     fn size(&self) -> usize {
         let Entry { body, question, vector, .. } = &*self.entry;
         body.capacity() + question.capacity() + 4 * vector.capacity() + 1024
@@ -148,6 +152,8 @@ pub struct Shard {
     /// By the turn in which they were last used.
     entries: BTreeMap<u64, Stored>,
     scopes: HashMap<String, Vec<u64>>,
+    /// The turns of the entries that expire, earliest first.
+    by_expiry: BTreeSet<(Instant, u64)>,
     turn: u64,
     bytes: usize,
     pub(crate) shadow: shadow::Log,
@@ -187,10 +193,12 @@ impl Shard {
         reply
     }
 
-    pub(crate) fn expire(&mut self) {
-        let now = Instant::now();
+    pub(crate) fn expire(&mut self, now: Instant) {
         self.shadow.expire(now);
-        self.remove_all(|stored| !stored.is_fresh(now));
+        let due: Vec<_> = self.by_expiry.range(..=(now, u64::MAX)).copied().collect();
+        for (_, turn) in due {
+            self.remove(turn);
+        }
     }
 
     fn within(&self, scope: &str) -> impl Iterator<Item = (u64, &Stored)> {
@@ -279,6 +287,7 @@ impl Shard {
         self.turn += 1;
         self.bytes += stored.size();
         self.scopes.entry(scope.clone()).or_default().push(self.turn);
+        self.by_expiry.extend(stored.expiry().map(|time| (time, self.turn)));
         self.entries.insert(self.turn, stored);
         while self.bytes > BYTES_MAX
             && let Some(&oldest) = self.entries.keys().next()
@@ -290,6 +299,9 @@ impl Shard {
     fn remove(&mut self, turn: u64) -> Option<Stored> {
         let stored = self.entries.remove(&turn)?;
         self.bytes -= stored.size();
+        if let Some(time) = stored.expiry() {
+            self.by_expiry.remove(&(time, turn));
+        }
         let turns = self.scopes.get_mut(&stored.entry.scope)?;
         turns.retain(|known| *known != turn);
         if turns.is_empty() {
@@ -322,11 +334,11 @@ mod tests {
             assert!(shard.find("", "0", &[], 0.0).is_some());
         }
         assert!(shard.find("", "1", &[], 0.0).is_none());
-        for stored in shard.entries.values_mut() {
-            stored.entry.ttl = Some(Duration::ZERO);
-        }
+        put(&mut shard, 0, Some(Duration::ZERO));
         assert!(shard.find("", "0", &[], 0.0).is_none());
-        shard.expire();
-        assert_eq!((shard.bytes, shard.scopes.len()), (0, 0));
+        shard.expire(Instant::now());
+        assert_eq!(shard.entries.len(), SCOPE_ENTRIES_MAX - 1);
+        shard.expire(Instant::now() + Duration::from_hours(1));
+        assert_eq!((shard.bytes, shard.scopes.len(), shard.by_expiry.len()), (0, 0, 0));
     }
 }

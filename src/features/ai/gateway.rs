@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use pontoon_limits::quota::Budgets;
 
 use super::cache::Cache;
-use super::keys::Keys;
+use super::keys::StoredKeys;
 use super::keys::audience::Audiences;
 use super::objects;
 use super::peers::KeySource;
@@ -21,7 +21,7 @@ pub struct Gateway {
     pub audiences: Audiences,
     pub budgets: Arc<Budgets>,
     pub cache: Cache,
-    pub keys: arc_swap::ArcSwap<Keys>,
+    pub keys: arc_swap::ArcSwap<StoredKeys>,
     pub statistics: Statistics,
     pub targets: Targets,
     /// `None` until the feature has started.

@@ -70,6 +70,8 @@ fn seconds(time: &str) -> Option<u64> {
 
 /// By their hashes, in lower-case hex.
 pub type Keys = HashMap<String, Arc<Key>>;
+/// The same for the keys in the log. A copy with one change is cheap.
+pub type StoredKeys = pontoon_cluster::Map<Arc<str>, Arc<Key>>;
 
 impl KeyOptions {
     /// `owner` is who has the key: a middleware, or the cluster.

@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Replica, Revision};
+use pontoon_cluster::{Cluster, Entry, Map, Replica};
 use pontoon_limits::quota::{self, WallClock};
 use pontoon_peers::{Gathered, Topic};
 use pontoon_startup::Startup;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
-use crate::keys::KeyOptions;
+use crate::keys::{KeyOptions, StoredKeys};
 use crate::statistics::Summary;
 use crate::{body, cache, usage};
 
@@ -46,7 +46,7 @@ pub(crate) fn set_limits(startup: &Startup) {
 /// Takes keys and budgets from the store, and goes on in `tasks`.
 pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica, tasks: &Group) {
     set_limits(startup);
-    *gateway.key_source.lock() = Some(KeySource { replica: replica.clone(), revision: None });
+    *gateway.key_source.lock() = Some(KeySource { replica: replica.clone(), entries: Map::new() });
     refresh_keys(gateway);
     tasks.spawn_until_stopped(follow_keys(gateway.clone(), replica.clone()));
     tasks.spawn_until_stopped(sweep(gateway.clone()));
@@ -95,19 +95,38 @@ pub(crate) async fn summary(gateway: &Gateway, replica: &Replica) -> Gathered<Su
 /// Where [`Gateway::keys`] comes from.
 pub(crate) struct KeySource {
     replica: Replica,
-    /// Revision of the document that is in force.
-    revision: Option<Revision>,
+    /// Of the document that is in force.
+    entries: Map<Arc<str>, Entry>,
 }
 
 /// When it returns, requests see every change of a key that this peer had applied.
 pub(crate) fn refresh_keys(gateway: &Gateway) {
     let mut source = gateway.key_source.lock();
-    let Some(KeySource { replica, revision }) = &mut *source else { return };
-    let current = replica.document(KEYS).map(|document| document.revision);
-    if std::mem::replace(revision, current) != current {
-        let built = keys(replica).iter().filter_map(|key| key.build(KEY_OWNER).ok()).collect();
-        gateway.keys.store(Arc::new(built));
+    let Some(KeySource { replica, entries }) = &mut *source else { return };
+    let current = replica.document(KEYS).map(|it| it.entries.clone()).unwrap_or_default();
+    if let Some(keys) = updated(&gateway.keys.load(), entries, &current) {
+        gateway.keys.store(Arc::new(keys));
     }
+    *entries = current;
+}
+
+/// The `keys` of the entries `old`, changed into those of `new`. `None` if nothing differs.
+fn updated(
+    keys: &StoredKeys,
+    old: &Map<Arc<str>, Entry>,
+    new: &Map<Arc<str>, Entry>,
+) -> Option<StoredKeys> {
+    let build = |entry: &Entry| {
+        serde_json::from_slice::<KeyOptions>(&entry.bytes).ok()?.build(KEY_OWNER).ok()
+    };
+    let (mut keys, changes) = (keys.clone(), old.differences(new, PartialEq::eq));
+    for (sha256, _) in changes.iter().filter_map(|change| build(change.old?)) {
+        keys.remove(sha256.as_str());
+    }
+    for (sha256, key) in changes.iter().filter_map(|change| build(change.new?)) {
+        keys.insert(sha256.into(), key);
+    }
+    (!changes.is_empty()).then_some(keys)
 }
 
 /// `Builder::catch_up` is not called during a compilation, and a revocation must not wait for one.
@@ -124,7 +143,7 @@ async fn sweep(gateway: Arc<Gateway>) {
         sleep(SWEEP_INTERVAL).await;
         gateway.budgets.sweep();
         gateway.targets.expire();
-        gateway.cache.shard.lock().expire();
+        gateway.cache.shard.lock().expire(Instant::now());
     }
 }
 
@@ -133,5 +152,34 @@ async fn tell_rests(gateway: Arc<Gateway>, cluster: Cluster) {
     loop {
         gateway.targets.news.notified().await;
         RESTS.gather(Some(&cluster), &gateway.targets.resting()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each key has a name, and the digit that its hash repeats.
+    fn entries(keys: &[(&str, &str)]) -> Map<Arc<str>, Entry> {
+        let entries = keys.iter().map(|&(name, digit)| {
+            let options = serde_json::json!({"name": name, "sha256": digit.repeat(64)});
+            (
+                Arc::from(name),
+                Entry { revision: Default::default(), bytes: options.to_string().into() },
+            )
+        });
+        entries.collect()
+    }
+
+    #[test]
+    fn only_changed_keys_are_built_and_a_replaced_hash_is_revoked() {
+        let old = entries(&[("kept", "1"), ("revoked", "2"), ("replaced", "3")]);
+        let new = entries(&[("kept", "1"), ("replaced", "4")]);
+        let before = updated(&Map::new(), &Map::new(), &old).unwrap();
+        let after = updated(&before, &old, &new).unwrap();
+        let hashes = ["1", "4"].map(|digit| digit.repeat(64));
+        assert_eq!(after.keys().map(ToString::to_string).collect::<Vec<_>>(), hashes);
+        assert!(Arc::ptr_eq(&before[hashes[0].as_str()], &after[hashes[0].as_str()]));
+        assert!(updated(&after, &new, &new).is_none());
     }
 }

@@ -6,7 +6,7 @@
 mod report;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -184,31 +184,41 @@ struct Kept {
     totals: Totals,
     /// Random: a row that was forgotten, and is counted again after the clock was put back, must not replace its earlier record.
     key: String,
-    is_stored: bool,
 }
 
 #[derive(Default)]
-struct Writer(HashMap<Row, Kept>);
+struct Writer {
+    rows: HashMap<Row, Kept>,
+    /// The rows that differ from their records.
+    unstored: HashSet<Row>,
+    /// The day of all rows, if they are known to have the same.
+    day: Option<u64>,
+}
 
 impl Writer {
     fn collect(&mut self, ledger: &Ledger) {
         let (mut counted, today) = (Vec::new(), today());
         ledger.0.each(|rows| counted.extend(rows.drain()));
-        self.0.retain(|row, kept| !kept.is_stored || row.day == today);
+        if self.day != Some(today) {
+            self.rows.retain(|row, _| row.day == today || self.unstored.contains(row));
+            self.day = self.rows.keys().all(|row| row.day == today).then_some(today);
+        }
         for (row, totals) in counted {
-            let kept = self.0.entry(bounded(&self.0, row)).or_insert_with_key(|row| Kept {
+            let row = bounded(&self.rows, row);
+            self.day = self.day.filter(|day| *day == row.day);
+            self.unstored.insert(row.clone());
+            let kept = self.rows.entry(row).or_insert_with_key(|row| Kept {
                 totals: Totals::default(),
                 key: format!("{:06}/{}", row.day, hex::lower(&rand::random::<[u8; 12]>())),
-                is_stored: false,
             });
             kept.totals.add(&totals);
-            kept.is_stored = false;
         }
     }
 
     async fn store(&mut self, replica: &Replica) -> Result<(), String> {
-        let mut open: Vec<_> = self.0.iter_mut().filter(|(_, kept)| !kept.is_stored).collect();
-        for part in open.chunks_mut(WRITES_AT_ONCE) {
+        let open: Vec<_> =
+            self.unstored.iter().filter_map(|row| self.rows.get_key_value(row)).collect();
+        for part in open.chunks(WRITES_AT_ONCE) {
             let writes = part.iter().map(|(row, kept)| Write {
                 ttl_ms: TTL_MS,
                 ..Write::put(
@@ -218,9 +228,12 @@ impl Writer {
                 )
             });
             let command = WriteRecords { writes: writes.collect(), fence: None }.into();
-            match replica.propose(command).await.map_err(|error| error.to_string())?.reply {
-                Reply::Refused { reason, .. } => return Err(reason),
-                _ => part.iter_mut().for_each(|(_, kept)| kept.is_stored = true),
+            let applied = replica.propose(command).await.map_err(|error| error.to_string())?;
+            if let Reply::Refused { reason, .. } = applied.reply {
+                return Err(reason);
+            }
+            for (row, _) in part {
+                self.unstored.remove(*row);
             }
         }
         Ok(())
@@ -305,7 +318,8 @@ mod tests {
                 ledger.count(row(key), &one);
                 writer.write(&ledger, &replica).await;
             }
-            writer.0.values_mut().for_each(|kept| kept.is_stored = false);
+            assert!(writer.unstored.is_empty());
+            writer.unstored.extend(writer.rows.keys().cloned());
             writer.write(&ledger, &replica).await;
         }
         let rows = Selection::parse(None, None, Some("key")).unwrap().rows(&replica).await;

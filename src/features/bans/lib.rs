@@ -14,6 +14,7 @@ mod jail;
 mod lists;
 pub mod manual;
 mod middleware;
+mod network_set;
 mod peers;
 pub mod published;
 pub mod risks;

@@ -2,12 +2,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
-use pontoon_cluster::records::{Kind, Table, Write};
+use pontoon_cluster::records::{Kind, Record, Table, Write};
 use pontoon_cluster::{Replica, Revision, WriteError};
 use pontoon_http::networks::{self, NetworkError};
 use pontoon_peers::Gathered;
@@ -108,8 +109,42 @@ pub fn check(networks: &[IpNet], reason: &str) -> Result<(), Error> {
 
 /// The bans that last beyond `now`, a time since 1970.
 pub(crate) fn stored(table: &Table, now: Duration) -> impl Iterator<Item = Entry<'_>> {
+    entries(table.records().iter(), now)
+}
+
+/// At least the records that contain `network` or lie within it, found by the text of their keys.
+fn overlapping(table: &Table, network: IpNet) -> BTreeMap<&Arc<str>, &Record> {
+    let length = usize::from(network.prefix_len());
+    let fixed: Vec<_> = match network {
+        IpNet::V4(it) => it
+            .addr()
+            .octets()
+            .iter()
+            .take((length / 8).min(3))
+            .map(|part| format!("{part}."))
+            .collect(),
+        // Zeros may be abbreviated.
+        IpNet::V6(it) => (it.addr().segments().iter().take((length / 16).min(7)))
+            .take_while(|part| **part != 0)
+            .map(|part| format!("{part:x}:"))
+            .collect(),
+    };
+    let wider = std::iter::successors(network.supernet(), IpNet::supernet).map(index::text);
+    let with_prefix = |prefix: String| {
+        table
+            .records()
+            .iter_from(prefix.as_str())
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+    };
+    wider.chain([fixed.concat()]).flat_map(with_prefix).collect()
+}
+
+fn entries<'a>(
+    records: impl Iterator<Item = (&'a Arc<str>, &'a Record)>,
+    now: Duration,
+) -> impl Iterator<Item = Entry<'a>> {
     let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    let live = table.records().iter().filter(move |(_, record)| record.is_live(now_ms));
+    let live = records.filter(move |(_, record)| record.is_live(now_ms));
     live.filter_map(|(key, record)| {
         let (network, scope) = index::parse(key)?;
         Some(Entry {
@@ -126,7 +161,7 @@ pub(crate) fn stored(table: &Table, now: Duration) -> impl Iterator<Item = Entry
 /// Deletes the bans of `list` within `lifted`. Also describes what stays banned there, once for each list.
 fn removal(table: &Table, lifted: IpNet, list: &str) -> (Vec<Write>, Vec<Error>) {
     let (mut writes, mut remaining) = (Vec::new(), BTreeMap::new());
-    for entry in stored(table, clock::now()) {
+    for entry in entries(overlapping(table, lifted).into_iter(), clock::now()) {
         let is_within = lifted.contains(&entry.network);
         if is_within && entry.list == list {
             writes.push(entry.deletion());
@@ -241,5 +276,36 @@ impl Bans {
         };
         self.index.wait(INDEX_WAIT_MAX, |reached| reached >= revision).await;
         Ok(revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_cluster::records::Records;
+
+    use super::*;
+
+    #[test]
+    fn a_removal_finds_all_overlapping_bans_without_reading_the_others() {
+        let mut all = Vec::new();
+        for text in
+            ["1.2.3.4", "1.2.30.0", "11.0.0.1", "2001:db8:1:2:3:4:5:6", "2001:0:0:1::1", "::1"]
+        {
+            all.extend(std::iter::successors(networks::network(text).ok(), IpNet::supernet));
+        }
+        let mut records = Records::default();
+        for network in &all {
+            let record = Record { revision: Revision(1), expires_ms: 0, value: "".into() };
+            records.load(Kind::Bans, &index::tagged_key(*network, "list"), record);
+        }
+        let table = records.of(Kind::Bans);
+        for lifted in &all {
+            let found = overlapping(table, *lifted);
+            for other in all.iter().filter(|it| it.contains(lifted) || lifted.contains(*it)) {
+                let key = Arc::<str>::from(index::tagged_key(*other, "list"));
+                assert!(found.contains_key(&&key), "{other} for {lifted}");
+            }
+        }
+        assert_eq!(overlapping(table, all[0]).len(), 33);
     }
 }

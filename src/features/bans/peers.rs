@@ -1,6 +1,7 @@
 //! What a peer does for bans in the background: it exchanges failures, stores bans, and learns the addresses of the others.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use pontoon_cluster::{Cluster, Replica};
 use pontoon_peers::{Gathered, Topic};
 use pontoon_upstream::resolver::lookup_address;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -31,6 +33,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(2);
 const AUTOMATIC_BYTES_MAX: usize = 32 << 20;
 const TABLE_BYTES_MAX: usize = 63 << 20;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const FAILURES_SWEEP_INTERVAL: Duration = Duration::from_mins(1);
+/// Between two lookups of members that advertise a name.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 
 type Counts = Vec<(IpNet, u16)>;
@@ -55,30 +59,48 @@ impl Bans {
 
     /// Sleeps while there is nothing to do. Sending does not wait for storing, which takes long without a quorum.
     async fn run(self: Arc<Self>, replica: Replica) {
-        let is_idle = || self.tally.lock().is_idle();
-        loop {
-            self.news.notified().await;
-            let sending = async {
-                while !is_idle() {
-                    self.send(replica.cluster());
-                    sleep(SEND_INTERVAL).await;
-                }
-            };
-            let storing = async {
-                let mut swept = Instant::now();
-                loop {
-                    self.store(&replica).await;
-                    if swept.elapsed() >= SWEEP_INTERVAL {
-                        swept = Instant::now();
-                        self.change_tally(|tally| tally.sweep(swept, |ban| self.is_stored(ban)));
-                    }
-                    sleep(STORE_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                () = sending => {}
-                () = storing => {}
+        let (to_store, to_sweep) = (Notify::new(), Notify::new());
+        let sending = async {
+            loop {
+                self.news.notified().await;
+                self.send(replica.cluster());
+                to_store.notify_one();
+                to_sweep.notify_one();
+                sleep(SEND_INTERVAL).await;
             }
+        };
+        let storing = async {
+            loop {
+                to_store.notified().await;
+                self.store_all(&replica).await;
+            }
+        };
+        let sweeping = async {
+            loop {
+                to_sweep.notified().await;
+                while self.tally.lock().has_failures() {
+                    sleep(FAILURES_SWEEP_INTERVAL).await;
+                    self.tally.lock().sweep_failures(Instant::now());
+                }
+            }
+        };
+        tokio::select! {
+            () = sending => {}
+            () = storing => {}
+            () = sweeping => {}
+        }
+    }
+
+    /// Returns when no ban is provisional.
+    async fn store_all(&self, replica: &Replica) {
+        let mut swept = Instant::now();
+        while self.tally.lock().has_bans() {
+            self.store(replica).await;
+            if swept.elapsed() >= SWEEP_INTERVAL {
+                swept = Instant::now();
+                self.change_tally(|tally| tally.sweep(swept, |ban| self.is_stored(ban)));
+            }
+            sleep(STORE_INTERVAL).await;
         }
     }
 
@@ -176,8 +198,8 @@ impl Bans {
 
     /// A name that cannot be resolved keeps the addresses that it had.
     async fn follow_members(self: Arc<Self>, cluster: Cluster) {
-        let (mut known, mut leadership) =
-            (HashMap::<String, Vec<IpNet>>::new(), cluster.leadership());
+        let (mut known, mut changes) =
+            (HashMap::<String, Vec<IpNet>>::new(), cluster.status_changes());
         loop {
             let mut found = HashMap::new();
             for peer in cluster.status().peers {
@@ -201,7 +223,9 @@ impl Bans {
             }
             known = found;
             self.peers.store(Arc::new(known.values().flatten().copied().collect()));
-            if let Ok(Err(_closed)) = timeout(MEMBERS_INTERVAL, leadership.changed()).await {
+            let has_names = known.keys().any(|address| address.parse::<SocketAddr>().is_err());
+            let wait = if has_names { MEMBERS_INTERVAL } else { Duration::MAX };
+            if let Ok(Err(_closed)) = timeout(wait, changes.changed()).await {
                 return;
             }
         }

@@ -133,11 +133,8 @@ impl Tally {
         !self.bans.is_empty()
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
-        !self.has_bans()
-            && self.failures.is_empty()
-            && self.unsent.is_empty()
-            && self.unstored.is_empty()
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.failures.is_empty()
     }
 
     pub(crate) fn bans(&self) -> Vec<Provisional> {
@@ -166,10 +163,17 @@ impl Tally {
         );
     }
 
-    /// Forgets what has ended, and the bans that `is_stored`.
-    pub(crate) fn sweep(&mut self, now: Instant, is_stored: impl Fn(&Provisional) -> bool) {
+    /// This only frees memory: failures outside their window do not count anyway.
+    pub(crate) fn sweep_failures(&mut self, now: Instant) {
         self.failures.retain(|(rule, _), failures| now < failures.start + rule.window);
+    }
+
+    /// Forgets the bans that have ended, and those that `is_stored`.
+    pub(crate) fn sweep(&mut self, now: Instant, is_stored: impl Fn(&Provisional) -> bool) {
         self.bans.retain(|_, ban| now < ban.until && !is_stored(ban));
+        if !self.has_bans() {
+            self.unstored.clear();
+        }
     }
 
     /// Gives the clients within `lifted` a clean start. Returns how many were banned.

@@ -54,7 +54,7 @@ impl Memory {
         let documents =
             Documents { revision: outcome.revision, documents: state.store.documents.clone() };
         let has_records = state.level() >= level::RECORDS;
-        inventory.update(&documents, Arc::new(state.records.clone()), has_records);
+        inventory.update(&documents, &state.records, has_records);
         self.revision.send_replace(Revision(index));
         match outcome.reply {
             Reply::Stored { .. } | Reply::Unchanged => Ok(outcome.revision),

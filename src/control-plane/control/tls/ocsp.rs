@@ -141,10 +141,15 @@ impl Stapler {
                 continue;
             }
             let wait = self.wait(Instant::now(), clock::now());
+            // The view changes with each write of any record.
+            let has_news = changed.wait_for(|_| {
+                plans != Some(view.load().plans)
+                    || !store.index().load().certificates().is_copy_of(&stored)
+            });
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
-                changed = changed.changed() => if changed.is_err() { return },
+                is_open = async { has_news.await.is_ok() } => if !is_open { return },
             }
         }
     }

@@ -18,7 +18,7 @@ pub(crate) struct Index {
 
 impl Index {
     /// As of the last update; it never waits.
-    pub(super) fn load(&self) -> Arc<Inventory> {
+    pub(crate) fn load(&self) -> Arc<Inventory> {
         self.current.load_full()
     }
 
@@ -37,7 +37,7 @@ impl Index {
             (replica.documents(), replica.records(), replica.has_records());
         let mut inventory = self.current.load_full();
         if !inventory.is_current(&documents, &records, has_records) {
-            Arc::make_mut(&mut inventory).update(&documents, records, has_records);
+            Arc::make_mut(&mut inventory).update(&documents, &records, has_records);
             self.current.store(inventory.clone());
         }
         inventory
