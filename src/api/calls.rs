@@ -82,6 +82,7 @@ impl NativeApi {
             optimistic_write: Semaphore::new(1),
             parts,
             tokens,
+            replicated_tokens: Default::default(),
             writes,
             reads,
             watches,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, key_of, place_of};
 use pontoon_acme::status::Delay;
-use pontoon_base::hex;
+use pontoon_base::{date, hex};
 use pontoon_tls::Pair;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -16,8 +16,6 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::nom::Parser as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificateParser, X509Name};
 use x509_parser::public_key::PublicKey;
-
-pub(super) use pontoon_feature::api::instant;
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
 /// that, it is the last quarter: whoever renews has begun to by then.
@@ -27,9 +25,14 @@ pub(super) const SOON: i64 = 30 * 24 * 3600;
 pub(super) fn status(not_before: i64, not_after: i64, now: i64) -> &'static str {
     match not_after - now {
         ..=0 => "expired",
-        left if left < SOON.min((not_after - not_before) / 4) => "warning",
+        _ if now >= warning_time(not_before, not_after) => "warning",
         _ => "enabled",
     }
+}
+
+/// From when on a certificate expires soon.
+pub(super) fn warning_time(not_before: i64, not_after: i64) -> i64 {
+    not_after - SOON.min((not_after - not_before) / 4) + 1
 }
 
 /// How much of its life a certificate has left, in thousandths; least of all one that is not there yet.
@@ -224,7 +227,7 @@ impl OrderState {
     }
 
     pub(super) fn new(record: &Record, is_served: bool) -> Self {
-        let time = |time: u64| (time > 0).then(|| instant(i64::try_from(time).unwrap_or(i64::MAX)));
+        let time = |time: u64| (time > 0).then(|| date::rfc3339(time));
         Self {
             state: match record {
                 Record { order: Some(_), .. } => "ordering",
@@ -259,7 +262,7 @@ impl OrderState {
             reason.clone_into(&mut self.last_error);
         }
         // These timestamps sort as text.
-        self.next_try = self.next_try.take().max(until.map(|time| instant(time.cast_signed())));
+        self.next_try = self.next_try.take().max(until.map(date::rfc3339));
         self
     }
 }
@@ -298,8 +301,8 @@ fn details(pair: &Pair) -> Option<IssuedCertificate> {
         _ => ("Unknown", 0),
     };
     Some(IssuedCertificate {
-        not_before: instant(not_before),
-        not_after: instant(not_after),
+        not_before: date::rfc3339(not_before),
+        not_after: date::rfc3339(not_after),
         serial_number: parsed.serial.to_string(),
         organization: organization(parsed.subject()),
         country: first(parsed.subject().iter_country()),

@@ -125,6 +125,7 @@ pub(super) struct ApiState {
     pub(super) parts: Parts,
     pub(super) routes: Routes,
     pub(super) tokens: Option<Tokens>,
+    pub(super) replicated_tokens: replicated_tokens::DecodedTokens,
     pub(super) writes: Arc<Semaphore>,
     /// Held by the one write that skips its read.
     pub(super) optimistic_write: Semaphore,
@@ -318,7 +319,7 @@ impl ApiState {
 
     /// Those of the file and of the cluster; `None` where neither they nor logins are in use. Blocks.
     fn all_tokens(&self) -> Option<Vec<Token>> {
-        let replicated = replicated_tokens::all(&self.parts.store);
+        let replicated = self.replicated_tokens.all(&self.parts.store);
         (replicated.is_some() || self.tokens.is_some() || self.parts.login_roles.is_some()).then(
             || self.file_tokens().into_iter().chain(replicated.into_iter().flatten()).collect(),
         )

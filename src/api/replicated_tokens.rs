@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use pontoon_base::clock;
-use pontoon_cluster::{Expected, PatchDocument, REVOKED_TOKENS, Reply, Standing, level};
+use parking_lot::Mutex;
+use pontoon_base::{clock, date};
+use pontoon_cluster::{
+    Entry, Expected, Map, PatchDocument, REVOKED_TOKENS, Reply, Standing, level,
+};
 use pontoon_config::value::Duration;
 use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
-use pontoon_feature::api::{Problem, instant, timestamp};
+use pontoon_feature::api::Problem;
 use pontoon_http::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -60,7 +63,7 @@ struct TokenRights {
 
 impl From<&Token> for TokenRights {
     fn from(token: &Token) -> Self {
-        let (expires, limits) = (token.expires.map(instant), token.limits.clone());
+        let (expires, limits) = (token.expires.map(date::rfc3339), token.limits.clone());
         Self { name: token.name.to_string(), role: token.role.as_str(), expires, limits }
     }
 }
@@ -131,18 +134,36 @@ impl Stored {
     }
 }
 
-fn stored(store: &Store) -> Option<Vec<(Token, Stored)>> {
-    let document = store.document(DOCUMENT)?;
-    let entries = document.entries.iter().filter_map(|(name, entry)| {
-        let stored: Stored = serde_json::from_slice(&entry.bytes).ok()?;
-        Some((stored.token(name)?, stored))
-    });
-    Some(entries.collect())
+fn decode(name: &str, entry: &Entry) -> Option<(Token, Stored)> {
+    let stored: Stored = serde_json::from_slice(&entry.bytes).ok()?;
+    Some((stored.token(name)?, stored))
 }
 
-/// `None` until the first has been created. Revoking the last one does not open the API again.
-pub(super) fn all(store: &Store) -> Option<Vec<Token>> {
-    Some(stored(store)?.into_iter().map(|(token, _)| token).collect())
+fn stored(store: &Store) -> Option<Vec<(Token, Stored)>> {
+    let document = store.document(DOCUMENT)?;
+    Some(document.entries.iter().filter_map(|(name, entry)| decode(name, entry)).collect())
+}
+
+type ByName<T> = Map<Arc<str>, T>;
+
+/// The last entries that were read, and their tokens. Every request needs them, so only changes are decoded.
+#[derive(Default)]
+pub(super) struct DecodedTokens(Mutex<(ByName<Entry>, ByName<Token>)>);
+
+impl DecodedTokens {
+    /// `None` until the first has been created. Revoking the last one does not open the API again.
+    pub(super) fn all(&self, store: &Store) -> Option<Vec<Token>> {
+        let document = store.document(DOCUMENT)?;
+        let (entries, tokens) = &mut *self.0.lock();
+        for change in entries.differences(&document.entries, PartialEq::eq) {
+            match change.new.and_then(|entry| decode(change.key, entry)) {
+                Some((token, _)) => tokens.insert(change.key.clone(), token),
+                None => tokens.remove(change.key),
+            };
+        }
+        entries.clone_from(&document.entries);
+        Some(tokens.values().cloned().collect())
+    }
 }
 
 /// Only the digest counts, because another peer's file may have the token under another name.
@@ -221,7 +242,7 @@ impl ApiState {
             ));
         }
         let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
-        let (created, by) = (timestamp(clock::now()), head.author.clone());
+        let (created, by) = (date::rfc3339(clock::now().as_secs()), head.author.clone());
         let entry = Stored { role, sha256, created, by, expires, limits };
         let rights = TokenRights::from(&entry.token(&name).ok_or_else(interrupted)?);
         let bytes = serde_json::to_vec(&entry).unwrap_or_default();
@@ -326,7 +347,7 @@ impl ApiState {
             .ok_or_else(|| Problem::bad_request(format!("`uses` must be from 1 to {USES_MAX}")))?;
         let token = self.parts.admission.as_ref().ok_or_else(interrupted)?.invite(ttl, uses);
         let token = token.map_err(|error| Problem::new(StatusCode::CONFLICT, error.to_string()))?;
-        let expires = timestamp(clock::now() + ttl);
+        let expires = date::rfc3339((clock::now() + ttl).as_secs());
         Ok(json_response(StatusCode::CREATED, &JoinToken { token, uses, expires }))
     }
 }

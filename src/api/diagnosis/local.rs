@@ -1,6 +1,7 @@
 //! The problems that this peer sees by itself.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use pontoon_provider::source_errors;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::cache::Cache;
 use super::finding::{Finding, Findings, Onsets};
 use super::{
-    certificates, engines, features, objects, peers, process, providers, resolvers, servers, sets,
-    sites, tokens,
+    engines, features, objects, peers, process, providers, resolvers, servers, sets, tokens,
 };
 use crate::ControlPlane;
 use crate::parts::DeferredSettings;
+use crate::replicated_tokens::DecodedTokens;
 
 /// Peers that call at about the same time share one inspection.
 const REPORT_TTL: Duration = Duration::from_millis(200);
@@ -39,9 +41,22 @@ pub(super) struct PeerReport {
     pub(super) omitted: Vec<(Severity, String, usize)>,
     pub(super) failing: Vec<failing::Report>,
     pub(super) streaks: Vec<failing::Streak>,
+    /// Only in this peer's own report: see [`Self::with_digest`].
+    #[serde(skip)]
+    pub(super) digest: u64,
 }
 
 impl PeerReport {
+    /// The digest leaves out streaks that have ended. Their ages change for hours, but matter only beside a streak that continues,
+    /// and the age of that one changes a digest anyway.
+    fn with_digest(self) -> Self {
+        let streaks: Vec<_> = self.streaks.iter().filter(|it| it.report.failures > 0).collect();
+        let content = (&self.runtime, &self.configuration, &self.omitted, &self.failing, streaks);
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&serde_json::to_vec(&content).unwrap_or_default());
+        Self { digest: hasher.finish(), ..self }
+    }
+
     /// Shortens the lists, so that the report fits into one call between peers.
     fn bounded(mut self) -> Self {
         split_off_excess(&mut self.failing, CALL_BYTES_MAX / 8);
@@ -89,7 +104,10 @@ struct State {
     sampled: Option<Instant>,
     /// The problems of objects depend only on the plan.
     of_plan: (Weak<Report>, Findings),
-    sites: sites::Cache,
+    cache: Cache,
+    failing_services: servers::FailingServices,
+    failed_watches: sets::FailedWatches,
+    tokens: DecodedTokens,
 }
 
 impl Inspector {
@@ -116,23 +134,26 @@ impl Inspector {
             state.of_plan = (Arc::downgrade(&compiled.report), found);
         }
         let mut configuration = state.of_plan.1.clone();
-        configuration.append(state.sites.inspect(plane, compiled));
+        state.cache.refresh(plane, compiled);
+        configuration.append(state.cache.sites.clone());
         resolvers::inspect(plane, &mut configuration);
-        certificates::inspect(
-            &compiled.listed_certificates,
-            &plane.store.inventory(),
-            &mut configuration,
-        );
+        configuration.append(state.cache.certificates.clone());
         let mut runtime = Findings::from_iter(self.inspect_parts(&mut state));
-        servers::inspect(&compiled.report, &mut runtime);
+        state.failing_services.inspect(&compiled.report, &mut runtime);
         let report = PeerReport {
             omitted: runtime.omitted().chain(configuration.omitted()).collect(),
             runtime: runtime.report(plane, &mut state.runtime_onsets),
             configuration: configuration.report(plane, &mut state.configuration_onsets),
             failing: failing::local(),
             streaks: failing::local_streaks(),
+            digest: 0,
         };
-        let report = Arc::new(report.bounded());
+        let report = Arc::new(report.bounded().with_digest());
+        if let Some(cluster) = plane.store.cluster()
+            && state.last.as_ref().is_none_or(|(_, last)| last.digest != report.digest)
+        {
+            cluster.announce(super::cluster::REPORT.name);
+        }
         state.last = Some((Instant::now(), report.clone()));
         report
     }
@@ -156,8 +177,8 @@ impl Inspector {
         all.extend(peers::of_backups(plane));
         all.extend(process::inspect(plane));
         all.extend(features::inspect(plane));
-        all.extend(sets::inspect(plane));
-        all.extend(tokens::inspect(plane));
+        all.extend(state.failed_watches.inspect(plane));
+        all.extend(tokens::inspect(plane, &state.tokens));
         for source in &*self.sources.lock() {
             all.extend(source().into_iter().map(|it| features::finding(plane, it)));
         }

@@ -3,6 +3,7 @@
 //! Each peer inspects itself (`local`), and any peer merges the reports of all (`cluster`). The diagnosis also runs
 //! periodically, with or without `api`, to record when each problem began and to update the metrics.
 
+mod cache;
 mod certificates;
 mod cluster;
 mod engines;

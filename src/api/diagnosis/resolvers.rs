@@ -2,11 +2,10 @@
 
 use pontoon_acme::state::place_of;
 use pontoon_acme::status::{self, Fault, Incident};
-use pontoon_base::clock;
+use pontoon_base::{clock, date};
 
 use super::finding::{Finding, Findings, SITES_MAX, Severity};
 use crate::ControlPlane;
-use crate::certificates::instant;
 
 pub(crate) const RESOLVER_HINT: &str =
     "Correct this, and restart the proxy. In a cluster, begin with the leader.";
@@ -17,11 +16,13 @@ pub(super) fn inspect(plane: &ControlPlane, findings: &mut Findings) {
     let now = clock::now().as_secs();
     for (resolver, status) in status::impaired(inventory, now) {
         let has_fallback = status.new_names_from == 0;
+        let waiting = inventory.unsettled().filter(|(key, _)| {
+            place_of(key).0 == *resolver && !inventory.certificates().contains_key(*key)
+        });
+        let count = if status.incidents.is_empty() { 0 } else { SITES_MAX };
+        let hosts: Vec<_> = waiting.flat_map(|(_, record)| record.names).take(count).collect();
         for incident in &status.incidents {
-            let waiting = inventory.unsettled().filter(|(key, _)| {
-                place_of(key).0 == *resolver && !inventory.certificates().contains_key(*key)
-            });
-            let hosts = waiting.flat_map(|(_, record)| record.names).take(SITES_MAX).collect();
+            let hosts = hosts.clone();
             findings.push(Finding { hosts, ..unavailable(resolver, incident, has_fallback) });
         }
         let options = startup.certificates_resolvers.get(resolver).and_then(|it| it.acme.as_ref());
@@ -43,7 +44,7 @@ pub(super) fn inspect(plane: &ControlPlane, findings: &mut Findings) {
             let severity = if is_on_demand { Severity::Bad } else { Severity::Warn };
             findings.push(blocked(severity, detail, RESOLVER_HINT));
         } else if status.quota_from > now && inventory.unsettled().any(|(key, _)| is_waiting(key)) {
-            let next = instant(status.quota_from.cast_signed());
+            let next = date::rfc3339(status.quota_from);
             let detail = format!(
                 "`onDemand.maxOrders` is used up, and names are waiting. The next order starts at {next}."
             );
@@ -66,7 +67,7 @@ fn unavailable(resolver: &str, incident: &Incident, has_fallback: bool) -> Findi
         (Severity::Bad, "wait", " Another CA in `fallbacks` would take over.")
     };
     let retry = match until {
-        Some(time) => format!("It is tried again at {}.", instant(time.cast_signed())),
+        Some(time) => format!("It is tried again at {}.", date::rfc3339(*time)),
         None => "Check the CA's status, its URL and the leader's network. It is used again once it responds.".to_owned(),
     };
     let finding = Finding::new(severity, "certificatesResolvers", resolver, "ca_unavailable")

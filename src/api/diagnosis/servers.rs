@@ -1,8 +1,13 @@
 //! Services of which a server fails its checks, or that have none left.
 
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
 use pontoon_compile::Report;
 use pontoon_http::url::redact;
+use pontoon_service::health::changes;
 use pontoon_service::{ServerStatus, State};
+use tokio::time::Instant;
 
 use super::finding::{Finding, Findings, Severity};
 use crate::items::{Item, Kind};
@@ -11,24 +16,57 @@ pub(super) const NO_SERVER: &str = "no_server";
 pub(super) const UNHEALTHY: &str = "servers_unhealthy";
 /// Most servers that a sentence names.
 const NAMED_MAX: usize = 3;
+/// A service without requests reads new addresses only when it is inspected. So all are, after this pause for each of them.
+const PAUSE_PER_SERVICE: Duration = Duration::from_millis(20);
 
-/// Looks at the services that routers use.
-pub(super) fn inspect(report: &Report, findings: &mut Findings) {
-    for kind in [Kind::HttpService, Kind::TcpService] {
-        for service in kind.all(report) {
-            let Some((up, checked)) = service.is_up() else { continue };
-            if !up {
-                findings.add(Severity::Bad, NO_SERVER, || all_down(kind, service));
-            } else if checked {
-                let statuses = service.server_statuses().unwrap_or_default();
-                let statuses: Vec<_> = statuses.into_iter().flat_map(by_address).collect();
-                if statuses.iter().any(fails) {
-                    findings
-                        .add(Severity::Warn, UNHEALTHY, || partly_down(kind, service, &statuses));
+/// The services that failed in the last pass over all. Others are skipped until the plan or an endpoint changes.
+#[derive(Default)]
+pub(super) struct FailingServices {
+    report: Weak<Report>,
+    changes: u64,
+    next_pass: Option<Instant>,
+    names: Vec<(Kind, String)>,
+}
+
+impl FailingServices {
+    pub(super) fn inspect(&mut self, report: &Arc<Report>, findings: &mut Findings) {
+        let (plan, changes, now) = (Arc::downgrade(report), changes::count(), Instant::now());
+        if self.report.ptr_eq(&plan) && self.changes == changes && Some(now) < self.next_pass {
+            for (kind, name) in &self.names {
+                if let Some(service) = kind.find(report, name) {
+                    inspect(*kind, service, findings);
+                }
+            }
+            return;
+        }
+        let (mut names, mut next_pass) = (Vec::new(), now);
+        for kind in [Kind::HttpService, Kind::TcpService] {
+            for service in kind.all(report) {
+                next_pass += PAUSE_PER_SERVICE;
+                if inspect(kind, service, findings) {
+                    names.push((kind, service.name.to_owned()));
                 }
             }
         }
+        *self = Self { report: plan, changes, next_pass: Some(next_pass), names };
     }
+}
+
+/// True if it adds a finding. A service that no router uses has none.
+fn inspect(kind: Kind, service: Item<'_>, findings: &mut Findings) -> bool {
+    match service.is_up() {
+        None | Some((true, false)) => return false,
+        Some((false, _)) => findings.add(Severity::Bad, NO_SERVER, || all_down(kind, service)),
+        Some((true, true)) => {
+            let statuses = service.server_statuses().unwrap_or_default();
+            let statuses: Vec<_> = statuses.into_iter().flat_map(by_address).collect();
+            if !statuses.iter().any(fails) {
+                return false;
+            }
+            findings.add(Severity::Warn, UNHEALTHY, || partly_down(kind, service, &statuses));
+        }
+    }
+    true
 }
 
 /// Each address of a name that has several counts as a server.

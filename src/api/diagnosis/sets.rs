@@ -1,7 +1,7 @@
 //! Changes that a watch has rolled back, or has found to fail.
 
 use pontoon_base::clock;
-use pontoon_cluster::PEOPLE;
+use pontoon_cluster::{PEOPLE, Revision};
 use pontoon_sets::watch::{WatchReport, WatchState, reports};
 
 use super::finding::{Finding, Severity};
@@ -10,11 +10,24 @@ use crate::ControlPlane;
 /// Unless the set is applied again first.
 const LISTED_MS: u64 = 24 * 3600 * 1000;
 
-pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
-    let document = plane.store.document(PEOPLE).unwrap_or_default();
-    let is_recent = |it: &&WatchReport| clock::now_ms().saturating_sub(it.started_ms) < LISTED_MS;
-    let reports = reports(&document.entries);
-    reports.iter().filter(|it| it.state.has_failed()).filter(is_recent).map(finding).collect()
+#[derive(Default)]
+pub(super) struct FailedWatches {
+    /// Of the document that they were decoded from.
+    revision: Revision,
+    reports: Vec<WatchReport>,
+}
+
+impl FailedWatches {
+    pub(super) fn inspect(&mut self, plane: &ControlPlane) -> Vec<Finding> {
+        let document = plane.store.document(PEOPLE).unwrap_or_default();
+        if self.revision != document.revision {
+            *self = Self { revision: document.revision, reports: reports(&document.entries) };
+            self.reports.retain(|it| it.state.has_failed());
+        }
+        let is_recent =
+            |it: &&WatchReport| clock::now_ms().saturating_sub(it.started_ms) < LISTED_MS;
+        self.reports.iter().filter(is_recent).map(finding).collect()
+    }
 }
 
 fn finding(report: &WatchReport) -> Finding {

@@ -1,20 +1,23 @@
 //! API tokens that are about to expire, or have just expired.
 
+use pontoon_base::date;
+
 use std::sync::Weak;
 
 use super::finding::{Finding, Severity};
-use crate::certificates::{instant, now};
+use crate::ControlPlane;
+use crate::certificates::now;
+use crate::replicated_tokens::DecodedTokens;
 use crate::tokens::Token;
-use crate::{ControlPlane, replicated_tokens};
 
 /// How long before and after its expiry a token is listed.
 const LISTED_SECONDS: u64 = 7 * 24 * 3600;
 
 /// Blocks.
-pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
+pub(super) fn inspect(plane: &ControlPlane, replicated: &DecodedTokens) -> Vec<Finding> {
     let apis: Vec<_> = plane.diagnosis.apis.lock().iter().filter_map(Weak::upgrade).collect();
     let current = apis.iter().rfind(|api| !api.parts.superseded.is_cancelled());
-    let mut tokens = replicated_tokens::all(&plane.store).unwrap_or_default();
+    let mut tokens = replicated.all(&plane.store).unwrap_or_default();
     tokens.extend(current.into_iter().flat_map(|api| api.file_tokens()));
     tokens.iter().filter_map(finding).collect()
 }
@@ -29,7 +32,7 @@ fn finding(token: &Token) -> Option<Finding> {
     let name = &token.name;
     Some(Finding::new(Severity::Warn, "tokens", name, what).with_text(
         format!("The API token {name} {state}"),
-        format!("From {} on, requests with it are rejected.", instant(expires)),
+        format!("From {} on, requests with it are rejected.", date::rfc3339(expires)),
         format!("Give its users a new token. Then run `pontoon token revoke {name}`, or delete its line in `api.tokenFile`."),
     ))
 }

@@ -58,6 +58,7 @@ impl AdminState {
 
     pub fn set(&self, state: State) {
         self.0.store(state as u8, Relaxed);
+        crate::health::changes::note();
     }
 
     /// Whether new sessions may start on the server.

@@ -326,6 +326,7 @@ impl Passive {
         health
             .failures
             .update(|known, _| *known = Some(Streak { is_ejected: true, expires, ..streak }));
+        super::changes::note();
         true
     }
 
