@@ -109,8 +109,12 @@ mod real_peers {
 
     #[test]
     fn a_spent_limit_stays_spent_when_peers_crash() {
-        let faults = ["--faults", "kill,power,restart,partition", "--no-liveness"];
-        super::holds("4", &[&["--steps", "6", "--workloads", "slow-limits"][..], &faults].concat());
+        // With this seed, all peers are killed in one step and lose their power in another.
+        let faults = ["--faults", "kill,power,restart", "--no-liveness"];
+        super::holds(
+            "58",
+            &[&["--steps", "4", "--workloads", "slow-limits"][..], &faults].concat(),
+        );
     }
 
     #[test]
