@@ -824,6 +824,14 @@ pub struct Digest {
     #[prost(string, tag = "2")]
     pub digest: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicVersion {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// It changes whenever the peer's response on the topic does.
+    #[prost(fixed64, tag = "2")]
+    pub version: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
     #[prost(string, tag = "1")]
@@ -893,6 +901,12 @@ pub struct Report {
     /// The level above which it keeps the cluster from rising; 0 for none.
     #[prost(uint32, tag = "25")]
     pub held_level: u32,
+    /// Sent by releases that understand level 6.
+    #[prost(message, repeated, tag = "26")]
+    pub versions: ::prost::alloc::vec::Vec<TopicVersion>,
+    /// The fields that rarely change are left out, because they equal those of the previous report on this stream.
+    #[prost(bool, tag = "27")]
+    pub abridged: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeRequest {
@@ -1638,6 +1652,31 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "ProposeStream"));
             self.inner.streaming(req, path, codec).await
         }
+        /// The messages of Exchange, with abridged reports. Served by releases that understand level 6.
+        pub async fn exchange_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Receipt>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/ExchangeStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "ExchangeStream"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1753,6 +1792,20 @@ pub mod peers_server {
             request: tonic::Request<tonic::Streaming<super::Fragment>>,
         ) -> std::result::Result<
             tonic::Response<Self::ProposeStreamStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ExchangeStream method.
+        type ExchangeStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Receipt, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The messages of Exchange, with abridged reports. Served by releases that understand level 6.
+        async fn exchange_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ExchangeStreamStream>,
             tonic::Status,
         >;
     }
@@ -2467,6 +2520,50 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/ExchangeStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeStreamSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::StreamingService<super::Fragment>
+                    for ExchangeStreamSvc<T> {
+                        type Response = super::Receipt;
+                        type ResponseStream = T::ExchangeStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::exchange_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeStreamSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// Wait before a proposal or a read is tried again.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,12 +57,20 @@ pub(crate) struct Timing {
     slowest: Mutex<Slowest>,
     /// Of this peer's disk.
     syncs: Mutex<Samples>,
+    started: Instant,
 }
 
 impl Timing {
     pub(crate) fn new(heartbeat: Duration, election: Option<Duration>, request: Duration) -> Self {
         let (slowest, syncs) = (Mutex::default(), Mutex::default());
-        Self { heartbeat, request, configured: election, slowest, syncs }
+        Self { heartbeat, request, configured: election, slowest, syncs, started: Instant::now() }
+    }
+
+    /// The next multiple of `period` since the start. Timers that use it expire together, and so share a wake-up.
+    pub(crate) fn next_tick(&self, period: Duration) -> Instant {
+        let now = Instant::now();
+        let passed = (now - self.started).as_nanos() % period.as_nanos().max(1);
+        now + period.saturating_sub(Duration::from_nanos(u64::try_from(passed).unwrap_or(0)))
     }
 
     /// The election timeout before anything is measured.

@@ -17,7 +17,7 @@ use crate::transport::client::{Link, Links, Purpose};
 
 /// Most names of peers that are no members.
 const NAMES_MAX: usize = 128;
-/// How often idle connections are used. It is longer than an attempt to connect.
+/// How often connections that have closed are opened again. It is longer than an attempt to connect.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(4);
 
 pub(crate) struct Contacts {
@@ -85,7 +85,8 @@ impl Contacts {
                 links.filter_map(|(purpose, id)| self.link_for(purpose, id)).collect();
             let calls = links
                 .iter()
-                .map(|link| link.exchange(proto::ExchangeRequest::default(), CONNECT_INTERVAL));
+                .filter(|link| !link.is_connected())
+                .map(|link| link.report(proto::ExchangeRequest::default(), CONNECT_INTERVAL));
             tokio::join!(join_all(calls), sleep(CONNECT_INTERVAL));
         }
     }

@@ -7,7 +7,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::contacts::Contacts;
 use super::raft::{Raft, observe};
@@ -163,7 +163,7 @@ impl LeaderState {
     /// Sends the heartbeats, whose interval is not to stretch with Raft's clock, and keeps that clock running.
     pub(crate) async fn send_heartbeats(self: Arc<Self>, clock: Arc<RaftClock>) {
         loop {
-            sleep(self.timing.heartbeat).await;
+            sleep_until(self.timing.next_tick(self.timing.heartbeat)).await;
             clock.now();
             let Some(term) = self.elected_term() else { continue };
             // A leader that cannot write lets the others elect another.

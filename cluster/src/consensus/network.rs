@@ -177,7 +177,7 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let message = append_to(&request, &self.network.shared);
-        let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
+        let response = self.link(Purpose::Raft).heartbeat(message, CALL_TIMEOUT).await;
         let response = response
             .and_then(|message| self.network.append_result(SentAppend::new(&request), &message));
         // A heartbeat names only what its receiver has acknowledged.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::condition::{Health, Hold};
 use super::reports::Reports;
@@ -17,6 +17,7 @@ use crate::consensus::leadership::LeaderState;
 use crate::storage::log::LogStore;
 use crate::storage::replicated::AppliedState;
 
+/// No event signals a jump of the wall clock. With the default heartbeat interval, both timers share their wake-ups.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Wait after a handover that has failed. Each attempt pauses writes.
 const HANDOVER_BACKOFF: Duration = Duration::from_secs(5);
@@ -112,7 +113,7 @@ impl Monitor {
             self.check_clock(&mut state);
             self.check_inbound(&mut state);
             self.check_progress(&mut state);
-            if let Ok(Ok(())) = timeout(INTERVAL, disk.changed()).await {
+            if let Ok(Ok(())) = timeout_at(self.timing.next_tick(INTERVAL), disk.changed()).await {
                 self.health.notify_change();
             }
         }
@@ -190,14 +191,18 @@ impl Monitor {
     async fn resign_while_unfit(&self) {
         let mut condition = self.health.condition();
         loop {
-            if self.lead.elected_term().is_some() && self.health.unfit().is_some() {
+            let is_unfit = self.health.unfit().is_some();
+            if is_unfit && self.lead.elected_term().is_some() {
                 let started = Instant::now();
                 self.transfer.resign().await;
                 if self.lead.elected_term().is_some() && started.elapsed() > INTERVAL {
                     sleep(HANDOVER_BACKOFF).await;
                 }
             }
-            drop(timeout(2 * INTERVAL, condition.changed()).await);
+            tokio::select! {
+                _ = condition.changed() => {}
+                () = sleep(2 * INTERVAL), if is_unfit => {}
+            }
         }
     }
 }

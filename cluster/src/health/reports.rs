@@ -1,4 +1,6 @@
 //! Exchanges status reports with the other peers, derives which are reachable, and waits until all have applied a revision.
+//!
+//! Both peers of a pair call, because a peer port may be closed in one direction, and only a caller can measure a clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +25,10 @@ use crate::consensus::context::PeerContext;
 use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::{Raft, membership, observe};
 use crate::protocol::codec::{self, proto};
-use crate::protocol::status::{LastReport, PeerStatus, Role, Status, active_revision, report_to};
+use crate::protocol::status::{
+    Announcement, LastReport, PeerStatus, Role, Status, Version, active_revision, is_same_status,
+    report_to,
+};
 use crate::storage::identity::Identity;
 use crate::storage::log::LogStore;
 use crate::storage::replicated::AppliedState;
@@ -77,7 +82,17 @@ pub(crate) struct Reports {
     count: AtomicU64,
     /// Changes with each report of another peer.
     heard: watch::Sender<()>,
+    /// See [`crate::Cluster::status_changes`].
+    status_changed: watch::Sender<()>,
+    /// See [`crate::Cluster::announcement_changes`].
+    announced: watch::Sender<()>,
     probed: Notify,
+}
+
+impl LastReport {
+    fn is_reachable(&self) -> bool {
+        !self.silent && self.at.elapsed() <= REACHABLE_TTL
+    }
 }
 
 impl Reports {
@@ -108,6 +123,8 @@ impl Reports {
             mismatched: Mutex::default(),
             count: AtomicU64::new(0),
             heard: watch::Sender::default(),
+            status_changed: watch::Sender::default(),
+            announced: watch::Sender::default(),
             probed: Notify::new(),
         }
     }
@@ -115,6 +132,32 @@ impl Reports {
     /// Changes with each report of another peer.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.heard.subscribe()
+    }
+
+    pub(crate) fn status_changes(&self) -> watch::Receiver<()> {
+        self.status_changed.subscribe()
+    }
+
+    pub(crate) fn announcement_changes(&self) -> watch::Receiver<()> {
+        self.announced.subscribe()
+    }
+
+    pub(crate) fn notify_status_change(&self) {
+        self.status_changed.send_replace(());
+        self.announced.send_replace(());
+    }
+
+    pub(crate) fn announcements(&self, topic: &str) -> BTreeMap<String, Announcement> {
+        let (members, seen) = (membership(&self.raft), self.seen.lock());
+        let mut heard: Vec<_> =
+            members.nodes().filter_map(|(id, peer)| Some((&peer.name, seen.get(id)?))).collect();
+        // While a peer replaces its former self, both have one name. The later entry wins.
+        heard.sort_unstable_by_key(|(_, seen)| seen.at);
+        let announcements = heard.into_iter().map(|(name, seen)| {
+            let (version, is_reachable) = (Version::of(&seen.report, topic), seen.is_reachable());
+            (name.clone(), Announcement { version, is_reachable, heard: seen.at })
+        });
+        announcements.collect()
     }
 
     pub(crate) fn change_predecessor(&self, change: impl FnOnce(&mut Predecessor)) {
@@ -298,15 +341,25 @@ impl Reports {
         let round_trips =
             before.as_ref().map(|before| before.round_trips.clone()).unwrap_or_default();
         // Starts have no order: one from a copy of the data may have a lower number.
-        if let Some(LastReport { report: before, .. }) = before
+        if let Some(LastReport { report: before, .. }) = &before
             && before.boot == report.boot
             && before.number > report.number
         {
-            report = before;
+            report.clone_from(before);
         }
+        let same_status = before.filter(|before| {
+            before.is_reachable() != silent && is_same_status(&before.report, &report)
+        });
+        let has_announced =
+            same_status.as_ref().is_some_and(|it| it.report.versions != report.versions);
         seen.insert(peer, LastReport { report, at, reachable: true, silent, round_trips });
         drop(seen);
         self.heard.send_replace(());
+        if same_status.is_none() {
+            self.notify_status_change();
+        } else if has_announced {
+            self.announced.send_replace(());
+        }
         if silent {
             self.probe();
         }
@@ -324,12 +377,14 @@ impl Reports {
             ..Default::default()
         };
         let set_silent = |silent| {
-            if let Some(seen) = self.seen.lock().get_mut(&id) {
-                seen.silent = silent;
+            if let Some(seen) = self.seen.lock().get_mut(&id)
+                && std::mem::replace(&mut seen.silent, silent) != silent
+            {
+                self.notify_status_change();
             }
         };
         let asked = Instant::now();
-        let mut call = std::pin::pin!(link.exchange(request, EXCHANGE_TIMEOUT));
+        let mut call = std::pin::pin!(link.report(request, EXCHANGE_TIMEOUT));
         let answer = match tokio::time::timeout(self.silent_after(), call.as_mut()).await {
             Ok(answer) => answer,
             Err(_late) => {
@@ -338,10 +393,13 @@ impl Reports {
             }
         };
         set_silent(answer.is_err());
-        if matches!(answer, Err(Failure::Untrusted(_))) {
-            self.untrusted.lock().insert(id);
+        let has_trust_changed = if matches!(answer, Err(Failure::Untrusted(_))) {
+            self.untrusted.lock().insert(id)
         } else {
-            self.untrusted.lock().remove(&id);
+            self.untrusted.lock().remove(&id)
+        };
+        if has_trust_changed {
+            self.notify_status_change();
         }
         match answer {
             Err(error) if error.is_mismatch() && self.mismatched.lock().insert(id) => {
@@ -421,7 +479,30 @@ impl Reports {
             }
             let members = self.contacts.members();
             self.links.keep(|id| members.contains_key(&id));
+        }
+    }
+
+    /// Signals the changes of the status that no report brings: those of this peer, and the loss of another.
+    pub(crate) async fn watch_status(self: Arc<Self>) {
+        let (mut report, mut view) = (self.health.report(), self.lead.view());
+        let mut applied = self.shared.applied();
+        let (mut last_own, mut last_cluster) = (proto::Report::default(), None);
+        loop {
+            let (own, cluster) =
+                (self.own_report(), Some((self.shared.level(), self.settled_voters())));
+            if !is_same_status(&own, &last_own) || cluster != last_cluster {
+                self.notify_status_change();
+            }
+            (last_own, last_cluster) = (own, cluster);
             self.note_lost();
+            let oldest = self.seen.lock().values().filter(|it| it.reachable).map(|it| it.at).min();
+            let next_loss = oldest.unwrap_or_else(Instant::now) + REACHABLE_TTL;
+            tokio::select! {
+                Ok(()) = view.changed() => self.notify_status_change(),
+                Ok(()) = report.changed() => {}
+                Ok(()) = applied.changed() => {}
+                () = tokio::time::sleep_until(next_loss + EXCHANGE_INTERVAL_MIN) => {}
+            }
         }
     }
 
@@ -435,6 +516,7 @@ impl Reports {
         }
         for id in lost {
             tracing::warn!(peer = %self.contacts.name(id), "peer is lost");
+            self.notify_status_change();
         }
     }
 
@@ -532,7 +614,8 @@ impl Reports {
         let voters = self.settled_voters();
         for (id, (peer, _)) in self.contacts.members() {
             let seen = self.seen.lock().get(&id).cloned();
-            let silent = seen.as_ref().is_some_and(|seen| seen.silent);
+            let reachable =
+                id == self.identity.id || seen.as_ref().is_some_and(LastReport::is_reachable);
             let round_trip = seen.as_ref().and_then(|seen| seen.round_trips.median());
             let seen = seen.map(|seen| (seen.report, seen.at));
             let seen =
@@ -554,7 +637,7 @@ impl Reports {
                 address: peer.address,
                 role: if voters.contains(&id) { Role::Voter } else { Role::Learner },
                 leader: leader == Some(id),
-                reachable: !silent && since.is_some_and(|since| since <= REACHABLE_TTL),
+                reachable,
                 last_contact_ms: since.and_then(|since| u64::try_from(since.as_millis()).ok()),
                 revision,
                 plan_digest: report.plan_digest,

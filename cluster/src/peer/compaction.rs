@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(core: &Components) {
     let (raft, log) = (&core.base.raft, &core.base.log);
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep_until(core.base.timing.next_tick(INTERVAL)).await;
         core.receiver.expire_snapshot();
         if log.has_trouble() {
             continue;

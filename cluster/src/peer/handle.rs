@@ -1,5 +1,6 @@
 //! The public handle of a running peer.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use pontoon_state::command::{Command, Revision};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::call::{CallHandler, Callee, LeaderResponse, PeerCallError};
 use super::platform::Platform;
@@ -22,7 +24,9 @@ use crate::consensus::proposals::{Applied, ProposeError};
 use crate::consensus::reads::ReadError;
 use crate::membership::changes::{Change as MemberChange, ChangeError};
 use crate::membership::retired::Retirement;
-use crate::protocol::status::{Leadership, PeerReport, Standing, Start, Status};
+use crate::protocol::status::{
+    Announcement, Leadership, PeerReport, Standing, Start, Status, Version,
+};
 use crate::transport::invitation::JoinHandler;
 
 /// Longest wait of a stopping leader for its successor.
@@ -212,6 +216,37 @@ impl Cluster {
     pub fn status(&self) -> Status {
         let released = self.0.succession.last_status.lock().clone();
         released.unwrap_or_else(|| self.0.core.reports.status())
+    }
+
+    /// Changes when [`Self::status`] does, apart from revisions and measurements.
+    pub fn status_changes(&self) -> watch::Receiver<()> {
+        self.0.core.reports.status_changes()
+    }
+
+    /// Tells the other peers at once that this peer's response on `topic` has changed.
+    pub fn announce(&self, topic: &'static str) {
+        let version = self.0.core.base.host.random();
+        self.report(|report| _ = report.versions.insert(topic, version));
+    }
+
+    /// What the other members have announced about `topic`, by name. Those that were never heard are left out.
+    pub fn announcements(&self, topic: &str) -> BTreeMap<String, Announcement> {
+        let Some(Status { name, peers, .. }) = self.0.succession.last_status.lock().clone() else {
+            return self.0.core.reports.announcements(topic);
+        };
+        // Only a call can show a released process who is reachable.
+        let unknown =
+            Announcement { version: Version::Unknown, is_reachable: true, heard: Instant::now() };
+        peers
+            .into_iter()
+            .filter(|peer| peer.name != name)
+            .map(|peer| (peer.name, unknown))
+            .collect()
+    }
+
+    /// Changes with [`Self::status_changes`], and with the announcements of other peers on any topic.
+    pub fn announcement_changes(&self) -> watch::Receiver<()> {
+        self.0.core.reports.announcement_changes()
     }
 
     /// The feature level: all members understand what came with it. It rises during an upgrade and never falls. What

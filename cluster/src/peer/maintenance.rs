@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pontoon_state::command::{Command, Operation, WriteRecords};
 use pontoon_state::level;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::common::peer_clocks::PeerClocks;
 use crate::consensus::context::PeerContext;
@@ -49,20 +49,18 @@ impl Maintenance {
         let mut heard = self.reports.subscribe();
         let mut leadership = self.lead.view();
         loop {
-            if leadership.borrow_and_update().confirmed {
+            let leads = leadership.borrow_and_update().confirmed;
+            if leads {
                 self.skip_revisions().await;
                 self.changes.finish().await;
                 self.raise_level().await;
                 self.expire_records().await;
             }
-            let news = async {
-                tokio::select! {
-                    _ = heard.changed() => {}
-                    _ = leadership.changed() => {}
-                }
-            };
-            // Either there is news, or it is time to look.
-            drop(timeout(POLL_INTERVAL, news).await);
+            tokio::select! {
+                _ = leadership.changed() => {}
+                _ = heard.changed(), if leads => {}
+                () = sleep(POLL_INTERVAL), if leads => {}
+            }
         }
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::Server;
@@ -19,6 +19,7 @@ use super::call::Callee;
 use super::components::Components;
 use crate::consensus::proposals::Attempt;
 use crate::membership::changes::{change_of, change_outcome_to};
+use crate::protocol::abridging::LastDetails;
 use crate::protocol::codec::proto::peers_server::{Peers, PeersServer};
 use crate::protocol::codec::{self, proto};
 use crate::storage::identity::CallerError;
@@ -26,7 +27,9 @@ use crate::transport::connection::Connection;
 use crate::transport::refusals::Refusals;
 use crate::transport::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
 
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// These pings only free the connections of callers that are gone. Callers notice a failure by their own, more frequent pings.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a short partition, all calls that have timed out meanwhile arrive at once. h2 closes the connection above 20.
 const ABANDONED_CALLS_MAX: usize = 1024;
 
@@ -83,8 +86,8 @@ pub(crate) async fn serve(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let served = Server::builder()
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -144,6 +147,21 @@ impl Service {
         Ok(proto::InstallResponse { caller: Some(caller), ..response })
     }
 
+    async fn exchange_reports(
+        self,
+        message: proto::ExchangeRequest,
+    ) -> Result<proto::ExchangeResponse, Status> {
+        self.0.joiner.note_caller(&message);
+        let caller = self.check(message.caller).await?;
+        if message.removed {
+            self.0.joiner.recheck_membership();
+        }
+        let contradicts =
+            message.report.is_some_and(|report| self.0.reports.receive(caller.target, report));
+        let (caller, report) = (Some(caller), Some(self.0.reports.own_report()));
+        Ok(proto::ExchangeResponse { caller, report, contradicts })
+    }
+
     async fn append_proposal(
         self,
         message: proto::ProposeRequest,
@@ -178,6 +196,7 @@ type Receipts = BoxStream<'static, Result<proto::Receipt, Status>>;
 #[async_trait]
 impl Peers for Service {
     type AppendStreamStream = Receipts;
+    type ExchangeStreamStream = Receipts;
     type InstallStreamStream = Receipts;
     type ProposeStreamStream = Receipts;
 
@@ -268,16 +287,23 @@ impl Peers for Service {
         &self,
         request: Request<proto::ExchangeRequest>,
     ) -> RpcResult<proto::ExchangeResponse> {
-        let message = request.into_inner();
-        self.0.joiner.note_caller(&message);
-        let caller = self.check(message.caller).await?;
-        if message.removed {
-            self.0.joiner.recheck_membership();
-        }
-        let contradicts =
-            message.report.is_some_and(|report| self.0.reports.receive(caller.target, report));
-        let (caller, report) = (Some(caller), Some(self.0.reports.own_report()));
-        Ok(Response::new(proto::ExchangeResponse { caller, report, contradicts }))
+        self.clone().exchange_reports(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn exchange_stream(&self, request: Fragments) -> RpcResult<Receipts> {
+        let service = self.clone();
+        let (mut sent, mut received) = (LastDetails::default(), LastDetails::default());
+        Ok(Response::new(paced::serve(request.into_inner(), |messages| {
+            let responses = messages.then(move |mut message: proto::ExchangeRequest| {
+                message.report = message.report.map(|report| received.complete(report));
+                service.clone().exchange_reports(message)
+            });
+            let abridged = responses.map_ok(move |mut response| {
+                response.report = response.report.map(|report| sent.abridge(report));
+                response
+            });
+            abridged.boxed()
+        })))
     }
 
     async fn ask(&self, request: Request<proto::AskRequest>) -> RpcResult<proto::AskResponse> {

@@ -382,7 +382,7 @@ fn tasks(
     core: &Arc<Components>,
     clock: Arc<RaftClock>,
     stop: &CancellationToken,
-) -> [BoxFuture<'static, ()>; 10] {
+) -> [BoxFuture<'static, ()>; 11] {
     let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
     let restarts = Arc::clone(&core.base.restarts);
     let leadership = async move {
@@ -398,6 +398,7 @@ fn tasks(
         leadership.boxed(),
         Arc::clone(&core.base.lead).send_heartbeats(clock).boxed(),
         Arc::clone(&core.reports).run().boxed(),
+        Arc::clone(&core.reports).watch_status().boxed(),
         Arc::clone(&core.base.contacts).keep_connected().boxed(),
         core.monitor().run().boxed(),
         Arc::clone(&core.catch_up).run().boxed(),

@@ -1,5 +1,6 @@
 //! The values that peers exchange and store, and their encoding.
 
+pub(crate) mod abridging;
 pub(crate) mod codec;
 pub(crate) mod runtime;
 pub(crate) mod snapshot_data;

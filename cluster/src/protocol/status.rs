@@ -24,6 +24,43 @@ pub struct PeerReport {
     pub files: BTreeMap<String, String>,
     /// Whose documents this peer writes, or would if it led. Empty: it does not tell.
     pub providers: BTreeSet<String>,
+    /// By topic.
+    pub(crate) versions: BTreeMap<&'static str, u64>,
+}
+
+/// What the last report of another member says about a topic.
+#[derive(Debug, Clone, Copy)]
+pub struct Announcement {
+    pub version: Version,
+    /// As [`PeerStatus::reachable`].
+    pub is_reachable: bool,
+    /// When the report arrived.
+    pub heard: Instant,
+}
+
+/// The version of a peer's response on a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Version {
+    /// The peer's release announces nothing, or this process receives no reports because it was taken over.
+    Unknown,
+    Unannounced,
+    /// A random number, so that it does not recur after a restart or a change back.
+    Announced(u64),
+}
+
+impl Version {
+    /// Whether a response that was requested at version `earlier` is known to be current.
+    pub fn confirms(self, earlier: Self) -> bool {
+        matches!(self, Self::Announced(_)) && self == earlier
+    }
+
+    pub(crate) fn of(report: &proto::Report, topic: &str) -> Self {
+        match report.versions.iter().find(|it| it.topic == topic) {
+            Some(announced) => Self::Announced(announced.version),
+            None if report.level >= level::VERSIONS => Self::Unannounced,
+            None => Self::Unknown,
+        }
+    }
 }
 
 /// Who leads.
@@ -183,7 +220,12 @@ pub(crate) fn report_to(report: &PeerReport, release: &str, revision: Revision) 
         name: name.clone(),
         digest: digest.clone(),
     };
+    let version = |(&topic, &version): (&&str, &u64)| proto::TopicVersion {
+        topic: topic.to_owned(),
+        version,
+    };
     proto::Report {
+        versions: report.versions.iter().map(version).collect(),
         release: release.to_owned(),
         revision: revision.0,
         plan_revision: report.plan_revision.0,
@@ -194,6 +236,14 @@ pub(crate) fn report_to(report: &PeerReport, release: &str, revision: Revision) 
         providers: report.providers.iter().cloned().collect(),
         ..Default::default()
     }
+}
+
+/// Whether two reports give the same [`PeerStatus`], apart from revisions and measurements.
+pub(crate) fn is_same_status(one: &proto::Report, other: &proto::Report) -> bool {
+    let [one, other] = [one, other].map(|it| {
+        (it.ready, &it.trouble, &it.release, it.level, &it.plan_digest, &it.files, &it.providers)
+    });
+    one == other
 }
 
 /// What is in force at a peer that reports this: what its plan was made of, if it reports one.

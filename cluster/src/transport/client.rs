@@ -16,7 +16,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
 use super::connection::{Connection, Dialer};
+use super::kept_stream::KeptStream;
 use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
+use crate::protocol::abridging::LastDetails;
 use crate::protocol::codec::proto;
 use crate::protocol::codec::proto::peers_client::PeersClient;
 use crate::protocol::types::Peer;
@@ -164,7 +166,7 @@ impl Links {
         let client = PeersClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Link { client, target, known_peers: Arc::clone(&self.known_peers) }
+        Link { client, target, known_peers: Arc::clone(&self.known_peers), streams: Arc::default() }
     }
 
     /// The way to whoever is at an address.
@@ -236,6 +238,13 @@ pub(crate) struct Link {
     client: PeersClient<Channel>,
     target: u64,
     known_peers: Arc<KnownPeers>,
+    streams: Arc<Streams>,
+}
+
+#[derive(Default)]
+struct Streams {
+    heartbeats: KeptStream<proto::AppendRequest, proto::AppendResponse>,
+    reports: KeptStream<proto::ExchangeRequest, proto::ExchangeResponse>,
 }
 
 /// A call: say who calls, bound the wait, check who answers.
@@ -264,7 +273,9 @@ macro_rules! stream {
             &self,
             requests: BoxStream<'static, $request>,
         ) -> BoxStream<'static, Result<$response, Failure>> {
-            let (sender, receiver) = (self.clone(), self.clone());
+            // A kept stream must not keep itself alive.
+            let sender = Self { streams: Arc::default(), ..self.clone() };
+            let receiver = sender.clone();
             if !self.serves_streams() {
                 let call = move |request| {
                     let link = sender.clone();
@@ -312,6 +323,13 @@ impl Link {
     stream!(append_all, append_stream, append, proto::AppendRequest, proto::AppendResponse);
     stream!(install_all, install_stream, install, proto::InstallRequest, proto::InstallResponse);
     stream!(propose_all, propose_stream, propose, proto::ProposeRequest, proto::ProposeResponse);
+    stream!(
+        exchange_all,
+        exchange_stream,
+        exchange,
+        proto::ExchangeRequest,
+        proto::ExchangeResponse
+    );
     call!(pre_vote, proto::ElectRequest, proto::ElectResponse);
     call!(transfer_leader, proto::TransferLeaderRequest, proto::TransferLeaderResponse);
     call!(append, proto::AppendRequest, proto::AppendResponse);
@@ -323,6 +341,63 @@ impl Link {
     call!(ask, proto::AskRequest, proto::AskResponse);
     call!(change, proto::ChangeRequest, proto::ChangeResponse);
     call!(campaign, proto::CampaignRequest, proto::CampaignResponse);
+
+    /// As [`Self::append`], on a stream that stays open.
+    pub(crate) async fn heartbeat(
+        &self,
+        request: proto::AppendRequest,
+        timeout: Duration,
+    ) -> Result<proto::AppendResponse, Failure> {
+        if !self.serves_streams() {
+            return self.append(request, timeout).await;
+        }
+        let mut stream = self.streams.heartbeats.take_or_open(|requests| self.append_all(requests));
+        let response = stream.call(request, timeout).await?;
+        // The peer ends the stream after any other result.
+        if response.result() == proto::append_response::Result::Success {
+            self.streams.heartbeats.keep(stream);
+        }
+        Ok(response)
+    }
+
+    /// As [`Self::exchange`], on a stream that stays open.
+    pub(crate) async fn report(
+        &self,
+        request: proto::ExchangeRequest,
+        timeout: Duration,
+    ) -> Result<proto::ExchangeResponse, Failure> {
+        if self.known_peers.level_of(self.target) >= level::VERSIONS {
+            let mut stream =
+                self.streams.reports.take_or_open(|requests| self.exchange_abridged(requests));
+            let result = stream.call(request.clone(), timeout).await;
+            // The peer may have returned to its previous release.
+            if !result.as_ref().is_err_and(Failure::is_unimplemented) {
+                return result.inspect(|_| self.streams.reports.keep(stream));
+            }
+        }
+        self.exchange(request, timeout).await
+    }
+
+    /// Whether the stream of [`Self::report`] is open. It ends when a keep-alive ping of its connection fails.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.streams.reports.is_open()
+    }
+
+    fn exchange_abridged(
+        &self,
+        requests: BoxStream<'static, proto::ExchangeRequest>,
+    ) -> BoxStream<'static, Result<proto::ExchangeResponse, Failure>> {
+        let (mut sent, mut received) = (LastDetails::default(), LastDetails::default());
+        let requests = requests.map(move |mut request| {
+            request.report = request.report.map(|report| sent.abridge(report));
+            request
+        });
+        let responses = self.exchange_all(requests.boxed()).map_ok(move |mut response| {
+            response.report = response.report.map(|report| received.complete(report));
+            response
+        });
+        responses.boxed()
+    }
 
     /// Whether the peer's release has the calls that came with [`level::STREAMS`].
     pub(crate) fn serves_streams(&self) -> bool {

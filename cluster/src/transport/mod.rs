@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod invitation;
+mod kept_stream;
 pub(crate) mod paced;
 pub(crate) mod refusals;
 pub(crate) mod relay;

@@ -162,7 +162,9 @@ impl Sender {
     }
 }
 
-fn stream_of<T: Send + 'static>(mut receiver: mpsc::Receiver<T>) -> BoxStream<'static, T> {
+pub(super) fn stream_of<T: Send + 'static>(
+    mut receiver: mpsc::Receiver<T>,
+) -> BoxStream<'static, T> {
     stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()
 }
 

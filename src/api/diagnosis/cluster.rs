@@ -1,4 +1,7 @@
 //! Gathers the reports of all peers, and merges them into one list.
+//!
+//! A diagnosis that somebody requests has all peers inspect themselves. The periodic one asks them only if some peer's own
+//! inspection has found a change.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -7,13 +10,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use pontoon_base::waits;
-use pontoon_cluster::{Cluster, level};
+use pontoon_cluster::{Cluster, Version, level};
 use pontoon_control::monitoring::failing;
 use pontoon_feature::problems::{ClusterProblems, ReportedProblem};
 use pontoon_peers::{Gathered, Topic};
-use pontoon_provider::source_errors::{self, Trouble};
+use pontoon_provider::source_errors::{self, SourceErrors};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::finding::{Finding, Findings, Onsets};
 use super::local::{Inspector, PeerReport};
@@ -21,11 +24,10 @@ use super::metrics::Metrics;
 use super::{CACHE_TTL, providers, requests};
 
 /// A busy peer with many problems is slow, and its report matters most.
-const REPORT: Topic<(), Arc<PeerReport>> = Topic::query("problems", Duration::from_secs(5));
-/// How often a pending call checks that its peer is still reachable.
-const REACHABILITY_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const REPORT: Topic<(), Arc<PeerReport>> =
+    Topic::query("problems", Duration::from_secs(5));
 /// Peers of 0.2.0 exchange only the errors of the leader's providers, and failing requests.
-const PROVIDER_ERRORS: Topic<(), BTreeMap<String, Trouble>> =
+const PROVIDER_ERRORS: Topic<(), BTreeMap<String, SourceErrors>> =
     Topic::query("providers", Duration::from_millis(300));
 /// Between two diagnoses that nobody has requested.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -46,6 +48,10 @@ struct Cached {
     /// With another number of reachable peers, it is outdated at once.
     reachable: usize,
     problems: Arc<ClusterProblems>,
+    /// What `problems` was made of, beginning with this peer's report.
+    reports: PeerReports,
+    /// Those of the reachable peers, from before they were asked.
+    versions: BTreeMap<String, Version>,
 }
 
 impl Collector {
@@ -64,16 +70,61 @@ impl Collector {
     }
 
     pub(super) async fn run(self: Arc<Self>) {
+        let mut was_unchanged = false;
         loop {
             let startup = self.inspector.plane.features.context.startup.borrow().clone();
             let interval = if startup.metrics.is_some() { METRICS_INTERVAL } else { INTERVAL };
-            tokio::time::sleep(waits::capped(interval)).await;
+            let tick = Instant::now() + waits::capped(interval);
+            // The first change after a quiet interval is fetched at once. Later ones wait, because each fetch may cause another.
+            match self.cluster().filter(|_| std::mem::take(&mut was_unchanged)) {
+                Some(cluster) => _ = timeout_at(tick, self.announced(cluster)).await,
+                None => sleep_until(tick).await,
+            }
             if startup.api.is_some() || startup.metrics.is_some() {
-                self.problems().await;
+                was_unchanged = self.repeat_if_unchanged().await.is_some();
+                if !was_unchanged {
+                    self.problems().await;
+                }
             } else {
                 self.own_report().await;
             }
         }
+    }
+
+    /// Waits until the last diagnosis may lack the news of another peer.
+    async fn announced(&self, cluster: &Cluster) {
+        let mut changes = cluster.announcement_changes();
+        loop {
+            let is_current =
+                self.last.lock().await.as_ref().is_some_and(|it| it.is_current(cluster));
+            if !is_current || changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Diagnoses from the last reports, because grace periods still run out. `None` if a report may have changed.
+    async fn repeat_if_unchanged(self: &Arc<Self>) -> Option<()> {
+        let cluster = self.cluster()?;
+        let mut last = self.last.lock().await;
+        let reports = last.as_ref().filter(|it| it.is_current(cluster))?.reports.clone();
+        if self.own_report().await?.digest != reports.value.first()?.1.digest {
+            *last = None;
+            return None;
+        }
+        self.conclude(reports, Vec::new()).await.map(drop)
+    }
+
+    async fn conclude(
+        self: &Arc<Self>,
+        reports: PeerReports,
+        findings: Vec<Finding>,
+    ) -> Option<Arc<ClusterProblems>> {
+        let collector = self.clone();
+        let problems =
+            Arc::new(spawn_blocking(move || collector.combine(reports, findings)).await.ok()?);
+        self.metrics.lock().update(problems.clone());
+        Some(problems)
     }
 
     pub(super) async fn problems(self: &Arc<Self>) -> Option<Arc<ClusterProblems>> {
@@ -85,6 +136,7 @@ impl Collector {
         {
             return Some(last.problems.clone());
         }
+        let versions = self.cluster().map(versions).unwrap_or_default();
         let (own, mut reports) = tokio::join!(self.own_report(), gather(self.cluster()));
         reports.value.sort_by(|(one, _), (other, _)| one.cmp(other));
         reports.value.insert(0, (self.inspector.plane.name().to_owned(), own?));
@@ -94,11 +146,14 @@ impl Collector {
             .map(|peer| peer.name)
             .collect();
         let findings = self.add_earlier_releases(earlier, &mut reports).await;
-        let collector = self.clone();
-        let problems =
-            Arc::new(spawn_blocking(move || collector.combine(reports, findings)).await.ok()?);
-        self.metrics.lock().update(problems.clone());
-        *last = Some(Cached { at: Instant::now(), reachable, problems: problems.clone() });
+        let problems = self.conclude(reports.clone(), findings).await?;
+        *last = Some(Cached {
+            at: Instant::now(),
+            reachable,
+            problems: problems.clone(),
+            reports,
+            versions,
+        });
         Some(problems)
     }
 
@@ -167,6 +222,20 @@ impl Collector {
     }
 }
 
+impl Cached {
+    /// Whether it has the current reports of all other members.
+    fn is_current(&self, cluster: &Cluster) -> bool {
+        self.reports.missing.is_empty()
+            && self.versions.values().all(|it| matches!(it, Version::Announced(_)))
+            && self.versions == versions(cluster)
+    }
+}
+
+fn versions(cluster: &Cluster) -> BTreeMap<String, Version> {
+    let all = cluster.announcements(REPORT.name).into_iter();
+    all.filter(|(_, it)| it.is_reachable).map(|(peer, it)| (peer, it.version)).collect()
+}
+
 async fn gather(cluster: Option<&Cluster>) -> PeerReports {
     let mut reports = PeerReports::default();
     let Some(cluster) = cluster else { return reports };
@@ -191,14 +260,16 @@ async fn gather(cluster: Option<&Cluster>) -> PeerReports {
 
 /// Gives up as soon as the peer is unreachable, so that the long timeout does not delay that news.
 async fn request_report(cluster: &Cluster, peer: &str) -> Option<Arc<PeerReport>> {
+    let mut changes = cluster.status_changes();
     let is_reachable = || cluster.status().peers.iter().any(|it| it.name == peer && it.reachable);
     if !is_reachable() {
         return None;
     }
     let mut call = Box::pin(REPORT.call(cluster, peer.to_owned(), &()));
     while is_reachable() {
-        if let Ok(report) = tokio::time::timeout(REACHABILITY_INTERVAL, &mut call).await {
-            return report;
+        tokio::select! {
+            report = &mut call => return report,
+            Ok(()) = changes.changed() => {}
         }
     }
     None

@@ -1,11 +1,13 @@
-//! What components need to work with other peers outside the Raft log: typed calls, a hash ring, and this peer's lag.
+//! What components need to work with other peers outside the Raft log: typed calls, published values, a hash ring, and this peer's lag.
 
 mod codec;
 pub mod lag;
 mod missing;
+mod published;
 pub mod ring;
 mod topic;
 
 pub use codec::Codec;
 pub use missing::{Gathered, MissingPeers};
+pub use published::{PeerValues, Published, Publisher};
 pub use topic::{LeaderError, Topic};

@@ -34,7 +34,7 @@ use link::Link;
 use members::Members;
 use serve::Inbound;
 
-/// How often the members are read, and connections are checked for stalls.
+/// How often connections are checked for stalls.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
 
 static CURRENT: OnceLock<Relay> = OnceLock::new();
@@ -77,7 +77,8 @@ impl Relay {
         relay.0.members.update(&status);
         relay.0.port.set_handler(Arc::new(relay.clone()));
         peer::set_network(Arc::new(relay.clone()));
-        relay.0.tasks.spawn(relay.clone().monitor(cluster.clone()));
+        relay.0.tasks.spawn(relay.clone().follow_members(cluster.clone()));
+        relay.0.tasks.spawn(Self::scan_connections());
         Some(relay)
     }
 
@@ -104,11 +105,18 @@ impl Relay {
         self.0.plan.borrow().clone().unwrap_or_default()
     }
 
-    async fn monitor(self, cluster: Cluster) {
+    async fn follow_members(self, cluster: Cluster) {
+        let mut changes = cluster.status_changes();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            self.0.members.update(&cluster.status());
+        }
+    }
+
+    async fn scan_connections() {
         let mut scan = Scan::default();
         loop {
             sleep(MONITOR_INTERVAL).await;
-            self.0.members.update(&cluster.status());
             scan.advance();
         }
     }

@@ -1,5 +1,7 @@
 //! Heartbeats over the peer transport. A request carries the sender's report; the response carries the receiver's, and its
 //! promises for the sender's claims.
+//!
+//! Two peers without addresses exchange heartbeats only after a change. In between, the cluster's reports show that they are alive.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Role};
+use pontoon_cluster::{Cluster, Role, Version};
 use pontoon_peers::Topic;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::fitness::drain::is_drained;
 use crate::floating::election::{Sent, Vote};
@@ -20,7 +22,7 @@ use crate::{Shared, State};
 
 const TOPIC: Topic<Report, Response> = Topic::json("presence", SILENCE_MAX);
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Without addresses, heartbeats only serve `/ready/fit` and the status.
+/// Without addresses, heartbeats only serve `/ready/fit` and the status. Most rounds then send none.
 const INTERVAL_IDLE: Duration = Duration::from_secs(1);
 /// A holder renews its promises with each heartbeat.
 const INTERVAL_FLOATING: Duration = Duration::from_millis(100);
@@ -40,17 +42,37 @@ pub(crate) struct Heartbeats {
     pub(crate) is_ready: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
+/// The state between rounds of heartbeats.
+#[derive(Default)]
+struct Rounds {
+    has_addresses: bool,
+    pacing: Pacing,
+    /// The sequence of this peer's last change.
+    changed: Option<u64>,
+}
+
 impl Heartbeats {
     pub(crate) async fn run(self, tasks: Group) {
         let shared = self.shared.clone();
         TOPIC.serve(&self.cluster, move |peer, report| respond(&shared, peer, report));
         let interval = self.choose_interval();
-        let mut pacing = Pacing::default();
+        let mut rounds = Rounds { has_addresses: interval != INTERVAL_IDLE, ..Rounds::default() };
+        let mut announcements = self.cluster.announcement_changes();
         loop {
-            self.send(&tasks, &mut pacing);
-            sleep(INTERVAL_MIN).await;
-            let _elapsed =
-                timeout(interval.saturating_sub(INTERVAL_MIN), self.shared.beat.notified()).await;
+            self.send(&tasks, &mut rounds);
+            let sent = Instant::now();
+            // An overloaded cluster changes all the time, and must not get more heartbeats for it.
+            let announced = async {
+                announcements.changed().await.ok()?;
+                sleep_until(sent + INTERVAL_IDLE / 2).await;
+                Some(())
+            };
+            tokio::select! {
+                () = sleep(interval) => continue,
+                () = self.shared.beat.notified() => {}
+                Some(()) = announced, if !rounds.has_addresses => {}
+            }
+            sleep_until(sent + INTERVAL_MIN).await;
         }
     }
 
@@ -66,7 +88,7 @@ impl Heartbeats {
         }
     }
 
-    fn send(&self, tasks: &Group, pacing: &mut Pacing) {
+    fn send(&self, tasks: &Group, rounds: &mut Rounds) {
         let (status, ready) = (self.cluster.status(), (self.is_ready)());
         let ready = self.shared.readiness.lock().resolve(ready, Instant::now());
         let voters = status.peers.iter().filter(|peer| peer.role == Role::Voter);
@@ -74,6 +96,7 @@ impl Heartbeats {
         let others: Vec<String> = names.filter(|name| *name != status.name).collect();
         // Read after the readiness, so that a peer that was drained while it was down never reports itself fit.
         let drained = is_drained(&self.cluster, &status.name);
+        let announcements = self.cluster.announcements(TOPIC.name);
         let mut state = self.shared.state.lock();
         state.peers.own.fitness.drained = drained;
         state.peers.reaches_majority = status.reaches_majority();
@@ -85,21 +108,41 @@ impl Heartbeats {
         let now = Instant::now();
         let report = state.request(now);
         let sent = Sent { sequence: report.sequence, at: now };
-        let mut requests: Vec<_> = others.into_iter().map(|name| (name, report.clone())).collect();
-        for (name, report) in &mut requests {
-            state.peers.address_to(name, report);
+        let changed = state.peers.unchanged_since(&report);
+        let mut requests = Vec::new();
+        for name in others {
+            let mut report = report.clone();
+            state.peers.address_to(&name, &mut report);
+            let announcement = announcements.get(&name).filter(|_| !rounds.has_addresses);
+            let is_known = announcement.is_some_and(|it| state.peers.confirm(&name, *it, now));
+            // An abridged report is one that its receiver has acknowledged.
+            if !(is_known && report.abridged) {
+                requests.push((
+                    name,
+                    report,
+                    announcement.map_or(Version::Unknown, |it| it.version),
+                ));
+            }
         }
         drop(state);
-        for (name, report) in requests {
-            let Some(permit) = pacing.admit(&name, now) else { continue };
+        if rounds.changed.replace(changed) != Some(changed) {
+            self.shared.own_changed.notify_one();
+            if !rounds.has_addresses {
+                self.cluster.announce(TOPIC.name);
+            }
+        }
+        for (name, report, version) in requests {
+            let Some(permit) = rounds.pacing.admit(&name, now) else { continue };
             let call = TOPIC.call(&self.cluster, name.clone(), &report);
             let shared = self.shared.clone();
             tasks.spawn(async move {
                 let Some(response) = call.await else { return };
                 drop(permit);
-                if shared.state.lock().receive(&name, sent, response, Instant::now()) {
+                let mut state = shared.state.lock();
+                if state.receive(&name, sent, response, Instant::now()) {
                     shared.step.notify_one();
                 }
+                state.peers.note_fetched(name, version);
             });
         }
     }

@@ -96,6 +96,8 @@ struct Shared {
     beat: Notify,
     /// Runs the next step of the election at once.
     step: Notify,
+    /// This peer's readiness or fitness has changed.
+    own_changed: Notify,
     dns: Option<dns::Summary>,
     floating: Vec<helper::Address>,
     needs_quorum: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
@@ -165,6 +167,7 @@ impl Presence {
             readiness,
             beat,
             step,
+            own_changed: Notify::new(),
             dns,
             floating,
             needs_quorum: OnceLock::new(),

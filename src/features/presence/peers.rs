@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_cluster::{Announcement, Version};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::fitness;
@@ -12,6 +15,8 @@ pub(crate) use crate::floating::report::Floating;
 
 /// A peer that has been silent for this long counts as dead.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// The cluster's reports come each second. Once one is overdue, heartbeats resume, long before the peer would count as dead.
+const REPORT_OVERDUE: Duration = Duration::from_millis(1250);
 
 /// What a peer says about itself. Fields may be added; older releases ignore them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,8 +48,12 @@ pub(crate) struct Peers {
     pub(crate) reaches_majority: bool,
     /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
     pub(crate) silence_max: Duration,
-    /// The fitness that was sent last, and the first sequence that had it.
-    sent_fitness: Option<(fitness::Report, u64)>,
+    /// Notified when the members change, or one of them may have other addresses.
+    pub(crate) updated: Arc<Notify>,
+    /// The first report that had this peer's present readiness, voters and fitness.
+    last_change: Option<Report>,
+    /// The version that each member had announced before the last heartbeat to which it responded.
+    fetched: BTreeMap<String, Version>,
     /// An entry for each other member; `None` until it is heard.
     others: BTreeMap<String, Option<Heard>>,
 }
@@ -61,12 +70,18 @@ impl Peers {
             own,
             reaches_majority: true,
             silence_max: SILENCE_MAX,
-            sent_fitness: None,
+            updated: Arc::default(),
+            last_change: None,
+            fetched: BTreeMap::new(),
             others: BTreeMap::new(),
         }
     }
 
     pub(crate) fn set_members(&mut self, others: &[String]) {
+        if self.others.keys().ne(others) {
+            self.updated.notify_one();
+        }
+        self.fetched.retain(|name, _| others.contains(name));
         self.others.retain(|name, _| others.contains(name));
         for name in others {
             self.others.entry(name.clone()).or_default();
@@ -77,16 +92,36 @@ impl Peers {
         self.others.contains_key(name)
     }
 
+    /// Takes this peer's newest report, and returns the first sequence that had its readiness, voters and fitness.
+    pub(crate) fn unchanged_since(&mut self, report: &Report) -> u64 {
+        self.last_change.take_if(|it| {
+            (it.ready, &it.voters, &it.fitness) != (report.ready, &report.voters, &report.fitness)
+        });
+        self.last_change.get_or_insert_with(|| report.clone()).sequence
+    }
+
+    /// Counts the cluster's report of a member without addresses as a heartbeat. Returns whether a real one would add nothing.
+    pub(crate) fn confirm(&mut self, name: &str, announcement: Announcement, now: Instant) -> bool {
+        let (Version::Announced(_), Some(Some(heard))) =
+            (announcement.version, self.others.get_mut(name))
+        else {
+            return false;
+        };
+        heard.at = heard.at.max(announcement.heard);
+        now < announcement.heard + REPORT_OVERDUE
+            && self.fetched.get(name) == Some(&announcement.version)
+    }
+
+    pub(crate) fn note_fetched(&mut self, name: String, version: Version) {
+        self.fetched.insert(name, version);
+    }
+
     /// Prepares this peer's newest report for one member.
     pub(crate) fn address_to(&mut self, name: &str, report: &mut Report) {
-        self.sent_fitness.take_if(|(sent, _)| *sent != report.fitness);
-        let (_, since) =
-            self.sent_fitness.get_or_insert_with(|| (report.fitness.clone(), report.sequence));
+        let since = self.unchanged_since(report);
         let Some(Some(Heard { report: theirs, .. })) = self.others.get(name) else { return };
         report.acknowledged = Some((theirs.run, theirs.sequence));
-        if theirs
-            .acknowledged
-            .is_some_and(|(run, sequence)| run == report.run && sequence >= *since)
+        if theirs.acknowledged.is_some_and(|(run, sequence)| run == report.run && sequence >= since)
         {
             (report.fitness, report.abridged) = (fitness::Report::default(), true);
         }
@@ -103,6 +138,8 @@ impl Peers {
             // It was meant for this peer's previous run. The next one is complete.
             let Some(known) = known.filter(|known| known.run == report.run) else { return false };
             report.fitness = known.fitness.clone();
+        } else {
+            self.updated.notify_one();
         }
         let is_news = known.is_none_or(|known| {
             known.ready != report.ready
@@ -198,6 +235,25 @@ mod tests {
         assert_eq!(b.alive(now).count(), 1);
         send(&mut b, &mut a);
         assert!(!send(&mut a, &mut b));
+    }
+
+    #[test]
+    fn reports_replace_heartbeats_only_while_they_are_recent_and_announce_nothing_new() {
+        let (start, mut peers) = (Instant::now(), Peers::new("a".to_owned(), Report::default()));
+        let now = start + 10 * SILENCE_MAX;
+        let heard = |version| Announcement { version, is_reachable: true, heard: now };
+        peers.set_members(&["b".to_owned()]);
+        peers.hear("b", Report::default(), start);
+        for version in [Version::Unknown, Version::Unannounced] {
+            peers.note_fetched("b".to_owned(), version);
+            assert!(!peers.confirm("b", heard(version), now));
+            assert_eq!(peers.alive(now).count(), 1);
+        }
+        peers.note_fetched("b".to_owned(), Version::Announced(1));
+        assert!(peers.confirm("b", heard(Version::Announced(1)), now));
+        assert!(!peers.confirm("b", heard(Version::Announced(2)), now));
+        assert!(!peers.confirm("b", heard(Version::Announced(1)), now + REPORT_OVERDUE));
+        assert_eq!([now, now + SILENCE_MAX].map(|at| peers.alive(at).count()), [2, 1]);
     }
 
     fn report(last: u8, ready: bool, sequence: u64) -> Report {

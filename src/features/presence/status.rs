@@ -156,6 +156,10 @@ impl Presence {
                 info!(kind, subject, "a problem has ended");
             }
             sleep(LOG_INTERVAL).await;
+            // Only the problems of DNS and of floating addresses can begin with the silence of another peer.
+            if known.is_empty() && self.0.dns.is_none() && self.0.floating.is_empty() {
+                self.0.own_changed.notified().await;
+            }
         }
     }
 

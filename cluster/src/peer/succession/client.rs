@@ -150,7 +150,11 @@ fn update_mirror(replica: &Replica, response: &mut Response) {
     slot.revision = update.revision;
     *replica.succession().trouble.lock() = update.trouble.take();
     if let Some(status) = &mut *replica.succession().last_status.lock() {
+        let before = status.peers.len();
         status.peers.retain(|it| update.members.is_empty() || update.members.contains(&it.name));
+        if let Some(cluster) = replica.cluster().filter(|_| status.peers.len() < before) {
+            cluster.0.core.reports.notify_status_change();
+        }
     }
     let mut content = Content::of(replica);
     if update.revision != content.documents.revision.0 || !update.records.is_empty() {

@@ -82,7 +82,7 @@ impl Handover {
         let (mut previous, mut backoff, mut next_search) =
             (BTreeSet::new(), SEARCH_BACKOFF, Instant::now());
         loop {
-            let suspects = self.suspects().await;
+            let suspects = self.suspects();
             let lasting: Vec<_> = suspects.intersection(&previous).cloned().collect();
             if !lasting.is_empty() && Instant::now() >= next_search {
                 self.search(&lasting, term).await;
@@ -97,14 +97,14 @@ impl Handover {
     }
 
     /// Each candidate, with each of its dependencies that fails or is not configured here.
-    async fn suspects(&self) -> BTreeSet<(String, String)> {
-        let candidates = probes::candidates(&self.cluster).await;
+    fn suspects(&self) -> BTreeSet<(String, String)> {
+        let candidates = self.probes.candidates();
         let (own, peers) = (self.probes.failing(), self.cluster.status().peers);
         let mut suspects = BTreeSet::new();
         for (peer, names) in candidates {
             if peers.iter().any(|it| it.name == peer && it.role == Role::Voter) {
-                let failing = names.into_iter().filter(|name| own.get(name) != Some(&false));
-                suspects.extend(failing.map(|name| (peer.clone(), name)));
+                let failing = names.iter().filter(|name| own.get(*name) != Some(&false));
+                suspects.extend(failing.map(|name| (peer.clone(), name.clone())));
             }
         }
         suspects

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_async_methods::async_methods;
-use pontoon_cluster::{Command, Expected, MEMBERS, PutDocument};
+use pontoon_cluster::{Cluster, Command, Expected, MEMBERS, PutDocument};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -14,7 +14,8 @@ use crate::leadership::leader::Duty;
 
 /// The author of the first copy, which is no change of the membership.
 pub const FIRST_COPY: &str = "first copy";
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Lets the steps of one change pass, and paces retries.
+const DELAY: Duration = Duration::from_millis(500);
 
 /// The leader's duty.
 pub struct Members(pub Store);
@@ -26,9 +27,18 @@ impl Duty for Members {
     }
 
     async fn run(&self, term: u64, stop: CancellationToken) {
+        let Some(cluster) = self.0.cluster() else { return };
+        let (mut changes, mut applied) = (cluster.status_changes(), self.0.watch());
         let work = async {
-            while self.copy(term).await.is_some() {
-                tokio::time::sleep(INTERVAL).await;
+            loop {
+                if self.copy(cluster, term).await {
+                    tokio::select! {
+                        _ = changes.changed() => {}
+                        // A restore may replace the document.
+                        _ = applied.changed() => {}
+                    }
+                }
+                tokio::time::sleep(DELAY).await;
             }
         };
         stop.run_until_cancelled(work).await;
@@ -36,9 +46,9 @@ impl Duty for Members {
 }
 
 impl Members {
-    /// `None` without a cluster.
-    async fn copy(&self, term: u64) -> Option<()> {
-        let peers = self.0.cluster()?.status().peers.into_iter();
+    /// Returns whether the document was current already.
+    async fn copy(&self, cluster: &Cluster, term: u64) -> bool {
+        let peers = cluster.status().peers.into_iter();
         let wanted: BTreeMap<String, Vec<u8>> = peers
             .map(|peer| {
                 (
@@ -65,6 +75,6 @@ impl Members {
                 debug!(%error, "the membership is not in the history yet");
             }
         }
-        Some(())
+        is_current
     }
 }

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_cluster::{Cluster, PeerStatus, Role, Standing, Status};
-use pontoon_peers::Topic;
+use pontoon_peers::{PeerValues, Published, Publisher};
 use pontoon_startup::Current;
 use pontoon_startup::shared::SharedOptions;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use crate::providers::files::{self, Files};
 
-const TOPIC: Topic<(), Setup> = Topic::query("setup", POLL_INTERVAL);
+const SETUP: Published<Setup> = Published::json("setup", Duration::from_secs(2));
+/// The shortest time between two checks for the log.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Between two requests for the setup of the other peers.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What peers are expected to have in common, apart from the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +111,9 @@ pub struct PeerProblems {
     cluster: Cluster,
     files: Option<Arc<Files>>,
     startup: Current,
-    own: Arc<Mutex<Setup>>,
+    publisher: Publisher<Setup>,
+    setup_changed: Notify,
+    own: Mutex<Setup>,
     others: Mutex<BTreeMap<String, Setup>>,
 }
 
@@ -119,14 +121,25 @@ impl PeerProblems {
     /// From now on the other peers can compare their setup with this one's.
     pub fn new(cluster: Cluster, startup: Current, files: Option<Arc<Files>>) -> Self {
         let entry_points = startup.borrow().entry_points.keys().cloned().collect();
-        let own = Arc::new(Mutex::new(Setup { entry_points, ..Setup::default() }));
-        let shared = own.clone();
-        TOPIC.serve(&cluster, move |_, ()| Some(shared.lock().clone()));
-        Self { cluster, startup, own, files, others: Mutex::default() }
+        let (own, publisher) =
+            (Setup { entry_points, ..Setup::default() }, SETUP.publisher(&cluster));
+        publisher.set(&own);
+        let (own, others, setup_changed) = (Mutex::new(own), Mutex::default(), Notify::new());
+        Self { cluster, files, startup, publisher, setup_changed, own, others }
     }
 
     pub fn set_token_digest(&self, digest: Option<String>) {
-        self.own.lock().tokens = digest;
+        self.change_own(|own| own.tokens = digest);
+    }
+
+    fn change_own(&self, change: impl FnOnce(&mut Setup)) {
+        let mut own = self.own.lock();
+        let before = own.clone();
+        change(&mut own);
+        if *own != before {
+            self.publisher.set(&own);
+            self.setup_changed.notify_one();
+        }
     }
 
     /// The problems at this moment, those within their [`Kind::grace`] included.
@@ -142,7 +155,8 @@ impl PeerProblems {
     /// Keeps the setups of the others current, and logs each problem once, until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let all = async {
-            tokio::join!(self.follow_reloads(), self.follow_others(), self.log());
+            let others = SETUP.follow(&self.cluster, |setups| self.set_others(setups));
+            tokio::join!(self.follow_reloads(), others, self.log());
         };
         stop.run_until_cancelled(self.cluster.replica().until_released(all)).await;
     }
@@ -153,21 +167,22 @@ impl PeerProblems {
         while current.changed().await.is_ok() {
             let startup = current.borrow_and_update().clone();
             let digests = key.map(|key| options::Digests::new(SharedOptions::of(&startup), &key));
-            let mut own = self.own.lock();
-            own.entry_points = startup.entry_points.keys().cloned().collect();
-            own.options = digests.map(Arc::new);
+            self.change_own(|own| {
+                own.entry_points = startup.entry_points.keys().cloned().collect();
+                own.options = digests.map(Arc::new);
+            });
         }
     }
 
-    async fn follow_others(&self) {
-        loop {
-            let setups = TOPIC.gather(Some(&self.cluster), &()).await.value;
-            *self.others.lock() = setups.into_iter().collect();
-            sleep(POLL_INTERVAL).await;
-        }
+    fn set_others(&self, setups: &PeerValues<Setup>) {
+        *self.others.lock() =
+            setups.iter().map(|(peer, it)| (peer.clone(), Setup::clone(it))).collect();
+        self.setup_changed.notify_one();
     }
 
     async fn log(&self) {
+        let (mut changes, mut standing) = (self.cluster.status_changes(), self.cluster.standing());
+        let mut applied = self.cluster.replica().watch();
         // Since when each problem exists, and the detail that was logged last.
         let mut known: BTreeMap<(Kind, String), (Instant, Option<String>)> = BTreeMap::new();
         loop {
@@ -187,6 +202,18 @@ impl PeerProblems {
                 info!(kind = kind.as_str(), peer, "a problem of the cluster has ended");
             }
             sleep(INTERVAL).await;
+            // Different plans become a problem once their revisions are equal, which no event signals.
+            let Status { peers, plan_digest, .. } = self.cluster.status();
+            if known.is_empty()
+                && peers.iter().all(|it| !it.reachable || it.plan_digest == plan_digest)
+            {
+                tokio::select! {
+                    () = self.setup_changed.notified() => {}
+                    Ok(()) = changes.changed() => {}
+                    Ok(()) = standing.changed() => {}
+                    Ok(()) = applied.changed() => {}
+                }
+            }
         }
     }
 }

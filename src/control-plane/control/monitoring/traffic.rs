@@ -3,11 +3,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use pontoon_cluster::Cluster;
+use pontoon_base::waits::capped;
+use pontoon_cluster::{Cluster, Version};
 use pontoon_observe::traffic::{Kind, POINTS_MAX, Query, Series, Statistics, Traffic};
 use pontoon_peers::{Codec, Gathered, Topic};
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 const TOPIC: Topic<Query, Statistics> = Topic {
@@ -19,8 +21,10 @@ const TOPIC: Topic<Query, Statistics> = Topic {
 /// How long the order of the busiest stays as it is.
 const RANKING_TTL: Duration = Duration::from_secs(2);
 
-/// How often the last hour of each other peer is copied, which then outlives that peer.
+/// How often a peer with requests has the others update their copies of its last hour, which then outlives it.
 const COPY_INTERVAL: Duration = Duration::from_secs(10);
+/// The newest points of a copy may be incomplete: the step at the time of copying, and those that begin during a call.
+const OPEN_POINTS: u32 = 3;
 const HOUR: Duration = Duration::from_hours(1);
 /// Copies of processes that have ended.
 const ENDED_MAX: usize = 64;
@@ -29,6 +33,7 @@ const ENDED_MAX: usize = 64;
 struct LastHour {
     peer: String,
     at: Instant,
+    run: u64,
     uptime: u32,
     series: Series,
 }
@@ -42,22 +47,38 @@ struct Copies {
 }
 
 impl Copies {
+    /// Notes a restart, and updates the copy if `report` has the newest points of all [`POINTS_MAX`].
     fn note(&mut self, peer: &str, report: &Statistics, points: usize) {
-        if self.latest.get(peer).is_some_and(|copy| report.uptime.saturating_add(2) < copy.uptime) {
+        let (run, uptime, at) = (report.run, report.uptime, Instant::now());
+        if self
+            .latest
+            .get(peer)
+            .is_some_and(|copy| run != copy.run || uptime.saturating_add(2) < copy.uptime)
+        {
             self.ended.extend(self.latest.remove(peer));
         }
         if let Some(series) = report.series().next().filter(|_| points == POINTS_MAX) {
-            let copy = LastHour {
-                peer: peer.to_owned(),
-                at: Instant::now(),
-                uptime: report.uptime,
-                series,
-            };
-            self.latest.insert(peer.to_owned(), copy);
+            let step = |uptime: u32| uptime.saturating_sub(1) / series.step.max(1);
+            if series.rate.len() == POINTS_MAX {
+                let copy = LastHour { peer: peer.to_owned(), at, run, uptime, series };
+                self.latest.insert(peer.to_owned(), copy);
+            } else if let Some(copy) = self.latest.get_mut(peer).filter(|it| it.uptime <= uptime) {
+                let steps = step(uptime) - step(copy.uptime);
+                copy.series.advance(steps as usize, series);
+                (copy.at, copy.uptime) = (at, uptime);
+            }
         }
         self.latest.retain(|_, copy| copy.at.elapsed() < HOUR);
         self.ended.retain(|copy| copy.at.elapsed() < HOUR);
         self.ended.drain(..self.ended.len().saturating_sub(ENDED_MAX));
+    }
+
+    /// Asks for the points that the copy lacks.
+    fn query(&self, peer: &str) -> Query {
+        let steps = self.latest.get(peer).and_then(|copy| {
+            u32::try_from(copy.at.elapsed().as_secs()).ok()?.checked_div(copy.series.step)
+        });
+        Query::newest(steps.unwrap_or(u32::MAX).saturating_add(OPEN_POINTS))
     }
 
     /// Adds the past of processes that have not responded. `all` begins with this peer.
@@ -95,17 +116,80 @@ impl ClusterTraffic {
     /// From now on the other peers hear of the traffic here.
     pub fn new(own: Arc<Traffic>, cluster: Option<Cluster>) -> Self {
         if let Some(cluster) = &cluster {
-            let own = own.clone();
-            TOPIC.serve(cluster, move |_, query| Some(own.query(&query)));
+            let (own, run) = (own.clone(), rand::random());
+            TOPIC.serve(cluster, move |_, query| {
+                let mut report = own.query(&query);
+                report.run = run;
+                Some(report)
+            });
         }
         Self { own, cluster, busiest: Mutex::default(), copies: Mutex::default() }
     }
 
     /// Keeps a copy of the last hour of each other peer until `stop`.
     pub async fn copy_others(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(tokio::time::sleep(COPY_INTERVAL)).await.is_some() {
-            self.by_peer(POINTS_MAX).await;
+        if let Some(cluster) = &self.cluster {
+            stop.run_until_cancelled(self.share(cluster)).await;
         }
+    }
+
+    async fn share(&self, cluster: &Cluster) {
+        let (mut announcements, mut versions) =
+            (cluster.announcement_changes(), HashMap::<String, Version>::new());
+        let (mut tick, mut was_busy) = (Instant::now() + capped(COPY_INTERVAL), true);
+        let mut has_failed = false;
+        loop {
+            tokio::select! {
+                () = sleep_until(tick) => {}
+                Ok(()) = announcements.changed(), if !has_failed => {}
+            }
+            let is_tick = Instant::now() >= tick;
+            if is_tick {
+                tick = Instant::now() + capped(COPY_INTERVAL);
+                let recent = self.own.query(&Query::newest(OPEN_POINTS));
+                let is_busy = recent.series().flat_map(|it| it.rate).any(|rate| rate > 0.0);
+                if std::mem::replace(&mut was_busy, is_busy) || is_busy {
+                    cluster.announce(TOPIC.name);
+                }
+            }
+            let (earlier, mut calls) = (std::mem::take(&mut versions), Vec::new());
+            for (peer, announcement) in cluster.announcements(TOPIC.name) {
+                let version = announcement.version;
+                // The copy of an idle peer is renewed before it expires.
+                let has_copy = self
+                    .copies
+                    .lock()
+                    .latest
+                    .get(&peer)
+                    .is_some_and(|it| it.at.elapsed() < HOUR / 2);
+                if has_copy && earlier.get(&peer).is_some_and(|known| version.confirms(*known)) {
+                    versions.insert(peer, version);
+                } else if announcement.is_reachable
+                    && (is_tick || matches!(version, Version::Announced(_)))
+                {
+                    calls.push(
+                        async move { self.copy(cluster, &peer).await.map(|()| (peer, version)) },
+                    );
+                }
+            }
+            let copied = join_all(calls).await;
+            has_failed = copied.contains(&None);
+            versions.extend(copied.into_iter().flatten());
+        }
+    }
+
+    /// Takes a second call if the first one shows that `peer` has restarted.
+    async fn copy(&self, cluster: &Cluster, peer: &str) -> Option<()> {
+        for _ in 0..2 {
+            let query = self.copies.lock().query(peer);
+            let report = TOPIC.call(cluster, peer.to_owned(), &query).await?;
+            let mut copies = self.copies.lock();
+            copies.note(peer, &report, POINTS_MAX);
+            if copies.latest.contains_key(peer) {
+                return Some(());
+            }
+        }
+        None
     }
 
     /// All requests, by peer; this one has an empty name.
@@ -134,7 +218,14 @@ impl ClusterTraffic {
                 sum.add(&more);
             }
         }
-        missing.extend(self.copies.lock().ended.iter().map(|copy| copy.peer.clone()));
+        missing.extend(
+            self.copies
+                .lock()
+                .ended
+                .iter()
+                .filter(|copy| copy.at.elapsed() < HOUR)
+                .map(|copy| copy.peer.clone()),
+        );
         Gathered { value: sums, missing }
     }
 

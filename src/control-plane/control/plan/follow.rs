@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Documents, Revision};
+use pontoon_cluster::{Cluster, Documents, Revision};
 use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status};
 use pontoon_config::reason::Reason;
 use pontoon_http::outcomes;
@@ -195,19 +195,27 @@ impl Follower {
         let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
         let mut switches = self.store.pending_maintenance().subscribe();
         let mut containers = self.store.own_engine().subscribe();
+        let mut peers = self.store.cluster().map(Cluster::status_changes);
         if let Some(compilation) = self.unfinished.take() {
             self.finish(compilation).await;
         }
         while !stop.is_cancelled() {
             watch.borrow_and_update();
+            let mut has_compiled = false;
             if let Some(compilation) = self.begin().await {
                 self.finish(compilation).await;
+                has_compiled = true;
             }
-            let has_hosts = self.shown.now.load().hosts.conflicts().is_some();
+            let view = self.shown.now.load().hosts.clone();
+            let has_hosts = view.conflicts().is_some();
+            // Maintenance follows the names of the active view, so a new one needs another round.
+            let needs_timer = has_hosts && (has_compiled || self.engines.has_deadline(&view));
+            let peers_changed = async { peers.as_mut()?.changed().await.ok() };
             tokio::select! {
                 () = stop.cancelled() => return,
                 Ok(()) = containers.changed() => {}
-                () = sleep(hosts::POLL_INTERVAL), if has_hosts => {}
+                () = sleep(hosts::POLL_INTERVAL), if needs_timer => {}
+                Some(()) = peers_changed, if has_hosts => {}
                 changed = watch.changed() => if changed.is_err() { return },
                 Ok(()) = switches.changed() => {}
                 Ok(()) = plugins.changed() => {}

@@ -1,4 +1,4 @@
-//! Keeps the connector's list of the cluster's own ports up to date. Peers ask each other, because their addresses may differ.
+//! Keeps the connector's list of the cluster's own ports up to date. Each peer publishes its own, because their addresses may differ.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -12,24 +12,22 @@ use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_entrypoint::registry;
 use pontoon_http::passes;
-use pontoon_peers::Topic;
+use pontoon_peers::{Published, Publisher};
 use pontoon_startup::Startup;
 use pontoon_upstream::own_ports::{self, Port, Role};
 use pontoon_upstream::{host_and_port, resolver};
-use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::follow::View;
 
-/// The request says that the caller's own ports have changed, so that it is asked in turn.
-const TOPIC: Topic<bool, Vec<Port>> = Topic::json("ports", Duration::from_secs(1));
+const PORTS: Published<Vec<Port>> = Published::json("ports", INTERVAL_MAX);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-#[derive(Default)]
 struct Ports {
     known: Mutex<Known>,
-    changed: Notify,
+    publisher: Option<Publisher<Vec<Port>>>,
 }
 
 #[derive(Default)]
@@ -46,15 +44,11 @@ pub fn start(startup: &Startup, cluster: Option<&Cluster>, view: &View, tasks: &
     let key = cluster.and_then(|cluster| cluster.derived_key("passes").ok());
     passes::set_key(&key.unwrap_or_else(rand::random));
     let peer_port = startup.cluster.as_ref().and_then(|it| peer_port(&it.address, &it.advertise));
-    let (ports, view) = (Arc::new(Ports::default()), view.clone());
+    let publisher = cluster.map(|cluster| PORTS.publisher(cluster));
+    let (ports, view) = (Arc::new(Ports { known: Mutex::default(), publisher }), view.clone());
     ports.read_own(&view, peer_port);
     if let Some(cluster) = cluster {
-        TOPIC.serve_with(cluster, &ports, |ports, _, has_changed| {
-            if has_changed {
-                ports.changed.notify_one();
-            }
-            ports.known.lock().own.clone()
-        });
+        tasks.spawn_until_stopped(ports.clone().follow_members(cluster.clone()));
         tasks.spawn_until_stopped(ports.clone().follow_peers(cluster.clone()));
     }
     let mut plans = view.changed();
@@ -87,27 +81,44 @@ impl Ports {
         let own: Vec<_> = own.chain(peer_port).collect();
         // A draining process has closed its listeners, but its successor has the same.
         if !listeners.is_empty() && self.known.lock().own != own {
+            if let Some(publisher) = &self.publisher {
+                publisher.set(&own);
+            }
             self.update(|known| known.own = own);
-            self.changed.notify_one();
         }
     }
 
     async fn follow_peers(self: Arc<Self>, cluster: Cluster) {
-        let (mut backoff, mut announced) = (Backoff::new(INTERVAL_MIN, INTERVAL_MAX), Vec::new());
+        let following = PORTS.follow(&cluster, |all| {
+            let reported = all.iter().map(|(peer, ports)| (peer.clone(), Vec::clone(ports)));
+            self.update(|known| known.reported.extend(reported));
+        });
+        following.await;
+    }
+
+    /// The timer is for names that resolve differently over time.
+    async fn follow_members(self: Arc<Self>, cluster: Cluster) {
+        let (mut backoff, mut changes) =
+            (Backoff::new(INTERVAL_MIN, INTERVAL_MAX), cluster.status_changes());
+        let members = || -> Vec<(String, String)> {
+            cluster.status().peers.into_iter().map(|peer| (peer.name, peer.address)).collect()
+        };
         loop {
-            let peers = cluster.status().peers;
+            let mut peers = Vec::new();
             self.update(|known| {
-                known.members.retain(|name, _| peers.iter().any(|peer| peer.name == *name));
-                known.reported.retain(|name, _| known.members.contains_key(name));
+                // Read under the lock, so that the ports of a member that has just joined stay.
+                peers = members();
+                let is_member = |name: &String| peers.iter().any(|(peer, _)| peer == name);
+                known.members.retain(|name, _| is_member(name));
+                known.reported.retain(|name, _| is_member(name));
             });
-            let lookups: Vec<_> =
-                peers.into_iter().map(|peer| self.resolve(peer.name, peer.address)).collect();
+            let lookups: Vec<_> = peers
+                .iter()
+                .map(|(peer, address)| self.resolve(peer.clone(), address.clone()))
+                .collect();
             join_all(lookups).await;
-            let own = self.known.lock().own.clone();
-            let reports = TOPIC.gather(Some(&cluster), &(own != announced)).await.value;
-            announced = own;
-            self.update(|known| known.reported.extend(reports));
-            if timeout(backoff.next_delay(), self.changed.notified()).await.is_ok() {
+            let changed = async { while changes.changed().await.is_ok() && members() == peers {} };
+            if timeout(backoff.next_delay(), changed).await.is_ok() {
                 backoff.reset();
             }
         }
@@ -115,7 +126,7 @@ impl Ports {
 
     /// A name that does not resolve keeps its last addresses.
     async fn resolve(&self, peer: String, address: String) {
-        if let Ok(Ok(addresses)) = timeout(TOPIC.timeout, resolver::lookup_address(&address)).await
+        if let Ok(Ok(addresses)) = timeout(LOOKUP_TIMEOUT, resolver::lookup_address(&address)).await
         {
             self.update(|known| drop(known.members.insert(peer, addresses)));
         }

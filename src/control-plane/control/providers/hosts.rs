@@ -44,7 +44,7 @@ pub const PROVIDER: &str = "docker";
 const LEVEL: u32 = 5;
 /// Followed by the name of a peer.
 const INVENTORY_PREFIX: &str = ".docker-";
-/// Between two checks of the peers.
+/// Between two checks while time alone may change the result: a host is unreachable, or a name is reserved.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a peer must be unreachable, or lack the provider or its first inventory, before that counts.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
@@ -150,6 +150,10 @@ pub(crate) fn have_changed_since(documents: &Documents, revision: Revision) -> b
 fn has_lasted(since: &mut Option<Instant>, condition: bool) -> bool {
     *since = condition.then(|| since.unwrap_or_else(Instant::now));
     since.is_some_and(|since| since.elapsed() >= SETTLING_TIME)
+}
+
+fn has_reserved_name(conflicts: &Conflicts) -> bool {
+    conflicts.has_expired_claim(u64::MAX)
 }
 
 /// `PEER` in `docker-PEER`.

@@ -14,6 +14,7 @@ use crate::Shared;
 use crate::peers::{Peers, Report};
 
 const FILE: &str = "public-addresses.json";
+/// The shortest time between two writes.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_mins(5);
 
@@ -31,6 +32,7 @@ impl Members {
     }
 
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
+        let updated = shared.state.lock().peers.updated.clone();
         loop {
             let known = self.known(&mut shared.state.lock().peers, Instant::now());
             if !known.is_empty() && known != self.saved {
@@ -40,10 +42,12 @@ impl Members {
                         let path = self.path.display().to_string();
                         warn!(%error, path, "cannot save the other peers' addresses; retrying");
                         sleep(RETRY_PAUSE).await;
+                        continue;
                     }
                 }
             }
             sleep(INTERVAL).await;
+            updated.notified().await;
         }
     }
 

@@ -232,6 +232,22 @@ impl Series {
         self.durations.add(&other.durations);
     }
 
+    pub(super) fn lines_mut(&mut self) -> [&mut Vec<f64>; 4] {
+        [&mut self.rate, &mut self.errors, &mut self.client_errors, &mut self.redirects]
+    }
+
+    /// Continues this series, `steps` later, with the newest points of the same source. Its length stays.
+    pub fn advance(&mut self, steps: usize, mut newest: Self) {
+        for (line, newest) in self.lines_mut().into_iter().zip(newest.lines_mut()) {
+            let length = line.len();
+            line.drain(..steps.min(length));
+            line.resize(length, 0.0);
+            for (point, new) in line.iter_mut().rev().zip(newest.iter().rev()) {
+                *point = *new;
+            }
+        }
+    }
+
     /// This series as it looks `seconds` later if nothing has happened since, with the points of `shape`.
     #[must_use]
     pub fn aged(&self, seconds: u64, shape: &Self) -> Self {
@@ -276,6 +292,22 @@ mod tests {
         let last = series(10, &[0.0, 0.0, 0.0, 2.0, 4.0, 6.0]);
         assert_eq!(last.aged(15, &last).rate, [0.0, 2.0, 4.0, 6.0, 0.0, 0.0]);
         assert_eq!(last.aged(5, &series(20, &[0.0; 3])).rate, [1.0, 5.0, 0.0]);
+    }
+
+    #[test]
+    fn a_copy_that_gets_only_the_newest_points_equals_the_original() {
+        let (mut hour, mut then) = (Hour::<360>::new(0), 0);
+        let mut copy = hour.series(0, 360);
+        for now in [3, 9, 10, 21, 95, 3000, 3611, 9000] {
+            hour.add(now, count(now), &Durations::default());
+            let (mut newest, steps) = (hour.series(now, 360), (now / 10 - then / 10) as usize);
+            for line in newest.lines_mut() {
+                line.drain(..359_usize.saturating_sub(steps));
+            }
+            copy.advance(steps, newest);
+            assert_eq!(copy, hour.series(now, 360), "{now}");
+            then = now;
+        }
     }
 
     proptest! {

@@ -216,7 +216,8 @@ impl Traffic {
     }
 
     /// All requests of this peer.
-    pub fn whole(&self, points: usize) -> Series {
+    #[cfg(test)]
+    fn whole(&self, points: usize) -> Series {
         let hours = self.hours();
         hours.all.series(hours.now, points)
     }

@@ -30,6 +30,9 @@ pub struct Query {
     /// Counts servers only within this service.
     #[prost(string, tag = "5")]
     service: String,
+    /// Of the whole, asks only for this many of the newest points; 0 for all. Releases before 0.4 send all.
+    #[prost(uint32, tag = "6")]
+    newest: u32,
 }
 
 /// An answer: a line for each name that was asked for, or the busiest names with their rates.
@@ -42,6 +45,9 @@ pub struct Statistics {
     /// Seconds since the peer has started; 0 from older releases.
     #[prost(uint32, tag = "3")]
     pub uptime: u32,
+    /// Random for each process; 0 from releases before 0.4.
+    #[prost(fixed64, tag = "4")]
+    pub run: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -76,6 +82,11 @@ impl Query {
     /// The whole of a peer.
     pub fn whole(points: usize) -> Self {
         Self { points: u32::try_from(points).unwrap_or(u32::MAX), ..Self::default() }
+    }
+
+    /// The newest `points` of the whole, in the shortest steps.
+    pub fn newest(points: u32) -> Self {
+        Self { newest: points, ..Self::whole(POINTS_MAX) }
     }
 
     pub fn names(kind: Kind, names: Vec<String>, points: usize) -> Self {
@@ -165,9 +176,17 @@ impl Traffic {
     pub fn query(&self, asked: &Query) -> Statistics {
         let points = usize::try_from(asked.points).unwrap_or(POINTS_MAX).min(POINTS_MAX);
         let Some(kind) = asked.kind() else {
+            // One lock for both, because the uptime tells which steps the points are.
+            let hours = self.hours();
+            let mut series = hours.all.series(hours.now, points);
+            if asked.newest > 0 {
+                for line in series.lines_mut() {
+                    line.drain(..line.len().saturating_sub(asked.newest as usize));
+                }
+            }
             return Statistics {
-                lines: vec![(&self.whole(points)).into()],
-                uptime: self.uptime(),
+                lines: vec![(&series).into()],
+                uptime: hours.now.saturating_add(1),
                 ..Statistics::default()
             };
         };
@@ -190,9 +209,5 @@ impl Traffic {
             self.series(kind, names, points)
         };
         Statistics { lines: lines.iter().map(Line::from).collect(), ..Statistics::default() }
-    }
-
-    fn uptime(&self) -> u32 {
-        self.hours().now.saturating_add(1)
     }
 }

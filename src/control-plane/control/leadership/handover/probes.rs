@@ -9,14 +9,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
-use pontoon_peers::Topic;
+use pontoon_peers::{PeerValues, Published, Publisher, Topic};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
-use super::{Ability, Dependencies};
+use super::{Ability, CHECK_INTERVAL, Dependencies};
 
-const LIST: Topic<(), Vec<String>> = Topic::query("dependencies", REQUEST_TIMEOUT);
+/// Empty while a peer would not take over.
+const LIST: Published<Vec<String>> = Published::json("dependencies", CHECK_INTERVAL);
 /// The response is `None` while the probe runs.
 const PROBE: Topic<Request, Option<Ability>> = Topic::json("dependency-probe", REQUEST_TIMEOUT);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,6 +37,8 @@ pub(super) struct Probes {
     /// Those of the latest round, by dependency.
     requested: Mutex<BTreeMap<String, Probe>>,
     candidate_from: Mutex<Instant>,
+    publisher: Publisher<Vec<String>>,
+    candidates: Mutex<PeerValues<Vec<String>>>,
 }
 
 struct Probe {
@@ -45,20 +48,46 @@ struct Probe {
 }
 
 impl Probes {
-    /// Responds to other peers for as long as the result lives.
+    /// Responds to other peers until `tasks` end.
     pub(super) fn serve(
         cluster: &Cluster,
         dependencies: Vec<Arc<dyn Dependencies>>,
         tasks: Group,
     ) -> Arc<Self> {
-        let candidate_from = Mutex::new(Instant::now());
-        let probes =
-            Arc::new(Self { dependencies, tasks, requested: Mutex::default(), candidate_from });
-        let weak = Arc::downgrade(&probes);
-        LIST.serve(cluster, move |_, ()| weak.upgrade()?.list());
+        let probes = Arc::new(Self {
+            dependencies,
+            tasks,
+            requested: Mutex::default(),
+            candidate_from: Mutex::new(Instant::now()),
+            publisher: LIST.publisher(cluster),
+            candidates: Mutex::default(),
+        });
+        let sharing = probes.clone().share_lists(cluster.clone());
+        probes.tasks.spawn_until_stopped(cluster.replica().until_released(sharing));
         let weak = Arc::downgrade(&probes);
         PROBE.serve(cluster, move |_, request| Some(weak.upgrade()?.respond(request)));
         probes
+    }
+
+    /// Followers keep the lists too, so that a new leader's first check has them.
+    async fn share_lists(self: Arc<Self>, cluster: Cluster) {
+        let mut changes = cluster.status_changes();
+        let publishing = async {
+            // The status shows new providers and plans, but neither other options nor the end of a withdrawal.
+            while !matches!(timeout(CHECK_INTERVAL, changes.changed()).await, Ok(Err(_))) {
+                self.publish();
+            }
+        };
+        self.publish();
+        tokio::join!(
+            publishing,
+            LIST.follow(&cluster, |lists| self.candidates.lock().clone_from(lists))
+        );
+    }
+
+    /// The dependencies that each other peer has configured. This starts no probe.
+    pub(super) fn candidates(&self) -> PeerValues<Vec<String>> {
+        self.candidates.lock().clone()
     }
 
     /// [`Dependencies::failing`] of all kinds.
@@ -84,6 +113,7 @@ impl Probes {
     /// Keeps leaders from handing over to this peer for a while.
     pub(super) fn withdraw(&self, duration: Duration) {
         *self.candidate_from.lock() = Instant::now() + duration;
+        self.publish();
     }
 
     pub(super) async fn local(&self, name: &str) -> Ability {
@@ -94,11 +124,9 @@ impl Probes {
         timeout(PROBE_TIMEOUT, group.probe(name)).await.unwrap_or(Ability::None)
     }
 
-    fn list(&self) -> Option<Vec<String>> {
-        if Instant::now() < *self.candidate_from.lock() {
-            return None;
-        }
-        Some(self.failing().into_keys().collect())
+    fn publish(&self) {
+        let (names, from) = (self.failing().into_keys(), self.candidate_from.lock());
+        self.publisher.set(&if Instant::now() < *from { Vec::new() } else { names.collect() });
     }
 
     fn respond(self: Arc<Self>, Request { name, round }: Request) -> Option<Ability> {
@@ -116,11 +144,6 @@ impl Probes {
         });
         probe.result.get().copied()
     }
-}
-
-/// The peers that would take over, with the dependencies that each has configured. This starts no probe.
-pub(super) async fn candidates(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
-    LIST.gather(Some(cluster), &()).await.value
 }
 
 pub(super) async fn remote(cluster: &Cluster, peer: &str, name: &str, round: u64) -> Ability {

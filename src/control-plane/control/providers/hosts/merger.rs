@@ -13,7 +13,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{INVENTORY_PREFIX, Inventory, POLL_INTERVAL, PROVIDER, State, has_lasted, of_peer};
+use super::{
+    INVENTORY_PREFIX, Inventory, POLL_INTERVAL, PROVIDER, State, has_lasted, has_reserved_name,
+    of_peer,
+};
 use crate::documents::{Edits, PublishError, Store};
 use crate::leadership::leader::Duty;
 use crate::providers::brake::Brake;
@@ -89,7 +92,7 @@ struct Inputs {
 
 impl Term {
     async fn run(mut self, cluster: &Cluster) {
-        let mut applied = self.store.watch();
+        let (mut applied, mut peers) = (self.store.watch(), cluster.status_changes());
         let mut is_current = false;
         loop {
             applied.borrow_and_update();
@@ -103,10 +106,20 @@ impl Term {
             }
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
-                () = sleep(POLL_INTERVAL), if is_used => {}
+                Ok(()) = peers.changed(), if is_used => {}
+                () = sleep(POLL_INTERVAL), if is_used && self.has_deadline() => {}
                 () = self.brake.expired() => self.merged = None,
             }
         }
+    }
+
+    /// Whether a merge may become due without any event.
+    fn has_deadline(&self) -> bool {
+        self.merged.as_ref().is_none_or(|it| has_reserved_name(&it.state.conflicts))
+            || self
+                .peers
+                .values()
+                .any(|it| it.unreachable_since.or(it.without_provider_since).is_some())
     }
 
     async fn step(&mut self, status: &Status) -> Result<(), PublishError> {
@@ -123,6 +136,7 @@ impl Term {
         state.each_peer =
             kept.iter().filter(|it| it.is_each_peer()).map(|it| it.peer.clone()).collect();
         if status.peers.is_empty() || !self.choose_source(&mut state, &kept, status) {
+            self.merged = None;
             // This also paces the loop if the brake has expired.
             sleep(POLL_INTERVAL / 10).await;
             return Ok(());

@@ -16,9 +16,6 @@ use crate::documents::Store;
 use crate::leadership::leader::Timing;
 use crate::providers::publish::{self, Publisher};
 
-/// Between two checks of the feature level, while it is too low for inventories.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: CancellationToken) {
     let Some(cluster) = store.cluster().cloned() else { return };
     let peer = cluster.status().name;
@@ -28,9 +25,8 @@ pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: 
         Publisher { document, term: 0, throttle: Duration::ZERO, grace: Duration::ZERO };
     let (updates, published) = Updates::channel();
     let publishing = async {
-        while !all_read_inventories(&cluster) {
-            sleep(POLL_INTERVAL).await;
-        }
+        let mut changes = cluster.status_changes();
+        while !all_read_inventories(&cluster) && changes.changed().await.is_ok() {}
         publish::publish(store.clone(), publisher, published, stop.clone()).await;
     };
     let own = OwnEngine {
@@ -85,7 +81,7 @@ impl OwnEngine {
     fn read(&self) -> Option<(Engine, Entries)> {
         let is_failing = matches!(*self.intake.health.borrow(), Health::Failing(_));
         if let Some(Update { entries, epoch }) = self.intake.newest.borrow().clone() {
-            source_errors::spoke(PROVIDER);
+            source_errors::mark_loaded(PROVIDER);
             let engine = Engine { is_failing, run: self.run, epoch, ..Engine::read(&entries)? };
             return Some((engine, entries));
         }

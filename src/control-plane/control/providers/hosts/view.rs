@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::displaced::{self, Displaced};
-use super::{Inventory, PROVIDER, State, has_lasted, of_peer};
+use super::{Inventory, PROVIDER, State, has_lasted, has_reserved_name, of_peer};
 use crate::documents::Store;
 
 /// Gathers the [`Inputs`], and judges by this peer's own contact which hosts are lost.
@@ -49,6 +49,11 @@ impl Observer {
         if active.inputs.is_some() && *self.displaced.borrow() != active.notes.displaced {
             self.displaced.send_replace(active.notes.displaced.clone());
         }
+    }
+
+    /// Whether `active` may become outdated without any event.
+    pub(crate) fn has_deadline(&self, active: &View) -> bool {
+        self.unreachable_since.values().any(Option::is_some) || has_reserved_name(&active.conflicts)
     }
 
     /// `None` unless some peer has `runsOn: eachPeer`.
