@@ -14,6 +14,7 @@ use pontoon_control::tls::acme::{self, Resolvers};
 use pontoon_entrypoint::Shared;
 use pontoon_entrypoint::host_resolver::HostResolver;
 use pontoon_http::SharedHandler;
+use pontoon_limits::rate::Checkpoints;
 use pontoon_observe::{self as observe, Observer, Observers, log};
 use pontoon_plan as plan;
 use pontoon_replica::challenges::Challenges;
@@ -47,6 +48,7 @@ pub(super) struct Components {
     pub(super) resolvers: Arc<Resolvers>,
     pub(super) challenges: Arc<Challenges>,
     pub(super) work: LeaderWork,
+    pub(super) rate_checkpoints: Arc<Checkpoints>,
     /// Makes this peer drain, leave the cluster, and exit.
     pub(super) leaving: CancellationToken,
     shared: Shared,
@@ -82,8 +84,9 @@ impl Components {
         let (startup, store) = (base.startup.borrow().clone(), &base.plane.store);
         let resolvers = Arc::new(Resolvers::new(store.clone(), base.plane.readiness.view.clone()));
         let transports = Transports::new(&startup, None)?;
+        let rate_checkpoints = limits::start(&startup, store, &base.tasks)?;
         let settings = Settings {
-            limits: limits::start(&startup, store, &base.tasks)?,
+            limits: rate_checkpoints.limits(),
             issued: Some(resolvers.served()),
             ..settings_with(&startup, HashMap::new(), &base.features, &transports)?
         };
@@ -97,6 +100,7 @@ impl Components {
         base.tasks.spawn_until_stopped(store.replica().until_released(watches));
         Ok(Self {
             work: LeaderWork::new(&base.plane, resolvers.clone()),
+            rate_checkpoints,
             base,
             plan,
             settings: watch::Sender::new(Arc::new(settings)),

@@ -7,14 +7,15 @@ use anyhow::Result;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_control::documents::Store;
-use pontoon_limits::rate::{self, Settings};
-use pontoon_replica::limits::{Limits, Timing};
+use pontoon_limits::rate::{self, Checkpoints, Settings};
+use pontoon_replica::limits::Timing;
 use pontoon_startup::{self as startup, Startup};
 
-/// Returns the limits that limiters count by: shared with the other peers, if there are any.
-pub(super) fn start(startup: &Startup, store: &Store, tasks: &Group) -> Result<Arc<Limits>> {
+/// Starts the limits that limiters count by, and their checkpoints. They are shared with the other peers, if there are any.
+pub(super) fn start(startup: &Startup, store: &Store, tasks: &Group) -> Result<Arc<Checkpoints>> {
+    let (replica, clock) = (store.replica().clone(), Arc::new(pontoon_base::clock::now));
     let (Some(cluster), Some(options)) = (store.cluster(), &startup.cluster) else {
-        return Ok(Limits::alone());
+        return Ok(Checkpoints::start_alone(replica, clock, tasks));
     };
     let interval = options.sync_interval.positive().unwrap_or(Duration::from_millis(50));
     // Peers before level 4 share limits only if they agree on this value, so it is their default and does not adapt.
@@ -22,7 +23,8 @@ pub(super) fn start(startup: &Startup, store: &Store, tasks: &Group) -> Result<A
     let timing = Timing::new(interval, election);
     let settings =
         Settings { timing, peers: expected_peers(cluster, options), seed: rand::random() };
-    Ok(rate::start(cluster, settings, tasks)?)
+    let limits = rate::start(cluster, settings, tasks)?;
+    Ok(Checkpoints::start(limits, replica, clock, settings.seed, tasks))
 }
 
 /// How many peers there are, or will be: a new peer learns it from the log only after its limiters have started.

@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::MemberChange;
-use pontoon_limits::rate::{self, Settings};
+use pontoon_cluster::platform::Host as _;
+use pontoon_limits::rate::{self, Checkpoints, Settings};
 use pontoon_replica::limits::{Decision, Flights, Identity, Rate, Rates, Timing};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -63,6 +64,9 @@ async fn serve(client: Client, traffic: Shared, denies: bool) {
             return client.ledger.lock().note(Err(Failure::new("starts", error.to_string())));
         }
     };
+    let machine = client.machine.clone();
+    let clock = Arc::new(move || ms(machine.wall_clock_ms()));
+    Checkpoints::start(limits.clone(), client.cluster.replica(), clock, settings.seed, &tasks);
     let identity = |kind| Identity { kind, name: "limit", user: "router", options: b"" };
     let rate = Rate { interval: 1.0 / AVERAGE, burst: BURST, wait_max: 0.5 / AVERAGE };
     let (rates, flights) =

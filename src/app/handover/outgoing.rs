@@ -104,6 +104,7 @@ impl Handover {
         timeout(limit, self.offer(channel, running, far.into(), attempt.is_fallback)).await??;
         timeout(limit, channel.expect(&Message::Prepared)).await??;
 
+        Box::pin(running.components.rate_checkpoints.flush()).await;
         replica.release().await;
         self.keep_relaying(running);
         let state = if replica.cluster().is_some() { Vec::new() } else { replica.export() };

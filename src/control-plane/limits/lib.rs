@@ -3,5 +3,6 @@
 //! They take their clocks and seeds as arguments and do not depend on the proxy, so that the simulation can build and replay
 //! them alone.
 
+mod checkpoint;
 pub mod quota;
 pub mod rate;

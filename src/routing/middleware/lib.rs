@@ -170,7 +170,7 @@ impl BuildContext<'_> {
     /// Token buckets that hold over `scope`, for a middleware with these options.
     fn rates(&self, scope: Scope, options: &impl Serialize, rate: Rate) -> Arc<Rates> {
         match scope {
-            Scope::Peer => Limits::own_rates(rate),
+            Scope::Peer => self.limits.own_rates(rate),
             Scope::Cluster => self.known_as("rate", options, |who| self.limits.rates(who, rate)),
         }
     }
@@ -178,7 +178,7 @@ impl BuildContext<'_> {
     /// Limits on requests under way that hold over `scope`, for a middleware with these options.
     fn flights(&self, scope: Scope, options: &impl Serialize, amount: u32) -> Arc<Flights> {
         match scope {
-            Scope::Peer => Limits::own_flights(amount),
+            Scope::Peer => self.limits.own_flights(amount),
             Scope::Cluster => {
                 self.known_as("flight", options, |who| self.limits.flights(who, amount))
             }

@@ -6,7 +6,7 @@
 //!
 //! That majority may restart and forget. With `onNoQuorum: deny` a lease therefore also has to be in the log (`leases`).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -21,6 +21,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::ledger::{Budget, Ledger};
 
 const ACCOUNTS_MAX: usize = 100_000;
+/// A sweep evicts the accounts above this number.
+const ACCOUNTS_KEPT: usize = ACCOUNTS_MAX / 10 * 9;
+/// The pause after a sweep for each account that it has kept, so that idling costs the same with any number of them.
+const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 /// Longest wait of a request for a lease.
 const LEASE_WAIT: Duration = Duration::from_secs(4);
 /// Longest wait for a lease that goes through the log, which may need an election first.
@@ -53,6 +57,8 @@ pub(crate) struct Link {
     pub(crate) is_isolated: AtomicBool,
     pub(crate) wanted: Notify,
     busy: Mutex<Vec<Weak<Account>>>,
+    /// Accounts that have changed or were evicted. `None` until a writer of checkpoints takes them.
+    changed: Mutex<Option<BTreeSet<Arc<str>>>>,
     has_log: AtomicBool,
     /// The state of [`Self::random`].
     chance: AtomicU64,
@@ -62,6 +68,17 @@ impl Link {
     /// Leases of accounts with `onNoQuorum: deny` go through the log from now on.
     pub(crate) fn use_log(&self) {
         self.has_log.store(true, Relaxed);
+    }
+
+    fn note_change(&self, account: &Arc<str>) {
+        if let Some(changed) = &mut *self.changed.lock() {
+            changed.insert(account.clone());
+        }
+    }
+
+    /// The accounts that have changed or were evicted since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeSet<Arc<str>> {
+        self.changed.lock().replace(BTreeSet::new()).unwrap_or_default()
     }
 
     /// The next number of this process's seeded sequence (`SplitMix64`).
@@ -76,6 +93,8 @@ impl Link {
 pub struct Budgets {
     pub(crate) link: Arc<Link>,
     accounts: Mutex<HashMap<Arc<str>, Arc<Account>>>,
+    /// When the last sweep was, and how many accounts it has kept.
+    swept: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Default for Budgets {
@@ -104,7 +123,7 @@ impl Budgets {
     /// `seed` is different at each start: rows are named by it.
     pub(crate) fn new(seed: u64) -> Self {
         let link = Arc::new(Link { chance: seed.into(), ..Link::default() });
-        Self { link, accounts: Mutex::default() }
+        Self { link, accounts: Mutex::default(), swept: Mutex::default() }
     }
 
     /// The account of this name, which all peers know it by; `None` while there are too many.
@@ -114,16 +133,17 @@ impl Budgets {
             return Some(known.clone());
         }
         (accounts.len() < ACCOUNTS_MAX).then(|| {
-            let state = Mutex::new(State::new(budget));
-            let account = Arc::new(Account {
-                name: name.into(),
-                link: self.link.clone(),
-                state,
-                leased: Notify::new(),
-            });
+            let name: Arc<str> = name.into();
+            let state = Mutex::new(State::new(name.clone(), budget));
+            let account =
+                Arc::new(Account { name, link: self.link.clone(), state, leased: Notify::new() });
             accounts.insert(account.name.clone(), account.clone());
             account
         })
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<Account>> {
+        self.accounts.lock().get(name).cloned()
     }
 
     pub fn all(&self) -> Vec<Arc<Account>> {
@@ -155,7 +175,7 @@ impl Budgets {
         if ledger.is_confirmed && state.held() == 0 {
             state.ledger.budget = ledger.budget;
         }
-        state.is_unsaved |= state.ledger.merge(ledger);
+        state.merge(ledger, &self.link);
         if recalls && state.credit > 0 {
             state.credit = 0;
             state.write(0, &self.link);
@@ -165,10 +185,16 @@ impl Budgets {
 
     /// Forgets accounts on which nothing counts; near the bound also those that have used least.
     pub fn sweep(&self) {
+        let (count, swept) = (self.accounts.lock().len(), *self.swept.lock());
+        if swept.is_some_and(|(at, kept)| {
+            count <= ACCOUNTS_KEPT.min(2 * kept) && at.elapsed() < SWEEP_PAUSE.mul_f64(kept as f64)
+        }) {
+            return;
+        }
         let mut all: Vec<_> =
             self.all().iter().map(|account| (account.worth(), account.name.clone())).collect();
         all.sort_unstable();
-        let surplus = all.len().saturating_sub(ACCOUNTS_MAX / 10 * 9);
+        let surplus = all.len().saturating_sub(ACCOUNTS_KEPT);
         for (_, (worth, name)) in
             all.iter().enumerate().take_while(|(place, (worth, _))| *place < surplus || *worth == 0)
         {
@@ -178,8 +204,11 @@ impl Budgets {
                 .is_some_and(|account| Arc::strong_count(account) == 1 && account.worth() <= *worth)
             {
                 accounts.remove(name);
+                self.link.note_change(name);
             }
         }
+        let kept = self.accounts.lock().len();
+        *self.swept.lock() = Some((Instant::now(), kept));
     }
 }
 
@@ -192,6 +221,7 @@ pub struct Account {
 }
 
 struct State {
+    account: Arc<str>,
     ledger: Ledger,
     /// What the ledger's ages count from.
     at: Instant,
@@ -246,9 +276,10 @@ impl Logged {
 }
 
 impl State {
-    fn new(budget: Budget) -> Self {
+    fn new(account: Arc<str>, budget: Budget) -> Self {
         let at = Instant::now();
         Self {
+            account,
             ledger: Ledger::new(budget),
             at,
             row: 0,
@@ -310,6 +341,14 @@ impl State {
         self.ledger.write(self.row, spent, self.held());
         self.ledger.set_logged(self.row, self.log.is_some());
         (self.is_untold, self.is_unsaved) = (true, true);
+        link.note_change(&self.account);
+    }
+
+    fn merge(&mut self, ledger: Ledger, link: &Link) {
+        if self.ledger.merge(ledger) {
+            self.is_unsaved = true;
+            link.note_change(&self.account);
+        }
     }
 }
 
@@ -525,8 +564,7 @@ impl Account {
 
     /// Takes in a ledger from the log.
     pub(crate) fn load(&self, ledger: Ledger) {
-        let mut state = self.state();
-        state.is_unsaved |= state.ledger.merge(ledger);
+        self.state().merge(ledger, &self.link);
     }
 
     /// True until [`Self::stage`] has been called.

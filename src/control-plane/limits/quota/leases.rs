@@ -4,7 +4,7 @@
 //! the peer keeps what fits beside them. Of two claims the later one sees the earlier, whoever has restarted in between.
 //! Spending within a lease needs no write: after a crash, the whole lease counts as spent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +52,8 @@ struct Record {
 struct Seen {
     entry: Entry,
     at: Instant,
-    /// Nothing in it counts for longer from then on.
-    lifetime: Duration,
+    /// From when on nothing in it counts.
+    expires_at: Option<Instant>,
 }
 
 impl Seen {
@@ -72,6 +72,7 @@ impl Seen {
 struct Index {
     document: Arc<Document>,
     entries: BTreeMap<Arc<str>, Seen>,
+    by_expiry: BTreeSet<(Instant, Arc<str>)>,
     bytes: usize,
 }
 
@@ -86,14 +87,16 @@ impl Index {
         for change in changes {
             let bytes = |entry: &Entry| change.key.len() + entry.bytes.len();
             self.bytes = self.bytes + change.new.map_or(0, bytes) - change.old.map_or(0, bytes);
-            let Some(entry) = change.new.cloned() else {
-                self.entries.remove(change.key);
-                continue;
-            };
-            let mut seen = Seen { entry, at: Instant::now(), lifetime: Duration::MAX };
+            if let Some(end) = self.entries.remove(change.key).and_then(|seen| seen.expires_at) {
+                self.by_expiry.remove(&(end, change.key.clone()));
+            }
+            let Some(entry) = change.new.cloned() else { continue };
+            let mut seen = Seen { entry, at: Instant::now(), expires_at: None };
             if let Some(Record { account, ledger, .. }) = seen.record(time) {
-                seen.lifetime = ledger.lifetime();
-                if !seen.lifetime.is_zero()
+                let lifetime = ledger.lifetime();
+                seen.expires_at = seen.at.checked_add(lifetime);
+                self.by_expiry.extend(seen.expires_at.map(|end| (end, change.key.clone())));
+                if !lifetime.is_zero()
                     && let Some(account) = budgets.account(&account, ledger.budget)
                 {
                     account.load(ledger);
@@ -101,6 +104,15 @@ impl Index {
             }
             self.entries.insert(change.key.clone(), seen);
         }
+    }
+
+    fn expired(&self, now: Instant) -> Vec<(String, Expected)> {
+        (self.by_expiry.iter().take_while(|(end, _)| *end <= now))
+            .filter_map(|(_, key)| {
+                Some((key.to_string(), Expected::At(self.entries.get(key)?.entry.revision)))
+            })
+            .take(SWEEP_ENTRIES_MAX)
+            .collect()
     }
 
     /// The entry with which `peer` records what it holds of `account`; `None` where there is no room.
@@ -234,11 +246,7 @@ impl Leases {
             if !leadership.borrow().me {
                 continue;
             }
-            let delete: Vec<_> = (self.index.lock().entries.iter())
-                .filter(|(_, seen)| seen.at.elapsed() >= seen.lifetime)
-                .map(|(key, seen)| (key.to_string(), Expected::At(seen.entry.revision)))
-                .take(SWEEP_ENTRIES_MAX)
-                .collect();
+            let delete = self.index.lock().expired(Instant::now());
             if !delete.is_empty() {
                 self.patch(PatchDocument { delete, ..PatchDocument::default() }).await;
             }

@@ -16,9 +16,9 @@ use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_replica::limits::OnNoQuorum;
 
 pub use self::accounts::{Account, Budgets, RESERVED_WAIT, Refusal, Reservation};
-pub use self::checkpoints::WallClock;
 use self::leases::Leases;
 pub use self::ledger::Budget;
+pub use crate::checkpoint::WallClock;
 
 /// A sliding window of one source.
 #[derive(Debug, Clone, Copy)]

@@ -21,8 +21,6 @@ use super::leases::Leases;
 const TOPIC: Topic<Vec<Statement>, Vec<Statement>> = Topic::json("ai-budgets", ANSWER_TIMEOUT);
 /// Between two exchanges while nobody waits for one, and after one that failed.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// How often the peers are counted while no budget is in use.
-const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without a majority for so long, `onNoQuorum` counts.
 const ISOLATION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// An answer counts until then.
@@ -89,6 +87,7 @@ impl Exchange {
     async fn run(&self, stop: impl Future<Output = ()>) {
         let (mut rounds, mut progress) = (FuturesUnordered::new(), Progress::default());
         let (mut due, mut stop) = (Instant::now(), std::pin::pin!(stop));
+        let (mut changes, mut is_busy) = (self.cluster.status_changes(), true);
         loop {
             tokio::select! {
                 biased;
@@ -100,10 +99,11 @@ impl Exchange {
                     }
                 }
                 () = self.budgets.link.wanted.notified() => {}
-                () = sleep_until(due) => {}
+                Ok(()) = changes.changed() => {}
+                () = sleep_until(due), if is_busy => {}
             }
             let (status, busy) = (self.count_peers(), self.budgets.busy());
-            due = Instant::now() + if busy.is_empty() { IDLE_INTERVAL } else { INTERVAL };
+            (due, is_busy) = (Instant::now() + INTERVAL, !busy.is_empty());
             let begun = self.begin(busy, &mut progress);
             rounds.extend(begun.into_iter().map(|round| self.exchange(round, status.clone())));
         }

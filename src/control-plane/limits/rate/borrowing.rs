@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_peers::{Codec, Topic};
-use pontoon_replica::limits::borrowing::{Broker, ROUND_INTERVAL, Request, Response, Round};
+use pontoon_replica::limits::borrowing::{Broker, Peer, ROUND_INTERVAL, Request, Response, Round};
 use tokio::time::{Instant, sleep_until};
 
 /// Each round sets its timeout.
@@ -23,8 +23,11 @@ const TOPIC: Topic<Request, Response> = Topic {
 const ROUND_BURST: u32 = 8;
 /// Rounds in flight. Probes are bounded by their interval and timeout.
 const ROUNDS_MAX: usize = 64;
+/// How old the round trip and the timeout may be while there are rounds.
+const CONDITIONS_AGE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) fn start(cluster: &Cluster, broker: Arc<Broker>, tasks: &Group) {
+    update(cluster, &broker, &mut Vec::new());
     let lender = broker.clone();
     TOPIC.serve(cluster, move |peer, request| lender.respond(peer, &request, Instant::now()));
     let (cluster, stop) = (cluster.clone(), tasks.stop_token());
@@ -38,8 +41,15 @@ pub(super) fn start(cluster: &Cluster, broker: Arc<Broker>, tasks: &Group) {
 
 async fn run(cluster: &Cluster, broker: &Broker) {
     let (mut rounds, mut probes) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let mut next = Instant::now();
+    let (mut changes, mut reachable) = (cluster.status_changes(), Vec::new());
+    let [mut next, mut updated, mut update_at] = [Instant::now(); 3];
     loop {
+        let now = Instant::now();
+        if now >= update_at.min(updated + CONDITIONS_AGE_MAX) {
+            update(cluster, broker, &mut reachable);
+            (updated, update_at) = (now, broker.next_update(now));
+        }
+        update_at = update_at.min(broker.next_update(now));
         let due = async move {
             if Instant::now() < next {
                 sleep_until(next).await;
@@ -50,6 +60,8 @@ async fn run(cluster: &Cluster, broker: &Broker) {
             biased;
             Some(()) = rounds.next() => {}
             Some(()) = probes.next() => {}
+            Ok(()) = changes.changed() => update_at = now,
+            () = sleep_until(update_at) => {}
             () = due, if rounds.len() < ROUNDS_MAX => {
                 let now = Instant::now();
                 let earliest = now.checked_sub(ROUND_BURST * ROUND_INTERVAL).unwrap_or(now);
@@ -59,6 +71,19 @@ async fn run(cluster: &Cluster, broker: &Broker) {
             }
         }
     }
+}
+
+/// Tells the broker the other members. `reachable` has the names of those that were reachable at the last call.
+fn update(cluster: &Cluster, broker: &Broker, reachable: &mut Vec<String>) {
+    let (status, now) = (cluster.status(), Instant::now());
+    let others = status.peers.iter().filter(|peer| peer.name != status.name);
+    let names = others.clone().filter(|peer| peer.reachable).map(|peer| peer.name.clone());
+    let before = std::mem::replace(reachable, names.collect());
+    if reachable.iter().any(|name| !before.contains(name)) {
+        broker.resume_probes(now);
+    }
+    let others = others.map(|peer| Peer { name: peer.name.clone(), level: peer.level });
+    broker.update(others.collect(), cluster.round_trip(), now);
 }
 
 async fn call(cluster: &Cluster, broker: &Broker, round: Round) {

@@ -1,8 +1,11 @@
 //! Brings limits in line with those of the other peers: asks the leader for shares, and gives them while this peer leads.
 //!
 //! Requests wait only for [`borrowing`]. What is lost on the way costs a part of a limit for a moment, and never lets more pass.
+//!
+//! A peer asks only while it needs something. The leader can grant nothing without the others, so it then *summons* them.
 
 mod borrowing;
+mod checkpoints;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -14,14 +17,16 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Role, SecretError};
+use pontoon_cluster::{Cluster, Role, SecretError, level};
 use pontoon_peers::{Codec, Topic};
-use pontoon_replica::limits::borrowing::{Broker, Peer};
+use pontoon_replica::limits::borrowing::Broker;
 use pontoon_replica::limits::message::{self, Grants};
 use pontoon_replica::limits::{INTERVAL_MAX, Limits, Protocol, Terms, Timing};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
+pub use self::checkpoints::Checkpoints;
 use self::shares::{Member, Shares};
 
 /// Each call sets its timeout from the length of a lease.
@@ -31,6 +36,13 @@ const TOPIC: Topic<message::Question, Grants> = Topic {
     request: Codec { encode: message::Question::encode, decode: message::Question::decode },
     response: Codec { encode: Grants::encode, decode: Grants::decode },
 };
+/// Makes a peer ask for [`SUMMONED_FOR`]. The leader repeats it for as long as it needs the peers.
+const SUMMONS: Topic<(), ()> = Topic::query("limit-summons", SUMMONED_FOR);
+const SUMMONS_INTERVAL: Duration = Duration::from_millis(500);
+const SUMMONED_FOR: Duration = Duration::from_millis(1500);
+/// Between the questions of a peer that only keeps the shares which it would yield. A question acknowledges the answer before
+/// it, and that confirms the leader for a second, so two of these intervals must be shorter.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Questions that wait for their answer at once.
 const IN_FLIGHT_MAX: usize = 32;
 /// Least time between two questions, for each one that is in flight.
@@ -61,21 +73,37 @@ pub fn start(
         offset: Duration::from_nanos(seed >> 2),
         cluster: Mutex::new((Protocol::Sequential, Vec::new())),
         shares: Mutex::default(),
+        needs_peers: Notify::new(),
+        summoned: Notify::new(),
     });
-    let broker = Arc::new(Broker::new(limits.clone()));
-    let asking = Asking { cluster: cluster.clone(), desk: desk.clone(), broker: broker.clone() };
+    let asking = Asking { cluster: cluster.clone(), desk: desk.clone() };
     asking.look();
-    borrowing::start(cluster, broker, tasks);
+    borrowing::start(cluster, Arc::new(Broker::new(limits.clone())), tasks);
+    SUMMONS.serve_with(cluster, &desk, |desk, _, ()| desk.summoned.notify_one());
+    tasks.spawn_until_stopped(summon(cluster.clone(), desk.clone()));
     TOPIC.serve_as_leader(cluster, move |peer, term, request| desk.answer(peer, term, &request));
     tasks.spawn_until_stopped(asking.run());
     Ok(limits)
+}
+
+async fn summon(cluster: Cluster, desk: Arc<Desk>) {
+    let mut next = Instant::now();
+    loop {
+        desk.needs_peers.notified().await;
+        if Instant::now() >= next && cluster.level() >= level::LIMIT_SUMMONS {
+            next = Instant::now() + SUMMONS_INTERVAL;
+            let status = cluster.status();
+            let members = status.peers.into_iter().map(|peer| peer.name);
+            SUMMONS.notify(&cluster, members.filter(|name| *name != status.name), &());
+            desk.summoned.notify_one();
+        }
+    }
 }
 
 /// Asks for shares.
 struct Asking {
     cluster: Cluster,
     desk: Arc<Desk>,
-    broker: Arc<Broker>,
 }
 
 impl Asking {
@@ -83,33 +111,59 @@ impl Asking {
     async fn run(self) {
         let limits = &self.desk.limits;
         let mut in_flight = FuturesUnordered::new();
+        let (mut changes, mut leadership) =
+            (self.cluster.status_changes(), self.cluster.leadership());
         let (mut asked, mut terms, mut is_urgent) = (Instant::now(), self.look(), false);
+        let mut summoned_until = asked;
         loop {
+            let is_starting = limits.is_new() && leadership.borrow().leader.is_some();
             let pause = if is_urgent {
-                terms.interval / 5
-            } else if limits.in_use() || limits.is_new() {
-                terms.interval
+                Some(terms.interval / 5)
+            } else if is_starting || asked < summoned_until || limits.has_claims() {
+                Some(terms.interval)
             } else {
-                // The leader needs acknowledgements to stay confirmed.
-                INTERVAL_MAX.max(terms.interval)
+                self.idle_pause(&terms)
             };
             let room = match terms.protocol {
                 Protocol::Sequential => 1,
                 Protocol::Pipelined => IN_FLIGHT_MAX,
             };
+            let may_ask = pause.is_some() && in_flight.len() < room;
             // The more are in flight, the slower the pace: they spread over the round trip, and do not leave in one bunch.
-            let pause = pause.max(PACE * u32::try_from(in_flight.len()).unwrap_or(0));
+            let pause =
+                pause.unwrap_or_default().max(PACE * u32::try_from(in_flight.len()).unwrap_or(0));
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next() => {}
-                () = sleep_until(asked + pause), if in_flight.len() < room => {
+                () = sleep_until(asked + pause), if may_ask => {
                     (asked, terms, is_urgent) = (Instant::now(), self.look(), false);
                     let question = limits.question(asked);
                     in_flight.extend(question.map(|question| self.ask(question, asked, terms)));
                 }
                 () = limits.wanted(), if !is_urgent => is_urgent = true,
+                () = self.desk.summoned.notified() => summoned_until = Instant::now() + SUMMONED_FOR,
+                // A leader waits out earlier leases from its first question on, which should be before any source is busy.
+                Ok(()) = leadership.changed() => is_urgent = true,
+                Ok(()) = changes.changed() => {
+                    let before = self.desk.cluster.lock().clone();
+                    terms = self.look();
+                    is_urgent |= before != *self.desk.cluster.lock();
+                }
             }
         }
+    }
+
+    /// The time between questions while no source is busy, if any are needed.
+    fn idle_pause(&self, terms: &Terms) -> Option<Duration> {
+        let limits = &self.desk.limits;
+        if self.cluster.level() < level::LIMIT_SUMMONS {
+            return Some(if limits.in_use() {
+                terms.interval
+            } else {
+                INTERVAL_MAX.max(terms.interval)
+            });
+        }
+        (limits.yields() && self.desk.cluster.lock().1.len() > 1).then_some(RENEWAL_INTERVAL)
     }
 
     /// Takes over the members and the feature level of the cluster.
@@ -120,9 +174,6 @@ impl Asking {
         }
         let protocol = Protocol::of_level(self.cluster.level());
         limits.set_protocol(protocol);
-        let others = status.peers.iter().filter(|peer| peer.name != status.name);
-        let others = others.map(|peer| Peer { name: peer.name.clone(), level: peer.level });
-        self.broker.update(others.collect(), self.cluster.round_trip(), Instant::now());
         let members = status.peers.into_iter();
         let members =
             members.map(|peer| Member { name: peer.name, votes: peer.role == Role::Voter });
@@ -150,6 +201,8 @@ struct Desk {
     cluster: Mutex<(Protocol, Vec<Member>)>,
     /// Of one term.
     shares: Mutex<Option<(u64, Shares)>>,
+    needs_peers: Notify,
+    summoned: Notify,
 }
 
 impl Desk {
@@ -172,6 +225,10 @@ impl Desk {
         }
         let (term, shares) = shares.as_mut()?;
         let this_term = question.term == *term;
-        shares.answer(peer, question, this_term, now)
+        let grants = shares.answer(peer, question, this_term, now)?;
+        if !question.claims.is_empty() || grants.outlook.is_some_and(|it| it.is_provisional) {
+            self.needs_peers.notify_one();
+        }
+        Some(grants)
     }
 }

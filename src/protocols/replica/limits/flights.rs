@@ -11,7 +11,7 @@ use super::Limits;
 use super::borrowing::Decision;
 use super::message::{Claim, LeaseOf};
 use super::share::{Rules, Share};
-use super::table::{Entry, Lease, Moment, Table};
+use super::table::{Entry, Lease, Moment};
 use super::timing::MORE;
 
 /// What one limiter has in flight.
@@ -20,7 +20,6 @@ pub struct Flights {
     id: u64,
     /// Requests of one source at once, over all peers.
     amount: u32,
-    table: Table<Flight>,
 }
 
 /// A request in flight, until it is dropped.
@@ -31,27 +30,44 @@ pub struct Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let Some(mut shard) = self.flights.table.shard(self.source) else { return };
-        let Some(flight) = shard.get(self.source) else { return };
+        let of = self.flights.of(self.source);
+        let Some(mut shard) = self.flights.limits.slots.shard(of) else { return };
+        let Some(flight) = shard.sources.get_mut(&of) else { return };
         flight.count = flight.count.saturating_sub(1);
         if flight.count == 0 && !flight.listed && flight.loan.is_none() {
-            shard.forget(self.source);
+            shard.sources.remove(&of);
         }
     }
 }
 
 impl Flights {
     pub(super) fn new(limits: Arc<Limits>, id: u64, amount: u32) -> Self {
-        Self { limits, id, amount, table: Table::new() }
+        Self { limits, id, amount }
     }
 
     /// Takes a slot, from other peers if necessary. `None` where the source has all its requests in flight.
     pub fn acquire(self: &Arc<Self>, source: &[u8], now: Instant) -> Decision<Option<Turn>> {
         let source = self.limits.source(source);
         let (now, rules) = (self.limits.seconds(now), self.limits.rules());
-        let Some(mut shard) = self.table.shard(source) else { return Decision::Ready(None) };
-        let flight = shard.entry(source, &self.amount, now, &rules);
-        let slots = self.slots(flight, now, &rules);
+        let decided = self.update(source, now, &rules, |flight| {
+            let was_listed = flight.listed;
+            (self.decide(source, flight, now, &rules), flight.listed && !was_listed)
+        });
+        let Some((decision, needs_leader)) = decided else { return Decision::Ready(None) };
+        if needs_leader {
+            self.limits.want();
+        }
+        decision
+    }
+
+    fn decide(
+        self: &Arc<Self>,
+        source: u64,
+        flight: &mut Flight,
+        now: f64,
+        rules: &Rules,
+    ) -> Decision<Option<Turn>> {
+        let slots = self.slots(flight, now, rules);
         let passes = flight.count < slots;
         if passes {
             flight.count += 1;
@@ -64,10 +80,7 @@ impl Flights {
         let busy = !passes || flight.count * 2 > slots.max(2);
         if busy && rules.even < 1.0 && !flight.listed && self.lending().is_none() {
             flight.listed = true;
-            self.table.list(&mut shard, source);
-            self.limits.want();
         }
-        drop(shard);
         Decision::Ready(passes.then(|| Turn { flights: self.clone(), source }))
     }
 
@@ -83,12 +96,28 @@ impl Flights {
         flight.loan.as_ref().map_or(share, |loan| loan.slots(share, now).max(share.min(1)))
     }
 
-    pub(super) fn claims(&self, moment: &Moment, rules: &Rules, each: impl FnMut(u64, Claim)) {
-        self.table.claims(&self.amount, moment, rules, each);
+    pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
+        let share = if lease.share.is_leased(now, rules) { lease.share } else { Share::EVEN };
+        self.update(lease.source, now, rules, |flight| {
+            (flight.share, flight.listed) = (share, true);
+        });
     }
 
-    pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
-        self.table.lease(&self.amount, lease, now, rules);
+    fn of(&self, source: u64) -> LeaseOf {
+        LeaseOf { limiter: self.id, source }
+    }
+
+    fn update<T>(
+        &self,
+        source: u64,
+        now: f64,
+        rules: &Rules,
+        operation: impl FnOnce(&mut Flight) -> T,
+    ) -> Option<T> {
+        let (amount, share) = (self.amount, rules.first);
+        let create =
+            || Flight { amount, count: 0, most: 0, refused: 0, share, listed: false, loan: None };
+        self.limits.slots.update(self.of(source), now, create, operation)
     }
 }
 
@@ -99,7 +128,9 @@ fn places(amount: u32, part: f64) -> u32 {
     ((f64::from(amount) * part + 1e-3) as u32).clamp(amount.min(1), amount)
 }
 
-struct Flight {
+pub(super) struct Flight {
+    /// Of its limiter.
+    amount: u32,
     count: u32,
     /// Most at once, and those that were refused, since the leader was told.
     most: u32,
@@ -114,30 +145,20 @@ impl Flight {
     fn demand(&self) -> u32 {
         self.count.saturating_add(self.loan.as_ref().map_or(0, |loan| loan.waiting()))
     }
-}
 
-impl Entry for Flight {
-    type Limit = u32;
-
-    fn new(_: &u32, _: f64, rules: &Rules) -> Self {
-        Self { count: 0, most: 0, refused: 0, share: rules.first, listed: false, loan: None }
-    }
-
-    fn lease(&mut self, _: &u32, lease: &Lease, now: f64, rules: &Rules) {
-        self.share = if lease.share.is_leased(now, rules) { lease.share } else { Share::EVEN };
-    }
-
+    /// What the leader is told; `None` when it need not know of the source any more.
     #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
-    fn claim(&mut self, amount: &u32, moment: &Moment, rules: &Rules) -> Option<Claim> {
+    pub(super) fn claim(&mut self, moment: &Moment, rules: &Rules) -> Option<Claim> {
         let part = self.share.part(moment.now, rules);
         let leased = self.share.is_leased(moment.now, rules);
         let most = std::mem::replace(&mut self.most, self.count);
         let demand = most.saturating_add(std::mem::take(&mut self.refused));
-        if !leased && demand <= places(*amount, part) / 2 {
+        if !leased && demand <= places(self.amount, part) / 2 {
+            self.listed = false;
             return None;
         }
         // What is in flight stays so, even if the share has become smaller.
-        let used = f64::from(self.count) / f64::from((*amount).max(1));
+        let used = f64::from(self.count) / f64::from(self.amount.max(1));
         Some(Claim {
             of: LeaseOf::default(),
             part: part.max(used) as f32,
@@ -147,13 +168,22 @@ impl Entry for Flight {
             fresh: leased && self.share.is_of(moment.followed),
         })
     }
+}
 
-    fn worth(&self, _: &u32, now: f64, _: &Rules) -> Option<f64> {
-        let has_loan = self.loan.as_ref().is_some_and(|loan| loan.is_active(now));
-        (self.count > 0 || has_loan).then(|| f64::from(self.count))
+impl Entry for Flight {
+    fn is_listed(&self) -> bool {
+        self.listed
     }
 
-    fn listed(&mut self) -> &mut bool {
-        &mut self.listed
+    fn is_in_use(&self) -> bool {
+        self.demand() > 0 || self.loan.as_ref().is_some_and(|loan| loan.round.is_some())
+    }
+
+    fn expires_at(&self) -> f64 {
+        self.loan.as_ref().map_or(0.0, |loan| loan.lowered_until.max(loan.raised_until))
+    }
+
+    fn worth(&self, _: f64) -> f64 {
+        if self.listed { f64::MAX } else { self.demand().into() }
     }
 }

@@ -1,5 +1,6 @@
 //! What peers and their leader say about shares. Sources are hashes; nobody's address is in it.
 
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use super::Protocol;
@@ -15,7 +16,7 @@ const YIELDS: u8 = 2;
 const OUTLOOK_BYTES: usize = 3;
 
 /// Which source of which limiter.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseOf {
     pub limiter: u64,
     pub source: u64,
@@ -79,7 +80,7 @@ pub struct Grants {
 pub struct Outlook {
     /// The leader does not know yet who holds what: the answer grants nothing, not even the even share.
     pub is_provisional: bool,
-    /// How long its farthest peer takes to acknowledge an answer.
+    /// How long its farthest peer takes to acknowledge an answer. Only peers below level 6 read it.
     pub lag: Duration,
 }
 
@@ -109,13 +110,32 @@ impl Reader<'_> {
         Some(LeaseOf { limiter: self.long()?, source: self.long()? })
     }
 
+    pub(super) fn floats<const N: usize>(&mut self) -> Option<[f64; N]> {
+        let mut numbers = [0.0; N];
+        for number in &mut numbers {
+            *number = self.take().map(f64::from_le_bytes).filter(|number| number.is_finite())?;
+        }
+        Some(numbers)
+    }
+
     /// A number that is none, or less than nothing, is not heard.
     fn number(&mut self) -> Option<f32> {
         self.take().map(f32::from_le_bytes).filter(|number| number.is_finite() && *number >= 0.0)
     }
 }
 
+impl Hash for LeaseOf {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.mixed());
+    }
+}
+
 impl LeaseOf {
+    /// Both numbers are keyed hashes already.
+    pub(super) fn mixed(self) -> u64 {
+        self.limiter ^ self.source
+    }
+
     pub(super) fn write(self, bytes: &mut Vec<u8>) {
         bytes.extend(self.limiter.to_le_bytes());
         bytes.extend(self.source.to_le_bytes());

@@ -12,6 +12,7 @@
 pub mod borrowing;
 mod flights;
 pub mod message;
+pub mod ranking;
 mod rates;
 mod share;
 mod table;
@@ -20,10 +21,10 @@ mod tally;
 mod tests;
 mod timing;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -35,11 +36,14 @@ pub use self::borrowing::{Decision, Pending};
 pub use self::flights::{Flights, Turn};
 
 use self::borrowing::{Backlog, SharedConditions};
-use self::message::{Claim, Grants, LeaseOf, Question};
+use self::flights::Flight;
+use self::message::{Grants, Question};
 
-pub use self::rates::{Rate, Rates, Taken};
+pub use self::rates::{Checkpoint, Origin, Rate, Rates, Taken};
 
+use self::rates::Bucket;
 use self::share::{Rules, Share};
+use self::table::Table;
 
 pub use self::tally::Tally;
 pub use self::timing::{INTERVAL_MAX, Protocol, Terms, Timing, YIELD_AFTER};
@@ -52,8 +56,6 @@ pub const SPARE: f64 = 1.0 / 16.0;
 /// Exchanges with the leader in which a lease moves, at most: it learns who is busy, the others return their shares, and it
 /// grants them. That takes four where nobody is slow.
 const LEASE_INTERVALS: u32 = 10;
-/// Lags of the leader in which a lease moves, for peers that are far apart.
-const LEASE_LAGS: u32 = 4;
 
 /// What a peer admits that reaches no majority.
 #[derive(
@@ -86,8 +88,6 @@ struct Followed {
     mark: u64,
     /// When its question was sent, in seconds since the start.
     sent: f64,
-    /// See [`message::Outlook::lag`].
-    lag: Duration,
 }
 
 /// What sources are counted by, where a cluster is configured.
@@ -99,8 +99,11 @@ struct Shared {
     members: AtomicU32,
     /// Bits of [`Followed::sent`]: 0 until there is a first one.
     heard: AtomicU64,
-    /// Bits of the time at which the last question was sent whose answer was not provisional.
+    /// Bits of the time at which the last question was sent whose answer was not provisional: 0 until there is a first one.
     granted: AtomicU64,
+    is_new: AtomicBool,
+    /// How many limiters yield.
+    yielding: AtomicU32,
     followed: Mutex<Followed>,
     sequence: AtomicU64,
     claimed: Mutex<f64>,
@@ -122,6 +125,10 @@ pub struct Limits {
     shared: Option<Shared>,
     conditions: SharedConditions,
     backlog: Backlog,
+    buckets: Arc<Table<Bucket>>,
+    slots: Arc<Table<Flight>>,
+    /// For the limiters with `scope: peer`. It has the same tables.
+    unshared: OnceLock<Arc<Self>>,
     rates: Registry<u64, Rates>,
     flights: Registry<u64, Flights>,
     tallies: Registry<String, Tally>,
@@ -165,8 +172,12 @@ impl<K: Ord + Clone, T> Registry<K, T> {
 impl Limits {
     /// Limits of a peer that is alone: only counted, never shared.
     pub fn alone() -> Arc<Self> {
-        let keys = [0_u8, 1].map(|number| RandomState::new().hash_one(number));
-        Arc::new(Self::new(keys, None, Instant::now()))
+        Arc::new(Self::new([random(), random()], None, Instant::now()))
+    }
+
+    /// As [`Self::alone`]. It can restore the checkpoints of a process with the same `key`.
+    pub fn alone_with(key: &[u8; 32]) -> Arc<Self> {
+        Arc::new(Self::new(hash_keys(key), None, Instant::now()))
     }
 
     /// Limits that `members` peers share, of a program that starts now. `key` is the same for all of them, `boot` is of this
@@ -178,9 +189,6 @@ impl Limits {
         members: u32,
         now: Instant,
     ) -> Arc<Self> {
-        let (halves, _) = key.as_chunks::<8>();
-        let mut halves = halves.iter().map(|half| u64::from_le_bytes(*half));
-        let keys = [halves.next().unwrap_or_default(), halves.next().unwrap_or_default()];
         let shared = Shared {
             timing,
             is_pipelined: AtomicBool::new(true),
@@ -188,12 +196,14 @@ impl Limits {
             members: AtomicU32::new(members.max(1)),
             heard: AtomicU64::new(0),
             granted: AtomicU64::new(0),
+            is_new: AtomicBool::new(true),
+            yielding: AtomicU32::new(0),
             followed: Mutex::default(),
             sequence: AtomicU64::new(0),
             claimed: Mutex::default(),
             wanted: Notify::new(),
         };
-        Arc::new(Self::new(keys, Some(shared), now))
+        Arc::new(Self::new(hash_keys(key), Some(shared), now))
     }
 
     fn new(keys: [u64; 2], shared: Option<Shared>, started: Instant) -> Self {
@@ -203,6 +213,9 @@ impl Limits {
             shared,
             conditions: SharedConditions::default(),
             backlog: Backlog::new(),
+            buckets: Arc::new(Table::new()),
+            slots: Arc::new(Table::new()),
+            unshared: OnceLock::new(),
             rates: Registry::new(),
             flights: Registry::new(),
             tallies: Registry::new(),
@@ -210,13 +223,27 @@ impl Limits {
     }
 
     /// Token buckets of this peer, whatever the others admit.
-    pub fn own_rates(rate: Rate) -> Arc<Rates> {
-        Arc::new(Rates::new(Self::alone(), 0, rate))
+    pub fn own_rates(&self, rate: Rate) -> Arc<Rates> {
+        Arc::new(Rates::new(self.unshared(), random(), rate, false))
     }
 
     /// Limits on the requests that this peer has under way, whatever the others have.
-    pub fn own_flights(amount: u32) -> Arc<Flights> {
-        Arc::new(Flights::new(Self::alone(), 0, amount))
+    pub fn own_flights(&self, amount: u32) -> Arc<Flights> {
+        Arc::new(Flights::new(self.unshared(), random(), amount))
+    }
+
+    fn unshared(&self) -> Arc<Self> {
+        let create = || {
+            let (buckets, slots) = (self.buckets.clone(), self.slots.clone());
+            Arc::new(Self { buckets, slots, ..Self::new(self.keys, None, self.started) })
+        };
+        self.unshared.get_or_init(create).clone()
+    }
+
+    /// Frees the memory of sources that have expired. Call it every few seconds.
+    pub fn sweep(&self, now: Instant) {
+        self.buckets.sweep(self.seconds(now));
+        self.slots.sweep(self.seconds(now));
     }
 
     /// Token buckets, which all peers share where there are others.
@@ -225,7 +252,7 @@ impl Limits {
     }
 
     fn rates_by_id(self: &Arc<Self>, id: u64, rate: Rate) -> Arc<Rates> {
-        self.rates.get(id, || Rates::new(self.clone(), id, rate))
+        self.rates.get(id, || Rates::new(self.clone(), id, rate, rate.is_slow()))
     }
 
     /// Limits on requests under way, which all peers share where there are others.
@@ -247,7 +274,7 @@ impl Limits {
         self.tallies.all()
     }
 
-    /// Whether a quorum has answered lately, or there is nobody to ask.
+    /// Whether a quorum has answered lately, or there is nobody to ask. It is known only while a limiter yields.
     pub fn has_quorum(&self, now: Instant) -> bool {
         let Some(shared) = &self.shared else { return true };
         let heard = f64::from_bits(shared.heard.load(Ordering::Relaxed));
@@ -258,7 +285,7 @@ impl Limits {
     /// How long a lease may take to arrive.
     fn lease_delay(&self) -> Duration {
         let Some(shared) = &self.shared else { return Duration::ZERO };
-        (LEASE_INTERVALS * shared.terms().interval).max(LEASE_LAGS * shared.followed.lock().lag)
+        LEASE_INTERVALS * shared.terms().interval
     }
 
     /// Peers that differ in it cannot understand each other's shares.
@@ -307,6 +334,38 @@ impl Limits {
         }
     }
 
+    /// Without a limiter that yields, this peer asks the leader nothing, and may count as silent there. So the first one
+    /// begins as in a new process.
+    fn add_yielding(&self) {
+        let Some(shared) = &self.shared else { return };
+        if shared.yielding.fetch_add(1, Ordering::Relaxed) > 0 {
+            return;
+        }
+        let now = self.seconds(Instant::now());
+        if now > f64::from_bits(shared.granted.load(Ordering::Relaxed)) + timing::MORE.as_secs_f64()
+        {
+            shared.granted.store(0, Ordering::Relaxed);
+            shared.heard.store(now.to_bits(), Ordering::Relaxed);
+        }
+        self.want();
+    }
+
+    fn remove_yielding(&self) {
+        if let Some(shared) = &self.shared {
+            shared.yielding.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether this peer loses a share unless the leader keeps hearing from it.
+    pub fn yields(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.yielding.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Whether a source has a lease, or needs one.
+    pub fn has_claims(&self) -> bool {
+        self.buckets.has_listed() || self.slots.has_listed()
+    }
+
     fn source(&self, source: &[u8]) -> u64 {
         self.hash(&[source])
     }
@@ -344,7 +403,7 @@ impl Limits {
         }
     }
 
-    /// True where a limiter counts for all peers: there is something to ask.
+    /// True where a limiter counts for all peers.
     pub fn in_use(&self) -> bool {
         self.rates.is_used() || self.flights.is_used()
     }
@@ -355,9 +414,7 @@ impl Limits {
         let members = members.max(1);
         let before = shared.members.swap(members, Ordering::Relaxed);
         if members < before {
-            for (_, rates) in self.rates.all() {
-                rates.grow(f64::from(before) / f64::from(members));
-            }
+            self.buckets.for_each(|_, bucket| bucket.grow(f64::from(before) / f64::from(members)));
         }
     }
 
@@ -371,8 +428,7 @@ impl Limits {
     /// True while there are others, and no leader has told this process its shares.
     pub fn is_new(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| {
-            shared.members.load(Ordering::Relaxed) > 1
-                && shared.granted.load(Ordering::Relaxed) == 0
+            shared.members.load(Ordering::Relaxed) > 1 && shared.is_new.load(Ordering::Relaxed)
         })
     }
 
@@ -390,17 +446,11 @@ impl Limits {
         };
         let moment = table::Moment { now, past: past.max(1e-3), followed: followed.sent };
         let (rules, protocol) = (self.rules(), shared.terms().protocol);
-        let mut claims = Vec::new();
-        for (limiter, rates) in self.rates.all() {
-            rates.claims(&moment, |source, claim| {
-                claims.push(Claim { of: LeaseOf { limiter, source }, ..claim });
-            });
-        }
-        for (limiter, flights) in self.flights.all() {
-            flights.claims(&moment, &rules, |source, claim| {
-                claims.push(Claim { of: LeaseOf { limiter, source }, ..claim });
-            });
-        }
+        let yielding = self.yielding_rules(now);
+        let mut claims = self
+            .buckets
+            .claims(|bucket| bucket.claim(&moment, if bucket.yields { &yielding } else { &rules }));
+        claims.extend(self.slots.claims(|flight| flight.claim(&moment, &rules)));
         message::keep_most_active(&mut claims);
         Some(Question {
             protocol,
@@ -424,7 +474,7 @@ impl Limits {
         if sent < followed.sent || term < followed.term {
             return;
         }
-        *followed = Followed { term, mark: grants.mark, sent, lag: outlook.lag };
+        *followed = Followed { term, mark: grants.mark, sent };
         drop(followed);
         shared.heard.store(sent.to_bits(), Ordering::Relaxed);
         let (terms, rules) = (shared.terms(), self.rules());
@@ -433,18 +483,26 @@ impl Limits {
         if outlook.is_provisional || is_foreign {
             return;
         }
-        let tables: HashMap<u64, Arc<Rates>> = self.rates.all().into_iter().collect();
-        let flights: HashMap<u64, Arc<Flights>> = self.flights.all().into_iter().collect();
         for grant in &grants.grants {
             let share = Share::lease(grant.part, sent, now, &terms);
             let lease =
                 table::Lease { source: grant.of.source, share, gift: f64::from(grant.gift) };
-            if let Some(rates) = tables.get(&grant.of.limiter) {
+            if let Some(rates) = self.rates.find(&grant.of.limiter) {
                 rates.lease(&lease, now, &rules);
-            } else if let Some(flights) = flights.get(&grant.of.limiter) {
+            } else if let Some(flights) = self.flights.find(&grant.of.limiter) {
                 flights.lease(&lease, now, &rules);
             }
         }
         shared.granted.store(sent.to_bits(), Ordering::Relaxed);
+        shared.is_new.store(false, Ordering::Relaxed);
     }
+}
+
+fn hash_keys(key: &[u8; 32]) -> [u64; 2] {
+    let mut words = key.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
+    [words.next().unwrap_or_default(), words.next().unwrap_or_default()]
+}
+
+fn random() -> u64 {
+    RandomState::new().hash_one(0_u8)
 }

@@ -1,6 +1,7 @@
 //! Token buckets that all peers share: each peer fills and drains its part of them, and borrows what it lacks.
 
 mod bucket;
+mod checkpoint;
 mod loans;
 
 use std::sync::Arc;
@@ -9,17 +10,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::bucket::Bucket;
+pub(super) use self::bucket::Bucket;
+pub use self::checkpoint::{Checkpoint, Origin};
 use super::borrowing::{Backlog, Conditions, Decision, ROUND_INTERVAL};
-use super::message::{Claim, LeaseOf};
+use super::message::LeaseOf;
 use super::share::Rules;
-use super::table::{Lease, Moment, Table};
+use super::table::Lease;
 use super::{Limits, YIELD_AFTER};
 
 /// With fewer seconds between two tokens, too many requests of a saturated source would wait for a round.
 const BALANCED_INTERVAL_MIN: f64 = 0.01;
 /// A bucket that takes more seconds to refill would miss the tokens that are lost when a lease moves.
 const LEASED_REFILL_MAX: f64 = 10.0;
+/// A bucket that takes more seconds to refill gets checkpoints. The fraction allows for rounding.
+const SLOW_REFILL: f64 = 60.001;
 
 /// How long a request must wait for its token; as an error if that is too long, and it is rejected.
 pub type Taken = Result<Duration, Duration>;
@@ -46,6 +50,17 @@ impl Rate {
         self.interval < BALANCED_INTERVAL_MIN && self.refill_time(1.0) <= LEASED_REFILL_MAX
     }
 
+    pub(super) fn is_slow(&self) -> bool {
+        self.refill_time(1.0) > SLOW_REFILL
+    }
+
+    /// How empty a part with `tokens` is, from 0 to 1. It counts whole tokens, so that an exhausted part stays at 1 until it
+    /// admits a request again.
+    fn emptiness(&self, part: f64, tokens: f64) -> f64 {
+        let full = self.full(part);
+        ((full - tokens - loans::ROUNDING).ceil() / (full - loans::ROUNDING).ceil()).clamp(0.0, 1.0)
+    }
+
     /// Seconds in which an empty bucket of this part fills.
     pub(super) fn refill_time(&self, part: f64) -> f64 {
         self.full(part) * self.interval / part
@@ -57,8 +72,16 @@ pub struct Rates {
     limits: Arc<Limits>,
     id: u64,
     rate: Rate,
-    table: Table<Bucket>,
+    has_checkpoints: bool,
     yields: AtomicBool,
+}
+
+impl Drop for Rates {
+    fn drop(&mut self) {
+        if *self.yields.get_mut() {
+            self.limits.remove_yielding();
+        }
+    }
 }
 
 /// The inputs of one operation on a bucket.
@@ -100,14 +123,16 @@ impl Context<'_> {
 }
 
 impl Rates {
-    pub(super) fn new(limits: Arc<Limits>, id: u64, rate: Rate) -> Self {
-        Self { limits, id, rate, table: Table::new(), yields: AtomicBool::new(false) }
+    pub(super) fn new(limits: Arc<Limits>, id: u64, rate: Rate, has_checkpoints: bool) -> Self {
+        Self { limits, id, rate, has_checkpoints, yields: AtomicBool::new(false) }
     }
 
     /// Gives up this peer's share whenever it has no leader, so that the others can use the share of a dead peer. All peers
     /// must do so for this limiter, before its first request.
     pub fn yield_without_quorum(&self) {
-        self.yields.store(true, Ordering::Relaxed);
+        if !self.yields.swap(true, Ordering::Relaxed) {
+            self.limits.add_yielding();
+        }
     }
 
     /// Takes a token of the bucket of `source`, from other peers if necessary.
@@ -142,28 +167,30 @@ impl Rates {
         now: Instant,
         decide: impl FnOnce(&mut Bucket, &Context<'_>) -> Option<T>,
     ) -> Option<T> {
-        let source = self.limits.source(source);
-        let context = self.context(source, self.limits.seconds(now));
-        let mut shard = self.table.shard(source)?;
-        let bucket = shard.entry(source, &self.rate, context.now, &context.rules);
-        bucket.refresh(&context);
-        let (before, full) = (bucket.tokens, bucket.capacity(&context));
-        bucket.record_request(&context);
-        let is_saturated = bucket.is_saturated(&context);
-        let decision = decide(bucket, &context)?;
-        if !bucket.listed && before >= full {
-            bucket.requests = 0;
-        }
-        bucket.requests = bucket.requests.saturating_add(1);
-        // The first request of a source says nothing, whatever is left after it.
-        let is_busy = before < 1.0 || (bucket.requests > 1 && bucket.tokens < full / 2.0);
-        if is_busy
-            && !bucket.listed
-            && context.rules.even < 1.0
-            && context.needs_lease(bucket, is_saturated)
-        {
-            (bucket.listed, bucket.listed_at) = (true, context.now);
-            self.table.list(&mut shard, source);
+        let (source, now) = (self.limits.source(source), self.limits.seconds(now));
+        let (decision, needs_leader) = self.with_bucket(source, now, |bucket, context| {
+            let (before, full) = (bucket.tokens, bucket.capacity(context));
+            bucket.record_request(context);
+            let is_saturated = bucket.is_saturated(context);
+            let decision = decide(bucket, context)?;
+            if !bucket.listed && before >= full {
+                bucket.requests = 0;
+            }
+            bucket.requests = bucket.requests.saturating_add(1);
+            // The first request of a source says nothing, whatever is left after it.
+            let is_busy = before < 1.0 || (bucket.requests > 1 && bucket.tokens < full / 2.0);
+            if !is_busy || bucket.listed || context.rules.even >= 1.0 {
+                return Some((decision, false));
+            }
+            if context.needs_lease(bucket, is_saturated) {
+                (bucket.listed, bucket.listed_at) = (true, now);
+            }
+            // A far leader takes long to summon the other peers, so it should begin before the lease is needed.
+            let may_need_lease =
+                before >= full / 2.0 && !context.part_lasts(2.0 * context.round_trip());
+            Some((decision, bucket.listed || may_need_lease))
+        })??;
+        if needs_leader {
             self.limits.want();
         }
         Some(decision)
@@ -172,8 +199,9 @@ impl Rates {
     /// The tokens that `source` has left, and the seconds until its bucket is full. In a cluster this is an estimate.
     pub fn remaining(&self, source: &[u8], now: Instant) -> Option<[f64; 2]> {
         let context = self.context(self.limits.source(source), self.limits.seconds(now));
-        let mut shard = self.table.shard(context.of.source)?;
-        let bucket = shard.get(context.of.source)?;
+        let mut shard = self.limits.buckets.shard(context.of)?;
+        let bucket = shard.sources.get_mut(&context.of)?;
+        bucket.announce(&context);
         let tokens = match bucket.retry_delay(&context) {
             Some(delay) => 1.0 - delay / self.rate.interval,
             None if bucket.is_balanced(&context) => bucket.whole,
@@ -182,24 +210,36 @@ impl Rates {
         Some([tokens.max(0.0), (self.rate.burst - tokens).max(0.0) * self.rate.interval])
     }
 
-    pub(super) fn claims(&self, moment: &Moment, mut each: impl FnMut(u64, Claim)) {
-        let Context { yields, rules, .. } = self.context(0, moment.now);
-        self.table.claims(&self.rate, moment, &rules, |source, claim| {
-            each(source, Claim { yields, ..claim });
-        });
-    }
-
     pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
-        self.table.lease(&self.rate, lease, now, rules);
+        let context = Context { rules: *rules, ..self.context(lease.source, now) };
+        self.update(&context, |bucket| bucket.lease(lease, now, rules));
     }
 
-    /// Even shares have grown by `factor`, because a member was removed. Its tokens go to those that remain.
-    pub(super) fn grow(&self, factor: f64) {
-        self.table.for_each(|_, bucket| {
-            if !bucket.listed && bucket.tokens > 0.0 {
-                bucket.tokens *= factor;
-            }
-        });
+    fn with_bucket<T>(
+        &self,
+        source: u64,
+        now: f64,
+        operation: impl FnOnce(&mut Bucket, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let context = self.context(source, now);
+        self.update(&context, |bucket| {
+            bucket.refresh(&context);
+            operation(bucket, &context)
+        })
+    }
+
+    fn update<T>(
+        &self,
+        context: &Context<'_>,
+        operation: impl FnOnce(&mut Bucket) -> T,
+    ) -> Option<T> {
+        let create = || Bucket::new(self.rate, context.now, &context.rules);
+        self.limits.buckets.update(context.of, context.now, create, |bucket| {
+            bucket.yields = context.yields;
+            let result = operation(bucket);
+            bucket.is_changed &= self.has_checkpoints;
+            result
+        })
     }
 
     fn context(&self, source: u64, now: f64) -> Context<'_> {
@@ -213,12 +253,6 @@ impl Rates {
             conditions: self.limits.conditions.load(),
             backlog: &self.limits.backlog,
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn sources(&self) -> usize {
-        let shards = (0..64_u64).filter_map(|shard| self.table.shard(shard << 32));
-        shards.map(|shard| shard.len()).sum()
     }
 }
 

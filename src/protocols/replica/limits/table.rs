@@ -1,20 +1,23 @@
-//! Sources by their hash: sharded, so that cores do not wait for each other, and bounded.
+//! The sources of all limiters of a process: sharded, so that cores do not wait for each other, and bounded.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::hashed;
 
-use super::message::Claim;
-use super::share::{Rules, Share};
+use super::message::{Claim, LeaseOf};
+use super::ranking::{Rank, split_off_worst};
+use super::share::Share;
 
-const SHARDS: usize = 64;
+pub(super) const SHARDS: usize = 64;
 
-/// Traefik's bound of 65536 sources, spread over the shards.
-const SHARD_SOURCES_MAX: usize = 65536 / SHARDS;
-
+/// What a hash map with 4,096 slots holds.
+pub(super) const SHARD_SOURCES_MAX: usize = 3584;
 /// A full shard makes room for so many sources at once, because that scans all of it.
-const EVICTION_BATCH: usize = 32;
+const EVICTION_BATCH: usize = SHARD_SOURCES_MAX / 8;
+/// What a hash map with 16 slots holds.
+const SHARD_CAPACITY_MIN: usize = 14;
 
 /// When a question is made.
 pub(super) struct Moment {
@@ -33,140 +36,156 @@ pub(super) struct Lease {
     pub(super) gift: f64,
 }
 
-/// What is kept of one source.
+/// What is kept of one source. Times are seconds since the start.
 pub(super) trait Entry {
-    /// Numbers of the limit.
-    type Limit;
-
-    fn new(limit: &Self::Limit, now: f64, rules: &Rules) -> Self;
-
-    /// Takes the lease over.
-    fn lease(&mut self, limit: &Self::Limit, lease: &Lease, now: f64, rules: &Rules);
-
-    /// What the leader is told; `None` when it need not know of the source any more.
-    fn claim(&mut self, limit: &Self::Limit, moment: &Moment, rules: &Rules) -> Option<Claim>;
-
-    /// How little is lost by forgetting it; `None` if nothing is.
-    fn worth(&self, limit: &Self::Limit, now: f64, rules: &Rules) -> Option<f64>;
-
     /// Whether the leader is told of it.
-    fn listed(&mut self) -> &mut bool;
+    fn is_listed(&self) -> bool;
+
+    /// Whether a request or a round depends on it.
+    fn is_in_use(&self) -> bool;
+
+    /// From when on it equals a new entry, unless it is listed or in use.
+    fn expires_at(&self) -> f64;
+
+    /// A full table evicts the entries with the least.
+    fn worth(&self, now: f64) -> f64;
+
+    /// Whether it has changed, since the last call, in a way that needs a checkpoint.
+    fn take_change(&mut self) -> bool {
+        false
+    }
 }
 
 pub(super) struct Table<E> {
     shards: Vec<Mutex<Shard<E>>>,
-    /// How many sources the leader is told of.
-    listed: AtomicUsize,
+    has_listed: AtomicBool,
 }
 
 pub(super) struct Shard<E> {
-    sources: hashed::Map<u64, E>,
+    pub(super) sources: hashed::Map<LeaseOf, E>,
     /// Those that the leader is told of.
-    listed: Vec<u64>,
+    listed: Vec<LeaseOf>,
+    /// Those that need a checkpoint.
+    pub(super) changed: BTreeSet<LeaseOf>,
+    /// How many the last sweep has kept, and when half of those expire.
+    kept: usize,
+    half_expired_at: f64,
 }
 
 impl<E: Entry> Table<E> {
     pub(super) fn new() -> Self {
-        let shard = || Mutex::new(Shard { sources: hashed::Map::default(), listed: Vec::new() });
-        Self { shards: (0..SHARDS).map(|_| shard()).collect(), listed: AtomicUsize::new(0) }
+        let shard = || Shard {
+            sources: hashed::Map::default(),
+            listed: Vec::new(),
+            changed: BTreeSet::new(),
+            kept: 0,
+            half_expired_at: 0.0,
+        };
+        let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
+        Self { shards, has_listed: AtomicBool::new(false) }
     }
 
-    pub(super) fn shard(&self, source: u64) -> Option<MutexGuard<'_, Shard<E>>> {
+    pub(super) fn shard(&self, of: LeaseOf) -> Option<MutexGuard<'_, Shard<E>>> {
         // The map uses other bits.
-        let index = usize::try_from(source >> 32).ok()? % SHARDS;
+        let index = usize::try_from(of.mixed() >> 32).ok()? % SHARDS;
         self.shards.get(index).map(Mutex::lock)
     }
 
-    pub(super) fn for_each(&self, mut each: impl FnMut(u64, &mut E)) {
-        for shard in &self.shards {
-            shard.lock().sources.iter_mut().for_each(|(source, entry)| each(*source, entry));
-        }
+    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, Shard<E>>> {
+        self.shards.iter().map(Mutex::lock)
     }
 
-    /// Has the leader told of a source from now on.
-    pub(super) fn list(&self, shard: &mut Shard<E>, source: u64) {
-        shard.listed.push(source);
-        self.listed.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn lease(&self, limit: &E::Limit, lease: &Lease, now: f64, rules: &Rules) {
-        let source = lease.source;
-        let Some(mut shard) = self.shard(source) else { return };
-        let entry = shard.entry(source, limit, now, rules);
-        entry.lease(limit, lease, now, rules);
-        if !std::mem::replace(entry.listed(), true) {
-            self.list(&mut shard, source);
-        }
-    }
-
-    pub(super) fn claims(
+    /// Applies `operation` to the entry of a source, which is created if there is none.
+    pub(super) fn update<T>(
         &self,
-        limit: &E::Limit,
-        moment: &Moment,
-        rules: &Rules,
-        mut each: impl FnMut(u64, Claim),
-    ) {
-        if self.listed.load(Ordering::Relaxed) == 0 {
-            return;
+        of: LeaseOf,
+        now: f64,
+        create: impl FnOnce() -> E,
+        operation: impl FnOnce(&mut E) -> T,
+    ) -> Option<T> {
+        let shard = &mut *self.shard(of)?;
+        if shard.sources.len() >= shard.sources.capacity() && !shard.sources.contains_key(&of) {
+            shard.sweep(now);
         }
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            let Shard { sources, listed } = &mut *shard;
-            let before = listed.len();
-            listed.retain(|source| {
-                let Some(entry) = sources.get_mut(source) else { return false };
-                let claim = entry.claim(limit, moment, rules);
-                *entry.listed() = claim.is_some();
-                claim.map(|claim| each(*source, claim)).is_some()
+        let entry = shard.sources.entry(of).or_insert_with(create);
+        let was_listed = entry.is_listed();
+        let result = operation(entry);
+        if entry.is_listed() && !was_listed {
+            shard.listed.push(of);
+            self.has_listed.store(true, Ordering::Relaxed);
+        }
+        if entry.take_change() {
+            shard.changed.insert(of);
+        }
+        Some(result)
+    }
+
+    pub(super) fn for_each(&self, mut each: impl FnMut(LeaseOf, &mut E)) {
+        for mut shard in self.shards() {
+            for (of, entry) in &mut shard.sources {
+                each(*of, entry);
+            }
+        }
+    }
+
+    pub(super) fn has_listed(&self) -> bool {
+        self.has_listed.load(Ordering::Relaxed)
+    }
+
+    /// The claims of the listed entries. One for which `claim` returns `None` must have ceased to be listed.
+    pub(super) fn claims(&self, mut claim: impl FnMut(&mut E) -> Option<Claim>) -> Vec<Claim> {
+        let mut claims = Vec::new();
+        if !self.has_listed.swap(false, Ordering::Relaxed) {
+            return claims;
+        }
+        for mut shard in self.shards() {
+            let Shard { sources, listed, .. } = &mut *shard;
+            listed.retain(|of| {
+                let claim = sources.get_mut(of).and_then(&mut claim);
+                claims.extend(claim.map(|claim| Claim { of: *of, ..claim }));
+                claim.is_some()
             });
-            self.listed.fetch_sub(before - listed.len(), Ordering::Relaxed);
+        }
+        self.has_listed.fetch_or(!claims.is_empty(), Ordering::Relaxed);
+        claims
+    }
+
+    /// Sweeps only the shards that may shrink by half, so that entries which stay cost no time.
+    pub(super) fn sweep(&self, now: f64) {
+        for mut shard in self.shards() {
+            let is_due = now >= shard.half_expired_at || shard.sources.len() >= 2 * shard.kept;
+            if is_due
+                && (!shard.sources.is_empty() || shard.sources.capacity() > SHARD_CAPACITY_MIN)
+            {
+                shard.sweep(now);
+            }
         }
     }
 }
 
 impl<E: Entry> Shard<E> {
-    /// The entry of a source, made where there is none.
-    pub(super) fn entry(
-        &mut self,
-        source: u64,
-        limit: &E::Limit,
-        now: f64,
-        rules: &Rules,
-    ) -> &mut E {
-        if self.sources.len() >= SHARD_SOURCES_MAX && !self.sources.contains_key(&source) {
-            self.make_room(limit, now, rules);
+    /// Drops the expired entries, and in a full shard also those with the least worth.
+    fn sweep(&mut self, now: f64) {
+        let mut kept: Vec<_> = (self.sources.iter())
+            .map(|(of, entry)| (*of, entry, entry.expires_at()))
+            .filter(|(_, entry, end)| now < *end || entry.is_listed() || entry.is_in_use())
+            .collect();
+        split_off_worst(&mut kept, SHARD_SOURCES_MAX - EVICTION_BATCH, |(of, entry, _)| Rank {
+            limiter: of.limiter,
+            worth: entry.worth(now),
+        });
+        let mut kept: Vec<_> = kept.into_iter().map(|(of, _, end)| (of, end)).collect();
+        self.kept = kept.len();
+        if !kept.is_empty() {
+            let (_, median, _) =
+                kept.select_nth_unstable_by(self.kept / 2, |one, other| one.1.total_cmp(&other.1));
+            self.half_expired_at = median.1;
         }
-        self.sources.entry(source).or_insert_with(|| E::new(limit, now, rules))
-    }
-
-    /// Evicts what can be forgotten without loss; if that is too little, also the entries with the least worth.
-    fn make_room(&mut self, limit: &E::Limit, now: f64, rules: &Rules) {
-        self.sources.retain(|_, entry| *entry.listed() || entry.worth(limit, now, rules).is_some());
-        let excess = (self.sources.len() + EVICTION_BATCH).saturating_sub(SHARD_SOURCES_MAX);
-        if excess > 0 {
-            let worth = |(source, entry): (&u64, &mut E)| {
-                let told = if *entry.listed() { f64::INFINITY } else { 0.0 };
-                (*source, entry.worth(limit, now, rules).unwrap_or(0.0) + told)
-            };
-            let mut all: Vec<_> = self.sources.iter_mut().map(worth).collect();
-            all.select_nth_unstable_by(excess, |one, other| one.1.total_cmp(&other.1));
-            for (source, _) in all.into_iter().take(excess) {
-                self.sources.remove(&source);
-            }
-        }
-    }
-
-    /// Forgets a source that nothing is known of any more.
-    pub(super) fn forget(&mut self, source: u64) {
-        self.sources.remove(&source);
-    }
-
-    pub(super) fn get(&mut self, source: u64) -> Option<&mut E> {
-        self.sources.get_mut(&source)
-    }
-
-    #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
-        self.sources.len()
+        // Removing in place would leave tombstones, for which the map would grow beyond its bound.
+        let mut old = std::mem::take(&mut self.sources);
+        self.sources.reserve((self.kept * 3 / 2).clamp(SHARD_CAPACITY_MIN, SHARD_SOURCES_MAX));
+        self.sources.extend(kept.iter().filter_map(|(of, _)| old.remove_entry(of)));
+        self.listed.retain(|of| !old.contains_key(of));
+        self.changed.retain(|of| !old.contains_key(of));
     }
 }

@@ -1,5 +1,7 @@
 //! Buckets and places of one peer.
 
+mod storage;
+
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -138,19 +140,6 @@ fn what_a_smaller_share_takes_away_is_given_back_once() {
     assert!((claim.returned - 0.4).abs() < 1e-6 && claim.fresh, "{claim:?}");
     assert!(limits.question(full).unwrap().claims[0].returned.abs() < 1e-6);
     assert_eq!(admitted(&rates, b"ann", full), 10);
-}
-
-#[test]
-fn sources_are_bounded_and_busy_ones_stay() {
-    let limits = limits(2);
-    let (rates, start) = (rates(&limits, 1.0, 10.0), limits.started);
-    heard(&limits, start);
-    assert_eq!(admitted(&rates, b"busy", start), 5);
-    for number in 0..70_000_u32 {
-        rates.take(&number.to_le_bytes(), start).unwrap();
-    }
-    assert!(rates.sources() <= 65536, "{}", rates.sources());
-    assert_eq!(admitted(&rates, b"busy", start), 0, "an empty bucket is not forgotten");
 }
 
 #[test]

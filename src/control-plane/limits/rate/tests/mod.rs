@@ -1,5 +1,6 @@
 //! The model test: compares a cluster-wide limit with one ideal bucket, in both directions, on seeded traffic.
 
+mod cost;
 mod world;
 
 use std::collections::BTreeMap;

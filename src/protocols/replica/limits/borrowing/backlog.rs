@@ -61,6 +61,8 @@ impl<T> Waiter<T> {
 pub(crate) enum Priority {
     #[default]
     Unqueued,
+    /// The source is far below its limit.
+    Deferred,
     Background,
     /// Requests depend on its round.
     Urgent,
@@ -69,6 +71,7 @@ pub(crate) enum Priority {
 pub(crate) struct Backlog {
     urgent: Mutex<VecDeque<LeaseOf>>,
     background: Mutex<VecDeque<LeaseOf>>,
+    deferred: Mutex<VecDeque<LeaseOf>>,
     waiters: Arc<Semaphore>,
     pub(super) wake: Notify,
 }
@@ -78,6 +81,7 @@ impl Backlog {
         Self {
             urgent: Mutex::default(),
             background: Mutex::default(),
+            deferred: Mutex::default(),
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
             wake: Notify::new(),
         }
@@ -88,8 +92,12 @@ impl Backlog {
         if *current >= priority {
             return;
         }
-        let queue = if priority == Priority::Urgent { &self.urgent } else { &self.background };
-        let mut queue = queue.lock();
+        let mut queue = match priority {
+            Priority::Unqueued => return,
+            Priority::Deferred => self.deferred.lock(),
+            Priority::Background => self.background.lock(),
+            Priority::Urgent => self.urgent.lock(),
+        };
         if queue.len() < QUEUED_MAX {
             queue.push_back(of);
             *current = priority;
@@ -99,7 +107,17 @@ impl Backlog {
         }
     }
 
-    /// Takes up to `max` sources from each queue.
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.lock().is_empty()
+    }
+
+    pub(super) fn pop_deferred(&self, max: usize) -> Vec<LeaseOf> {
+        let mut queue = self.deferred.lock();
+        let count = queue.len().min(max);
+        queue.drain(..count).collect()
+    }
+
+    /// Takes up to `max` sources from each queue but that of the deferred ones.
     pub(super) fn pop(&self, max: usize) -> Vec<LeaseOf> {
         let mut sources = Vec::new();
         for queue in [&self.urgent, &self.background] {

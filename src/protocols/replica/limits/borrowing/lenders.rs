@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Seconds between two probes of the peers that do not respond.
-const PROBE_INTERVAL: f64 = 0.1;
+pub(super) const PROBE_INTERVAL: f64 = 0.1;
+/// Seconds for which they are probed after the last round, or after a peer has become reachable.
+const PROBE_PERIOD: f64 = 10.0;
 /// Seconds for which the tokens of a peer that has exited may be used. It may be back by then without being reachable.
-const HANDOVER_LIFETIME: f64 = 30.0;
+pub(crate) const HANDOVER_LIFETIME: f64 = 30.0;
 
 /// What limiters know of the other peers. Times are in seconds.
 #[derive(Debug, Clone, Copy, Default)]
@@ -77,6 +79,12 @@ struct Lender {
     failing_since: Option<f64>,
 }
 
+impl Lender {
+    fn needs_probe(&self) -> bool {
+        !self.has_responded || self.failing_since.is_some()
+    }
+}
+
 struct Handover {
     peer: String,
     boot: u64,
@@ -90,7 +98,10 @@ pub(super) struct Lenders {
     pub(super) others: usize,
     pub(super) timeout: f64,
     pub(super) round_trip: f64,
+    /// How long the last round took to which all responded.
+    pub(super) latency: f64,
     handover: Option<Handover>,
+    probes_until: Option<f64>,
     probed_at: Option<f64>,
 }
 
@@ -124,13 +135,31 @@ impl Lenders {
         self.names(|lender| lender.failing_since.is_none())
     }
 
+    pub(super) fn keep_probing(&mut self, now: f64) {
+        self.probes_until = Some(now + PROBE_PERIOD);
+    }
+
+    /// A failing peer that calls may be back. Returns whether it is one.
+    pub(super) fn probe_if_failing(&mut self, peer: &str, now: f64) -> bool {
+        let is_failing = self.by_name.get(peer).is_some_and(|it| it.failing_since.is_some());
+        if is_failing {
+            self.keep_probing(now);
+        }
+        is_failing
+    }
+
+    pub(super) fn is_probing(&self, now: f64) -> bool {
+        now < self.probes_until.unwrap_or(PROBE_PERIOD)
+            && self.by_name.values().any(Lender::needs_probe)
+    }
+
     /// The peers to probe now. The first probe of a new process also shows the others that it is back.
     pub(super) fn take_probes(&mut self, now: f64) -> Vec<String> {
-        if self.probed_at.is_some_and(|at| now < at + PROBE_INTERVAL) {
+        if !self.is_probing(now) || self.probed_at.is_some_and(|at| now < at + PROBE_INTERVAL) {
             return Vec::new();
         }
         self.probed_at = Some(now);
-        self.names(|lender| !lender.has_responded || lender.failing_since.is_some())
+        self.names(Lender::needs_probe)
     }
 
     fn names(&self, is_wanted: fn(&Lender) -> bool) -> Vec<String> {

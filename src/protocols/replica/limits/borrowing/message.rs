@@ -150,19 +150,11 @@ fn write_floats(bytes: &mut Vec<u8>, numbers: &[f64]) {
     }
 }
 
-fn read_floats<const N: usize>(reader: &mut Reader<'_>) -> Option<[f64; N]> {
-    let mut numbers = [0.0; N];
-    for number in &mut numbers {
-        *number = reader.take().map(f64::from_le_bytes).filter(|number| number.is_finite())?;
-    }
-    Some(numbers)
-}
-
 fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
     match reader.take()? {
         [kind @ (TOKENS | YIELDING_TOKENS)] => {
-            let [interval, burst, wait_max] = read_floats(reader)?;
-            let [balance, least, most, whole, spent] = read_floats(reader)?;
+            let [interval, burst, wait_max] = reader.floats()?;
+            let [balance, least, most, whole, spent] = reader.floats()?;
             let (rate, yields) = (Rate { interval, burst, wait_max }, kind == YIELDING_TOKENS);
             let rank = reader.long()?;
             let request = TokenRequest { rate, yields, rank, balance, least, most, whole, spent };
@@ -180,7 +172,7 @@ fn read_reply(reader: &mut Reader<'_>) -> Option<Reply> {
     match reader.take()? {
         [TOKENS] => {
             let [is_borrowing, is_starting] = reader.take()?.map(|byte| byte != 0);
-            let [given, left, part, whole] = read_floats(reader)?;
+            let [given, left, part, whole] = reader.floats()?;
             Some(Reply::Tokens(TokenReply { given, left, part, whole, is_borrowing, is_starting }))
         }
         [SLOTS] => reader.take().map(u32::from_le_bytes).map(Reply::Slots),

@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 pub(super) use self::backlog::{Backlog, Priority, Waiter};
 pub use self::backlog::{Decision, Pending};
-use self::lenders::Lenders;
 pub use self::lenders::Peer;
-pub(super) use self::lenders::{Conditions, SharedConditions};
+pub(super) use self::lenders::{Conditions, HANDOVER_LIFETIME, SharedConditions};
+use self::lenders::{Lenders, PROBE_INTERVAL};
 use self::message::{ITEMS_MAX, Item, Reply};
 pub use self::message::{Request, Response};
 use super::message::LeaseOf;
@@ -28,10 +28,14 @@ use super::{Flights, Limits, Protocol, Rates};
 
 /// The average time between two rounds is at least this, whatever the traffic.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(10);
+/// The average seconds between two rounds for deferred sources, of which so many may follow each other without a pause.
+pub(super) const DEFERRAL: f64 = 5.0;
+const DEFERRED_BURST: f64 = 8.0;
 /// Sources that a round takes from each queue.
 const BATCH: usize = 1024;
-/// The timeout is so many round trips, within these bounds.
+/// The timeout is so many round trips, or so many times the last round's duration, within these bounds.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
+const TIMEOUT_LATENCIES: f64 = 4.0;
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const TIMEOUT_MAX: Duration = Duration::from_millis(2500);
 /// Limiters that are kept only for other peers. Nothing is lent of further ones.
@@ -46,6 +50,8 @@ pub struct Broker {
     /// Limiters that only other peers' plans have, each with the time at which its loans no longer count.
     adopted: Mutex<BTreeMap<u64, (Limiter, f64)>>,
     rounds: AtomicU64,
+    /// When a round may take deferred sources again.
+    deferred_until: Mutex<f64>,
     has_exited: AtomicBool,
 }
 
@@ -84,23 +90,48 @@ impl Broker {
             lenders: Mutex::default(),
             adopted: Mutex::default(),
             rounds: AtomicU64::new(0),
+            deferred_until: Mutex::new(f64::NEG_INFINITY),
             has_exited: AtomicBool::new(false),
         }
     }
 
-    /// Sets the other members and the round trip to the farthest. Call it several times a second: it also drives the timers.
+    /// Sets the other members and the round trip to the farthest. It also drives the timers: see [`Self::next_update`].
     pub fn update(&self, peers: Vec<Peer>, round_trip: Duration, now: Instant) {
         let now = self.limits.seconds(now);
         let timeout = (TIMEOUT_ROUND_TRIPS * round_trip).max(self.limits.lease_delay());
         self.change_lenders(now, |lenders| {
             lenders.set_peers(peers);
+            // During an outage, limits on concurrent requests have leases and make no rounds.
+            if self.limits.has_claims() {
+                lenders.keep_probing(now);
+            }
+            let timeout = timeout.max(Duration::from_secs_f64(TIMEOUT_LATENCIES * lenders.latency));
             lenders.timeout = timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX).as_secs_f64();
             lenders.round_trip = round_trip.as_secs_f64();
         });
         self.adopted.lock().retain(|_, (_, until)| now < *until);
-        if self.limits.in_use() {
+        if self.limits.backlog.has_deferred() || self.lenders.lock().is_probing(now) {
             self.limits.backlog.wake.notify_one();
         }
+    }
+
+    /// When [`Self::update`] is due. It can become earlier with a round, and when [`Self::notified`] returns.
+    pub fn next_update(&self, now: Instant) -> Instant {
+        let seconds = self.limits.seconds(now);
+        let inherits = self.limits.conditions.load().is_some_and(|it| it.inherited > 0.0);
+        let pause = if inherits || self.lenders.lock().is_probing(seconds) {
+            PROBE_INTERVAL
+        } else if self.limits.backlog.has_deferred() {
+            (*self.deferred_until.lock() - seconds).max(PROBE_INTERVAL)
+        } else {
+            DEFERRAL
+        };
+        now + Duration::from_secs_f64(pause)
+    }
+
+    /// A peer may be back: probes those that are not known to respond.
+    pub fn resume_probes(&self, now: Instant) {
+        self.lenders.lock().keep_probing(self.limits.seconds(now));
     }
 
     /// Waits until a round or a probe may be due.
@@ -112,14 +143,31 @@ impl Broker {
     pub fn begin(&self, now: Instant) -> Option<Round> {
         let peers = self.lenders.lock().responsive();
         let mut round = self.round(peers, now);
-        for of in self.limits.backlog.pop(BATCH) {
-            let item = self.limiter(of.limiter).and_then(|limiter| match limiter {
+        self.add_items(&mut round, self.limits.backlog.pop(BATCH));
+        let (sent, pressing) = (round.info.sent, round.request.items.len());
+        let mut deferred_until = self.deferred_until.lock();
+        if sent >= *deferred_until {
+            self.add_items(&mut round, self.limits.backlog.pop_deferred(BATCH));
+        }
+        if round.request.items.len() > pressing {
+            *deferred_until = deferred_until.max(sent - DEFERRED_BURST * DEFERRAL) + DEFERRAL;
+        }
+        drop(deferred_until);
+        if round.request.items.is_empty() {
+            return None;
+        }
+        self.resume_probes(now);
+        Some(round)
+    }
+
+    fn add_items(&self, round: &mut Round, sources: Vec<LeaseOf>) {
+        for of in sources {
+            let item = self.borrower(of).and_then(|limiter| match limiter {
                 Limiter::Rates(rates) => rates.begin(of.source, &round.info).map(Item::Tokens),
                 Limiter::Flights(flights) => flights.begin(of.source, &round.info).map(Item::Slots),
             });
             round.request.items.extend(item.map(|item| (of, item)));
         }
-        (!round.request.items.is_empty()).then_some(round)
     }
 
     /// Begins an empty round for each peer that is not known to respond.
@@ -135,21 +183,27 @@ impl Broker {
         let peers = self.lenders.lock().responsive();
         let mut round = self.round(peers, now);
         round.request.is_handover = true;
-        for (limiter, rates) in self.limits.rates.all() {
-            rates.used_buckets(round.info.sent, |source, bucket| {
-                round.request.items.push((LeaseOf { limiter, source }, Item::Tokens(bucket)));
-            });
-            if round.request.items.len() > ITEMS_MAX {
-                return None;
+        let limiters: BTreeMap<_, _> = self.limits.rates.all().into_iter().collect();
+        let items = &mut round.request.items;
+        self.limits.buckets.for_each(|of, bucket| {
+            if items.len() <= ITEMS_MAX
+                && let Some(rates) = limiters.get(&of.limiter)
+                && let Some(remainder) = rates.remainder(of.source, bucket, round.info.sent)
+            {
+                items.push((of, Item::Tokens(remainder)));
             }
-        }
-        self.limits.rates.is_used().then_some(round)
+        });
+        (!limiters.is_empty() && items.len() <= ITEMS_MAX).then_some(round)
     }
 
     /// Ends a round. `responses` are in the order of its peers.
     pub fn finish(&self, round: &Round, responses: &[Option<Response>], now: Instant) {
         let now = self.limits.seconds(now);
         self.change_lenders(now, |lenders| {
+            // A probe may have had to connect.
+            if !round.request.items.is_empty() && responses.iter().all(Option::is_some) {
+                lenders.latency = (now - round.info.sent).max(0.0);
+            }
             for (peer, response) in round.peers.iter().zip(responses) {
                 match response {
                     Some(response) => lenders.record_response(peer, response.boot),
@@ -169,7 +223,7 @@ impl Broker {
                     Reply::Slots(reply) => slots.push(reply),
                 }
             }
-            match self.limiter(of.limiter) {
+            match self.borrower(*of) {
                 Some(Limiter::Rates(it)) => it.finish(of.source, &round.info, &tokens, now),
                 Some(Limiter::Flights(it)) => it.finish(of.source, &round.info, &slots, now),
                 None => {}
@@ -186,9 +240,13 @@ impl Broker {
         let replies = if request.is_handover {
             self.inherit(request, now)?;
             self.change_lenders(now, |lenders| lenders.record_handover(peer, request.boot, now));
+            self.limits.backlog.wake.notify_one();
             Vec::new()
         } else {
             self.change_lenders(now, |lenders| lenders.record_call(peer, request.boot));
+            if self.lenders.lock().probe_if_failing(peer, now) {
+                self.limits.backlog.wake.notify_one();
+            }
             let has_priority = request.boot > self.boot;
             request.items.iter().map(|(of, item)| self.lend(*of, item, has_priority, now)).collect()
         };
@@ -212,9 +270,7 @@ impl Broker {
 
     fn inherit(&self, request: &Request, now: f64) -> Option<()> {
         self.change_lenders(now, Lenders::end_handover);
-        for (_, rates) in self.limits.rates.all() {
-            rates.reset_inheritance();
-        }
+        self.limits.buckets.for_each(|_, bucket| bucket.inheritance = 1.0);
         for (of, item) in &request.items {
             if let (Limiter::Rates(rates), Item::Tokens(bucket)) =
                 (self.adopt(of.limiter, item, now)?, item)
@@ -228,6 +284,16 @@ impl Broker {
     fn limiter(&self, id: u64) -> Option<Limiter> {
         let rates = self.limits.rates.find(&id).map(Limiter::Rates);
         rates.or_else(|| self.limits.flights.find(&id).map(Limiter::Flights))
+    }
+
+    /// The limiter of a source that is queued or in a round. If it is gone, a later one must not find the source in that state.
+    fn borrower(&self, of: LeaseOf) -> Option<Limiter> {
+        let limiter = self.limiter(of.limiter);
+        if limiter.is_none() {
+            self.limits.slots.shard(of)?.sources.remove(&of);
+            self.limits.buckets.shard(of)?.sources.get_mut(&of)?.abandon_loan();
+        }
+        limiter
     }
 
     /// Finds a limiter, or creates it: this peer's plan may be behind, or lack the router's entry point.

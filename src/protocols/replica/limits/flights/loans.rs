@@ -11,7 +11,6 @@ use std::sync::Arc;
 use super::{Flight, Flights, Turn};
 use crate::limits::borrowing::message::SlotRequest;
 use crate::limits::borrowing::{Conditions, Pending, Priority, RoundInfo, Waiter};
-use crate::limits::message::LeaseOf;
 use crate::limits::timing::{INTERVAL_MAX, LESS, MORE};
 
 /// The first round leaves spare slots with the lenders, and the second one takes them all.
@@ -22,11 +21,11 @@ const ROUNDS_MAX: u32 = 2;
 pub(super) struct Loan {
     slots: u32,
     /// Until when `slots` counts if it is above the share, and if it is below.
-    raised_until: f64,
-    lowered_until: f64,
+    pub(super) raised_until: f64,
+    pub(super) lowered_until: f64,
     waiters: VecDeque<Waiter<Option<Turn>>>,
     /// The round in flight, and the slots that it claims.
-    round: Option<u64>,
+    pub(super) round: Option<u64>,
     claim: u32,
     renew_at: f64,
     queued: Priority,
@@ -36,10 +35,6 @@ impl Loan {
     pub(super) fn slots(&self, share: u32, now: f64) -> u32 {
         let until = if self.slots > share { self.raised_until } else { self.lowered_until };
         if now < until { self.slots } else { share }
-    }
-
-    pub(super) fn is_active(&self, now: f64) -> bool {
-        now < self.lowered_until || self.round.is_some() || !self.waiters.is_empty()
     }
 
     pub(super) fn waiting(&self) -> u32 {
@@ -70,15 +65,14 @@ impl Flights {
 
     fn schedule(&self, source: u64, loan: &mut Loan) {
         if loan.round.is_none() {
-            let of = LeaseOf { limiter: self.id, source };
-            self.limits.backlog.push(of, &mut loan.queued, Priority::Urgent);
+            self.limits.backlog.push(self.of(source), &mut loan.queued, Priority::Urgent);
         }
     }
 
     pub(crate) fn begin(&self, source: u64, round: &RoundInfo) -> Option<SlotRequest> {
         let (now, rules) = (round.sent, self.limits.rules());
-        let mut shard = self.table.shard(source)?;
-        let flight = shard.get(source)?;
+        let mut shard = self.limits.slots.shard(self.of(source))?;
+        let flight = shard.sources.get_mut(&self.of(source))?;
         let (share, demand) = (self.share(flight, now, &rules), flight.demand());
         let loan = flight.loan.as_mut()?;
         if std::mem::take(&mut loan.queued) == Priority::Unqueued || loan.round.is_some() {
@@ -109,19 +103,19 @@ impl Flights {
         now: f64,
     ) -> Option<u32> {
         let rules = self.limits.rules();
-        let mut shard = self.table.shard(source)?;
-        let flight = shard.entry(source, &self.amount, now, &rules);
-        let (slots, demand) = (self.slots(flight, now, &rules), flight.demand());
-        let loan = flight.loan.get_or_insert_default();
-        loan.slots = slots.min(flight.count.saturating_add(request.keep / 2).max(request.keep));
-        loan.lowered_until = now + LESS.as_secs_f64();
-        loan.claim = loan.claim.min(demand.max(loan.slots));
-        // If claims that exceed the limit together all stood, none might get a slot.
-        if has_priority && request.keep == 0 && loan.claim > flight.count {
-            loan.claim = 0;
-            loan.waiters.iter_mut().for_each(|waiter| waiter.rounds = waiter.rounds.min(1));
-        }
-        Some(loan.slots.max(loan.claim).max(flight.count))
+        self.update(source, now, &rules, |flight| {
+            let (slots, demand) = (self.slots(flight, now, &rules), flight.demand());
+            let loan = flight.loan.get_or_insert_default();
+            loan.slots = slots.min(flight.count.saturating_add(request.keep / 2).max(request.keep));
+            loan.lowered_until = now + LESS.as_secs_f64();
+            loan.claim = loan.claim.min(demand.max(loan.slots));
+            // If claims that exceed the limit together all stood, none might get a slot.
+            if has_priority && request.keep == 0 && loan.claim > flight.count {
+                loan.claim = 0;
+                loan.waiters.iter_mut().for_each(|waiter| waiter.rounds = waiter.rounds.min(1));
+            }
+            loan.slots.max(loan.claim).max(flight.count)
+        })
     }
 
     pub(crate) fn finish(
@@ -145,8 +139,8 @@ impl Flights {
         replies: &[u32],
         now: f64,
     ) -> Option<Vec<(Waiter<Option<Turn>>, bool)>> {
-        let mut shard = self.table.shard(source)?;
-        let flight = shard.get(source)?;
+        let mut shard = self.limits.slots.shard(self.of(source))?;
+        let flight = shard.sources.get_mut(&self.of(source))?;
         let loan = flight.loan.as_mut().filter(|loan| loan.round == Some(round.id))?;
         let (claim, is_complete) = (std::mem::take(&mut loan.claim), replies.len() == round.others);
         loan.round = None;

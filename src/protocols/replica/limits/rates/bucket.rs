@@ -2,7 +2,7 @@
 
 use super::loans::Loan;
 use super::{Context, Rate, Taken, duration};
-use crate::limits::borrowing::Priority;
+use crate::limits::borrowing::{HANDOVER_LIFETIME, Priority};
 use crate::limits::message::{Claim, LeaseOf};
 use crate::limits::share::{Rules, Share};
 use crate::limits::table::{Entry, Lease, Moment};
@@ -11,8 +11,15 @@ use crate::limits::table::{Entry, Lease, Moment};
 const REFILLING: f64 = 1e-3;
 /// A bucket that refills within so many seconds gains little from a handover.
 const INHERITED_REFILL_MIN: f64 = 1.0;
+/// The worth that a bucket gains for each second of its age. It only breaks ties, against the buckets of a later flood.
+const SENIORITY: f64 = 1e-13;
 
-pub(super) struct Bucket {
+pub(in crate::limits) struct Bucket {
+    /// Of its limiter, which may not exist: a bucket outlasts plans, and is restored before the first one.
+    pub(super) rate: Rate,
+    pub(in crate::limits) yields: bool,
+    /// The even share when it was last filled.
+    even: f64,
     /// The upper bound depends only on these.
     pub(super) tokens: f64,
     /// What one undivided bucket would hold after the requests that this peer knows of, including those that wait here. It
@@ -28,30 +35,64 @@ pub(super) struct Bucket {
     /// How often requests have begun to wait for a loan since the source last paused.
     pub(super) shortages: u32,
     pub(super) requested_at: f64,
+    /// The last request was the first, or followed a long pause.
+    pub(super) is_sporadic: bool,
+    /// Since it was full.
+    pub(super) has_rejected: bool,
+    /// Its tokens have changed other than by the refill.
+    pub(super) is_changed: bool,
     /// Tokens that a smaller share took away, as a part of the burst: others may have them.
     returned: f32,
     /// What is left of the bucket that a peer has handed over, from 0 to 1.
-    pub(super) inheritance: f64,
+    pub(in crate::limits) inheritance: f64,
     /// The leader gets claims for it.
     pub(super) listed: bool,
-    /// Since when.
+    /// Since when; before that, when it was created.
     pub(super) listed_at: f64,
     pub(super) queued: Priority,
     pub(super) loan: Option<Box<Loan>>,
 }
 
 impl Bucket {
+    pub(super) fn new(rate: Rate, now: f64, rules: &Rules) -> Self {
+        let tokens = rate.full(rules.first.part(now, rules));
+        Self {
+            rate,
+            yields: false,
+            even: rules.even,
+            tokens,
+            whole: rate.burst,
+            at: now,
+            share: rules.first,
+            requests: 0,
+            unreported: 0,
+            shortages: 0,
+            requested_at: f64::NEG_INFINITY,
+            is_sporadic: false,
+            has_rejected: false,
+            is_changed: false,
+            returned: 0.0,
+            inheritance: 1.0,
+            listed: false,
+            listed_at: now,
+            queued: Priority::Unqueued,
+            loan: None,
+        }
+    }
+
     /// Fills up to now, and admits the waiting requests that this pays for.
     pub(super) fn refresh(&mut self, context: &Context<'_>) {
-        self.fill(context.rate, context.now, &context.rules);
+        self.fill(context.now, &context.rules);
         if self.loan.is_some() {
             self.admit_waiters(context);
         }
     }
 
-    fn fill(&mut self, rate: &Rate, now: f64, rules: &Rules) {
+    fn fill(&mut self, now: f64, rules: &Rules) {
+        let (rate, first) = (self.rate, rules.first.part(now, rules));
+        self.even = rules.even;
         if let Some(had) = self.share.first()
-            && rules.first.part(now, rules) >= rules.even
+            && first >= rules.even
         {
             // It would begin with more now: it gets the rest.
             self.tokens += rate.full(rules.even) - rate.full(had);
@@ -66,11 +107,30 @@ impl Bucket {
         let full = rate.full(self.share.part(now, rules));
         if self.tokens >= full {
             self.tokens = self.tokens.min(full + self.waiting());
-            self.unreported = 0;
+            (self.unreported, self.has_rejected) = (0, false);
+        }
+        if first < rules.even && self.share.first().is_none() && !self.share.is_leased(now, rules) {
+            // It is older than its limiter, which does not have the even share yet.
+            self.tokens -= full - rate.full(first);
+            self.share = rules.first;
         }
         if let Some(loan) = &mut self.loan {
             loan.limit_room(full - self.tokens);
         }
+    }
+
+    /// The tokens of its part, including those withheld from a starting peer, and of the whole. Neither is capped.
+    pub(super) fn projected(&self, now: f64) -> [f64; 2] {
+        let (rate, rules) = (&self.rate, self.rules());
+        let withheld = self.share.first().map_or(0.0, |had| rate.full(self.even) - rate.full(had));
+        [
+            self.tokens + withheld + self.share.over(self.at, now, &rules) / rate.interval,
+            self.whole + (now - self.at).max(0.0) / rate.interval,
+        ]
+    }
+
+    fn rules(&self) -> Rules {
+        Rules { even: self.even, first: Share::EVEN }
     }
 
     pub(super) fn part(&self, context: &Context<'_>) -> f64 {
@@ -102,6 +162,7 @@ impl Bucket {
     /// Inherited tokens go last, because they do not refill.
     pub(super) fn withdraw(&mut self, tokens: f64, context: &Context<'_>) {
         self.tokens -= tokens;
+        self.is_changed |= tokens > 0.0;
         if self.tokens < 0.0 {
             let full = self.full_inheritance(context);
             let used = (self.inheritance * full).min(-self.tokens);
@@ -135,6 +196,7 @@ impl Bucket {
             self.admit(context);
             return Ok(duration(local.max(whole)));
         }
+        self.has_rejected = true;
         Err(duration(match self.retry_delay(context) {
             Some(delay) => delay.min(local).max(whole),
             None if whole > context.rate.wait_max => whole,
@@ -153,50 +215,37 @@ impl Bucket {
 
     /// Puts back what is over a full bucket.
     #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
-    fn trim(&mut self, rate: &Rate, full: f64) {
+    fn trim(&mut self, full: f64) {
         if self.tokens > full {
-            self.returned += ((self.tokens - full) / rate.burst) as f32;
-            self.tokens = full;
-        }
-    }
-}
-
-impl Entry for Bucket {
-    type Limit = Rate;
-
-    fn new(rate: &Rate, now: f64, rules: &Rules) -> Self {
-        let tokens = rate.full(rules.first.part(now, rules));
-        Self {
-            tokens,
-            whole: rate.burst,
-            at: now,
-            share: rules.first,
-            requests: 0,
-            unreported: 0,
-            shortages: 0,
-            requested_at: now,
-            returned: 0.0,
-            inheritance: 1.0,
-            listed: false,
-            listed_at: now,
-            queued: Priority::Unqueued,
-            loan: None,
+            self.returned += ((self.tokens - full) / self.rate.burst) as f32;
+            (self.tokens, self.is_changed) = (full, true);
         }
     }
 
-    fn lease(&mut self, rate: &Rate, lease: &Lease, now: f64, rules: &Rules) {
-        self.fill(rate, now, rules);
+    /// Even shares have grown by `factor`, because a member was removed. Its tokens go to those that remain.
+    pub(in crate::limits) fn grow(&mut self, factor: f64) {
+        if self.even < 1.0 && !self.listed && self.tokens > 0.0 {
+            self.tokens *= factor;
+        }
+    }
+
+    pub(super) fn lease(&mut self, lease: &Lease, now: f64, rules: &Rules) {
+        self.fill(now, rules);
+        self.listed = true;
         self.share = if lease.share.is_leased(now, rules) { lease.share } else { Share::EVEN };
-        self.tokens += lease.gift * rate.burst;
-        self.trim(rate, rate.full(self.share.part(now, rules)) + self.waiting());
+        self.tokens += lease.gift * self.rate.burst;
+        self.is_changed |= lease.gift > 0.0;
+        self.trim(self.rate.full(self.share.part(now, rules)) + self.waiting());
     }
 
+    /// What the leader is told; `None` when it need not know of the source any more.
     #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
-    fn claim(&mut self, rate: &Rate, moment: &Moment, rules: &Rules) -> Option<Claim> {
-        self.fill(rate, moment.now, rules);
-        let part = self.share.part(moment.now, rules);
+    pub(in crate::limits) fn claim(&mut self, moment: &Moment, rules: &Rules) -> Option<Claim> {
+        self.fill(moment.now, rules);
+        let (rate, part) = (self.rate, self.share.part(moment.now, rules));
         let leased = self.share.is_leased(moment.now, rules);
         if !leased && self.requests == 0 && self.tokens > rate.full(part) / 2.0 {
+            self.listed = false;
             return None;
         }
         let is_refilling = leased && part > rules.even && self.tokens < rate.full(part);
@@ -207,18 +256,40 @@ impl Entry for Bucket {
             part: part as f32,
             demand: demand as f32,
             returned: std::mem::take(&mut self.returned),
-            yields: false,
+            yields: self.yields,
             fresh: leased && self.share.is_of(moment.followed),
         })
     }
+}
 
-    fn worth(&self, rate: &Rate, now: f64, rules: &Rules) -> Option<f64> {
-        let filled = self.tokens + self.share.over(self.at, now, rules) / rate.interval;
-        let missing = rate.full(rules.even) - filled + self.waiting();
-        (missing > 0.0).then_some(missing)
+impl Entry for Bucket {
+    fn is_listed(&self) -> bool {
+        self.listed
     }
 
-    fn listed(&mut self) -> &mut bool {
-        &mut self.listed
+    fn is_in_use(&self) -> bool {
+        self.waiting() > 0.0 || self.is_borrowing()
+    }
+
+    fn expires_at(&self) -> f64 {
+        let [tokens, whole] = self.projected(self.at);
+        let part = self.share.part(self.at, &self.rules()).min(self.even);
+        let intervals = ((self.rate.full(self.even) - tokens) / part).max(self.rate.burst - whole);
+        let least = if self.inheritance < 1.0 { HANDOVER_LIFETIME } else { 0.0 };
+        self.at + (intervals * self.rate.interval).max(least)
+    }
+
+    fn worth(&self, now: f64) -> f64 {
+        if self.listed || self.waiting() > 0.0 {
+            return f64::MAX;
+        }
+        let [tokens, _] = self.projected(now);
+        // With a small burst, one request of a flood empties a bucket too.
+        let weight = if self.has_rejected { 2.0 } else { 1.0 };
+        weight * self.rate.emptiness(self.even, tokens) + SENIORITY * (now - self.listed_at)
+    }
+
+    fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
     }
 }

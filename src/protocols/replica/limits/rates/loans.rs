@@ -2,23 +2,28 @@
 //!
 //! A request that finds this peer's part empty waits for a round that fetches tokens. For a *balanced* limit, a round also
 //! follows the requests that passed, and levels all parts: otherwise the full parts of idle peers would discard their refill.
+//! For a source far below its limit, that round is deferred or omitted.
 //!
 //! Tokens in transit count against the borrower's capacity, except those for requests that already waited when the round
 //! began. So the peers and the network together never hold more tokens for future requests than the parts alone could.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use pontoon_state::known_fault::{self, KnownFault};
 
 use super::bucket::Bucket;
 use super::{Context, Rates, Taken, duration};
+use crate::limits::SPARE;
 use crate::limits::borrowing::message::{TokenReply, TokenRequest};
-use crate::limits::borrowing::{Pending, Priority, RoundInfo, Waiter};
+use crate::limits::borrowing::{DEFERRAL, Pending, Priority, RoundInfo, Waiter};
 
 /// Fractions of tokens add up to a whole one only within this error.
-const ROUNDING: f64 = 1e-9;
+pub(super) const ROUNDING: f64 = 1e-9;
 /// The refill of so many seconds is not worth a round. A request that lacks it waits that much longer instead.
 const NEGLIGIBLE_SECONDS: f64 = 0.05;
+/// A source far below its limit needs no round until it has spent the refill of so many seconds.
+const UNREPORTED_SECONDS_MAX: f64 = 1.0;
 /// Parts that differ by fewer tokens are level.
 const NEGLIGIBLE_TOKENS: f64 = 0.01;
 /// The rounds without a token that a request waits for while other peers borrow too.
@@ -31,6 +36,12 @@ const POLL_INTERVAL: f64 = 0.02;
 const BACKOFF_MAX: f64 = 1.0;
 /// The backoff of a leased source, whose next token is always near.
 const LEASED_BACKOFF: f64 = 0.1;
+/// A source is in an *overload* once rounds have found no spare tokens for so many seconds.
+const OVERLOAD_ONSET: f64 = 1.0;
+/// It ends after so many seconds, and two round trips, without such a round.
+const OVERLOAD_EXPIRY: f64 = 0.25;
+/// The estimate of the whole bucket may be too high by so many tokens, beside those in transit, and still reject in time.
+const ESTIMATE_TOLERANCE: f64 = 2.0;
 
 /// The state of a bucket that borrows. Times are seconds since the start.
 #[derive(Default)]
@@ -50,6 +61,8 @@ pub(super) struct Loan {
     /// When the responsive peers together have a token again.
     retry_at: f64,
     backoff_until: f64,
+    /// See [`OVERLOAD_ONSET`].
+    overload: Range<f64>,
 }
 
 impl Loan {
@@ -71,20 +84,17 @@ impl Rates {
         self.with_bucket(source, now, |bucket, context| bucket.lend(request, context))
     }
 
-    /// Lists the buckets that have less than a full even share.
-    pub(crate) fn used_buckets(&self, now: f64, mut each: impl FnMut(u64, TokenRequest)) {
-        let full = self.rate.full(self.limits.rules().even);
-        self.table.for_each(|source, bucket| {
-            let context = self.context(source, now);
-            bucket.refresh(&context);
-            if bucket.tokens < full {
-                each(source, TokenRequest { balance: bucket.tokens, ..bucket.report(&context) });
-            }
-        });
-    }
-
-    pub(crate) fn reset_inheritance(&self) {
-        self.table.for_each(|_, bucket| bucket.inheritance = 1.0);
+    /// What to hand over of a bucket, if it has less than a full even share.
+    pub(in crate::limits) fn remainder(
+        &self,
+        source: u64,
+        bucket: &mut Bucket,
+        now: f64,
+    ) -> Option<TokenRequest> {
+        let context = self.context(source, now);
+        bucket.refresh(&context);
+        (bucket.tokens < self.rate.full(self.limits.rules().even))
+            .then(|| TokenRequest { balance: bucket.tokens, ..bucket.report(&context) })
     }
 
     pub(crate) fn inherit(&self, source: u64, theirs: &TokenRequest, now: f64) {
@@ -93,19 +103,6 @@ impl Rates {
             let full = self.rate.full(context.rules.even);
             bucket.inheritance = (theirs.balance / full).clamp(0.0, 1.0);
         });
-    }
-
-    fn with_bucket<T>(
-        &self,
-        source: u64,
-        now: f64,
-        operation: impl FnOnce(&mut Bucket, &Context<'_>) -> T,
-    ) -> Option<T> {
-        let context = self.context(source, now);
-        let mut shard = self.table.shard(source)?;
-        let bucket = shard.entry(source, &self.rate, now, &context.rules);
-        bucket.refresh(&context);
-        Some(operation(bucket, &context))
     }
 }
 
@@ -135,7 +132,11 @@ impl Bucket {
     }
 
     pub(super) fn is_backing_off(&self, context: &Context<'_>) -> bool {
-        self.loan.as_ref().is_some_and(|loan| context.now < loan.backoff_until)
+        self.loan.as_ref().is_some_and(|loan| {
+            // In an overload, one waiting request is enough to fetch what the other peers have.
+            context.now < loan.backoff_until
+                || (loan.overload.contains(&context.now) && !loan.waiters.is_empty())
+        })
     }
 
     pub(super) fn is_balanced(&self, context: &Context<'_>) -> bool {
@@ -145,6 +146,7 @@ impl Bucket {
     /// A pause in which half of the burst refills ends a steady load, unless the client may have waited for a loan.
     pub(super) fn record_request(&mut self, context: &Context<'_>) {
         let pause = context.now - std::mem::replace(&mut self.requested_at, context.now);
+        self.is_sporadic = pause > DEFERRAL;
         if self.shortages > 0 && pause > context.rate.refill_time(1.0) / 2.0 + context.round_trip()
         {
             self.shortages = 0;
@@ -155,7 +157,12 @@ impl Bucket {
         self.shortages >= STEADY_SHORTAGES
     }
 
-    fn is_borrowing(&self) -> bool {
+    /// Its limiter is gone, so no round will follow.
+    pub(in crate::limits) fn abandon_loan(&mut self) {
+        (self.loan, self.queued) = (None, Priority::Unqueued);
+    }
+
+    pub(super) fn is_borrowing(&self) -> bool {
         self.loan.as_ref().is_some_and(|loan| loan.round.is_some())
     }
 
@@ -192,24 +199,56 @@ impl Bucket {
             waiter.resolve(Ok(delay));
         }
         self.loan.take_if(|loan| {
-            let has_expired =
-                context.now >= loan.retry_at.max(loan.backoff_until).max(loan.next_leveling);
+            let has_expired = context.now
+                >= loan
+                    .retry_at
+                    .max(loan.backoff_until)
+                    .max(loan.next_leveling)
+                    .max(loan.overload.end);
             has_expired && loan.waiters.is_empty() && loan.round.is_none()
         });
     }
 
     /// Queues the source if it needs a round. `is_behind`: another part has more tokens.
     pub(super) fn schedule(&mut self, context: &Context<'_>, is_behind: bool) {
-        let spent = f64::from(self.unreported);
-        let is_notable = spent * context.rate.interval > NEGLIGIBLE_SECONDS
-            || 4.0 * spent > self.capacity(context);
         let priority = if self.waiting() > 0.0 {
             Priority::Urgent
-        } else if (is_behind || is_notable) && self.is_balanced(context) {
+        } else if !self.is_balanced(context) {
+            return;
+        } else if is_behind {
             Priority::Background
         } else {
-            return;
+            self.report_priority(context, 2.0 * self.tokens < self.capacity(context))
         };
+        self.enqueue(context, priority);
+    }
+
+    /// Clients are told what remains, so the other peers should know it too.
+    pub(super) fn announce(&mut self, context: &Context<'_>) {
+        if self.is_balanced(context) {
+            self.enqueue(context, self.report_priority(context, true));
+        }
+    }
+
+    /// How soon the other peers must hear of the requests that have passed here.
+    fn report_priority(&self, context: &Context<'_>, must_be_exact: bool) -> Priority {
+        let (rate, spent) = (context.rate, f64::from(self.unreported));
+        let is_notable = 4.0 * spent > self.capacity(context)
+            || (must_be_exact && spent * rate.interval > NEGLIGIBLE_SECONDS);
+        // Parts that were rounded up to a token hold more than the burst, and only a report keeps the limit exact.
+        let is_single_request = self.is_sporadic
+            && self.whole >= rate.burst - 1.0 - ROUNDING
+            && rate.burst * context.rules.even >= 1.0;
+        if is_notable && !is_single_request {
+            Priority::Background
+        } else if is_notable || spent * rate.interval > UNREPORTED_SECONDS_MAX {
+            Priority::Deferred
+        } else {
+            Priority::Unqueued
+        }
+    }
+
+    fn enqueue(&mut self, context: &Context<'_>, priority: Priority) {
         if !self.is_borrowing() {
             context.backlog.push(context.of, &mut self.queued, priority);
         }
@@ -236,7 +275,9 @@ impl Bucket {
     }
 
     fn begin(&mut self, round: &RoundInfo, context: &Context<'_>) -> Option<TokenRequest> {
-        if std::mem::take(&mut self.queued) == Priority::Unqueued || self.is_borrowing() {
+        let queued = std::mem::take(&mut self.queued);
+        let has_refilled = queued == Priority::Deferred && self.unreported == 0;
+        if queued == Priority::Unqueued || has_refilled || self.is_borrowing() {
             return None;
         }
         let is_balanced = self.is_balanced(context);
@@ -254,7 +295,14 @@ impl Bucket {
         loan.waiters.iter_mut().for_each(|waiter| waiter.rounds += 1);
         let (missing, lenders) = ((-report.balance).max(0.0), round.lenders.max(1) as f64);
         // Level parts contribute equally. Otherwise a single lender may have all that is left.
-        let least = if is_balanced && !is_retry { missing / lenders } else { missing };
+        let least = if is_balanced && !is_retry {
+            missing / lenders
+        } else if self.listed && loan.overload.contains(&context.now) {
+            // The next round follows only after a backoff.
+            missing.max(context.rate.full(SPARE * context.rules.even))
+        } else {
+            missing
+        };
         let most = if is_balanced { room / lenders } else { least.min(room / lenders) };
         Some(TokenRequest { rank: *loan.rank.get_or_insert(round.id), least, most, ..report })
     }
@@ -297,9 +345,11 @@ impl Bucket {
         loan.round = None;
         let received = replies.iter().map(|reply| reply.given).sum::<f64>().min(loan.room).max(0.0);
         self.tokens += received;
+        self.is_changed |= received > 0.0;
         let refill = (context.now - round.sent) / context.rate.interval;
         self.whole = replies.iter().map(|reply| reply.whole + refill).fold(self.whole, f64::min);
         self.admit_waiters(context);
+        self.detect_overload(round, replies, context);
         self.reject_waiters(round, replies, context);
         let level = self.available(context) + context.imbalance_max();
         self.schedule(context, received > 0.0 && replies.iter().any(|reply| reply.left > level));
@@ -320,6 +370,39 @@ impl Bucket {
             || (self.listed && context.now < self.listed_at + conditions.timeout)
     }
 
+    /// Clients that await each response would otherwise all wait for tokens, where one undivided bucket rejects them at once.
+    fn detect_overload(
+        &mut self,
+        round: &RoundInfo,
+        replies: &[TokenReply],
+        context: &Context<'_>,
+    ) {
+        let (now, rate) = (context.now, context.rate);
+        let total = self.available(context) + replies.iter().map(|reply| reply.left).sum::<f64>();
+        let scattered =
+            replies.len() as f64 + (NEGLIGIBLE_SECONDS / rate.interval).min(rate.burst / 4.0);
+        let has_spare = total > scattered || self.expects_tokens(round, replies, context);
+        let is_exceeded = (self.waiting() - total) * rate.interval > rate.wait_max;
+        let tolerance = ESTIMATE_TOLERANCE + 3.0 * context.round_trip() / rate.interval;
+        let is_overestimated = self.whole + self.waiting() > total + tolerance;
+        let Some(loan) = &mut self.loan else { return };
+        let later = now + OVERLOAD_EXPIRY + 2.0 * context.round_trip();
+        if has_spare {
+            loan.overload = 0.0..0.0;
+        } else if now < loan.overload.end {
+            loan.overload.end = later;
+        } else if is_exceeded && is_overestimated {
+            loan.overload = now + OVERLOAD_ONSET..later;
+        }
+        if loan.overload.contains(&now) {
+            // A single waiter draws its rank too rarely for chance to be fair, so the rank rises while it waits.
+            loan.rank = loan.rank.map(|rank| rank.midpoint(u64::MAX));
+            if self.listed {
+                loan.backoff_until = now + rate.refill_time(1.0).min(LEASED_BACKOFF);
+            }
+        }
+    }
+
     /// Rejects the requests that another round would not help in time.
     fn reject_waiters(&mut self, round: &RoundInfo, replies: &[TokenReply], context: &Context<'_>) {
         let (now, rate) = (context.now, context.rate);
@@ -328,7 +411,10 @@ impl Bucket {
         let delay = |ahead: usize| (ahead as f64 + 1.0 - total) * rate.interval / part.max(1e-9);
         let (is_balanced, expects) =
             (self.is_balanced(context), self.expects_tokens(round, replies, context));
-        let is_contended = is_balanced && replies.iter().any(|reply| reply.is_borrowing);
+        // Where an earlier round has found the next token far away, the peers have nothing to contend for.
+        let is_exhausted = self.retry_delay(context).is_some_and(|delay| delay > BACKOFF_MAX);
+        let is_contended =
+            is_balanced && !is_exhausted && replies.iter().any(|reply| reply.is_borrowing);
         let timeout = context.conditions.map_or(0.0, |conditions| conditions.timeout);
         let grace = rate.wait_max + NEGLIGIBLE_SECONDS + 2.0 * context.round_trip();
         let Some(loan) = &mut self.loan else { return };
@@ -352,7 +438,12 @@ impl Bucket {
             };
             loan.backoff_until = now + (delay - rate.wait_max).max(backoff).min(BACKOFF_MAX);
             (loan.retry_at, loan.rank) = (now + delay, None);
+            // Far peers lose tokens if few requests wait, so this backoff has to do for them.
+            if context.round_trip() > NEGLIGIBLE_SECONDS && now < loan.overload.start {
+                loan.overload = 0.0..0.0;
+            }
             self.whole += 1.0;
+            self.has_rejected = true;
             waiter.resolve(Err(duration(delay)));
         }
         let is_refilling = delay(0) <= grace && !expects && !is_contended;
