@@ -26,7 +26,7 @@ pub use problem::Problem;
 pub use query::{Query, page_of};
 pub use response::{
     MISSING_PEERS, Partial, PeerProgress, TraefikError, WriteProgress, Written, add_fields,
-    gathered_response, instant, json_response, timestamp, traefik_error, with_missing_peers,
+    gathered_response, json_response, traefik_error, with_missing_peers,
 };
 pub use schema::{Describe, ResponseSchema, Responses, SchemaFn, merge_schemas, schema_of};
 

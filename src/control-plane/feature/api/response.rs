@@ -2,7 +2,6 @@
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use pontoon_base::date;
 use pontoon_cluster::Revision;
 use pontoon_http::{Body, Response};
 use pontoon_peers::MissingPeers;
@@ -113,13 +112,4 @@ pub fn traefik_error(status: StatusCode, message: &str) -> Response {
     headers.insert(header::CONTENT_TYPE, text);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
-}
-
-/// A time since 1970, in RFC 3339.
-pub fn timestamp(time: std::time::Duration) -> String {
-    date::rfc3339(time.as_secs())
-}
-
-pub fn instant(seconds: i64) -> String {
-    date::rfc3339(seconds)
 }
