@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use pontoon_base::date;
 use pontoon_control::documents::Store;
-use pontoon_provider::source_errors::{Retained, Trouble};
+use pontoon_provider::source_errors::{Retained, SourceErrors};
 
 use super::finding::{Finding, Severity, place_in};
 use crate::ControlPlane;
 
 pub(super) const SOURCE_ERROR: &str = "provider_error";
 
-pub(super) fn inspect(store: &Store, troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
-    let each = |(provider, trouble): (&String, &Trouble)| {
+pub(super) fn inspect(store: &Store, troubles: &BTreeMap<String, SourceErrors>) -> Vec<Finding> {
+    let each = |(provider, trouble): (&String, &SourceErrors)| {
         let since = i64::try_from(trouble.since).ok();
         let new = |what| Finding::new(Severity::Warn, "providers", provider, what);
         let (severity, effect) = effect(store, provider);

@@ -12,7 +12,7 @@ const TEXTS_MAX: usize = 20;
 /// How long a provider may take for its first configuration before that is reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
-static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
+static ALL: Mutex<BTreeMap<String, SourceErrors>> = Mutex::new(BTreeMap::new());
 
 static RETAINED: Mutex<BTreeMap<String, Retained>> = Mutex::new(BTreeMap::new());
 
@@ -28,7 +28,7 @@ pub struct Retained {
 
 /// The problems of one provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct SourceErrors {
     /// Why its source, or a part of it, is unusable. Empty if the provider has sent nothing since it started.
     pub texts: Vec<String>,
     /// In seconds since 1970.
@@ -40,26 +40,26 @@ pub struct Trouble {
     due: Duration,
 }
 
-fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
+fn all() -> MutexGuard<'static, BTreeMap<String, SourceErrors>> {
     ALL.lock()
 }
 
 /// Records that a provider starts.
 pub fn start(provider: &str) {
     let now = clock::now();
-    let trouble = Trouble {
+    let errors = SourceErrors {
         texts: Vec::new(),
         since: now.as_secs(),
         retained: None,
         due: now + STARTUP_GRACE,
     };
-    all().insert(provider.to_owned(), trouble);
+    all().insert(provider.to_owned(), errors);
 }
 
 /// Records that a provider has sent a configuration.
-pub fn spoke(provider: &str) {
+pub fn mark_loaded(provider: &str) {
     let mut all = all();
-    if all.get(provider).is_some_and(|trouble| trouble.texts.is_empty()) {
+    if all.get(provider).is_some_and(|errors| errors.texts.is_empty()) {
         all.remove(provider);
     }
 }
@@ -79,7 +79,7 @@ pub fn note(provider: &str, texts: &[String]) {
         let texts = texts.iter().take(TEXTS_MAX).cloned().collect();
         all.insert(
             provider.to_owned(),
-            Trouble { texts, since, retained: None, due: Duration::ZERO },
+            SourceErrors { texts, since, retained: None, due: Duration::ZERO },
         );
     }
 }
@@ -102,12 +102,12 @@ pub fn end(provider: &str) {
 }
 
 /// By provider.
-pub fn now() -> BTreeMap<String, Trouble> {
+pub fn now() -> BTreeMap<String, SourceErrors> {
     let now = clock::now();
     let all = all().clone().into_iter();
     let mut due: BTreeMap<_, _> = all.filter(|(_, one)| one.due <= now).collect();
     for (provider, retained) in &*RETAINED.lock() {
-        let new = || Trouble { since: now.as_secs(), ..Trouble::default() };
+        let new = || SourceErrors { since: now.as_secs(), ..SourceErrors::default() };
         due.entry(provider.clone()).or_insert_with(new).retained = Some(*retained);
     }
     due
@@ -118,12 +118,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_provider_is_in_trouble_until_its_source_answers() {
-        let texts = || now().remove("testing").map(|trouble| trouble.texts);
+    fn errors_remain_until_the_source_responds() {
+        let texts = || now().remove("testing").map(|errors| errors.texts);
         start("testing");
         assert_eq!(texts(), None, "it has just started");
         note("testing", &["refused".to_owned()]);
-        spoke("testing");
+        mark_loaded("testing");
         assert_eq!(texts(), Some(vec!["refused".to_owned()]));
         note("testing", &[]);
         assert_eq!(texts(), None);

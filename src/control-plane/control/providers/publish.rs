@@ -53,7 +53,7 @@ pub(crate) async fn publish(
             return;
         }
         let Some(update) = updates.borrow_and_update().clone() else { continue };
-        source_errors::spoke(provider);
+        source_errors::mark_loaded(provider);
         let entries = brake.apply(&update);
         let edits = edits(store.document(provider).as_ref(), published.as_ref(), &entries);
         let writes = async {

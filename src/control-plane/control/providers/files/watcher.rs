@@ -86,7 +86,7 @@ impl<'a> Watcher<'a> {
 
     async fn read(&mut self, entries: Option<Entries>) -> Option<Own> {
         let (entries, path) = (entries?, self.files.state.lock().path.clone()?);
-        source_errors::spoke(PROVIDER);
+        source_errors::mark_loaded(PROVIDER);
         let describe = move || {
             let digest = digest_of(entries.iter().map(|(key, value)| (&**key, &**value)));
             let version =
