@@ -73,6 +73,9 @@ def send(host: str, requests: int, arguments: list[str]) -> None:
 
 
 def visit(home: Path, port: int) -> None:
+    # A slow build listens before it has compiled so many routers.
+    web = peers.Web(port)
+    peers.until(lambda: web.status("plain.test") == 200, 300, "the routes")
     sizes = random.Random(1)
     paths = [f"/b/{int(sizes.lognormvariate(7.5, 1.8))}" for _ in range(97)]
     for scheme, protocol in PROTOCOLS:
