@@ -38,7 +38,7 @@ enum Role {
     Roamer,
     /// Spends half of it, and returns for the rest after one peer has crashed.
     AfterOne,
-    /// The same after all peers have crashed.
+    /// Spends half of it, and returns for the rest after all peers have crashed.
     AfterAll,
 }
 
@@ -162,7 +162,7 @@ pub(crate) async fn crash_one(peers: &mut Peers, setting: &RunContext) -> anyhow
     Ok(())
 }
 
-/// The same after all peers were killed together, and have agreed again.
+/// Lets a client return for its rest after all peers were killed together, and have agreed again.
 pub(crate) async fn return_after_all(setting: &RunContext) {
     return_with(Role::AfterAll, setting).await;
 }

@@ -70,7 +70,7 @@ fn seconds(time: &str) -> Option<u64> {
 
 /// By their hashes, in lower-case hex.
 pub type Keys = HashMap<String, Arc<Key>>;
-/// The same for the keys in the log. A copy with one change is cheap.
+/// The keys in the log, by their hashes. A copy with one change is cheap.
 pub type StoredKeys = pontoon_cluster::Map<Arc<str>, Arc<Key>>;
 
 impl KeyOptions {

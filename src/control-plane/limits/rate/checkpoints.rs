@@ -60,7 +60,7 @@ impl Checkpoints {
         Self::new(limits, replica, clock, seed).spawn(tasks)
     }
 
-    /// The same for a standalone proxy, whose limits it creates.
+    /// Creates the limits of a standalone proxy, with the buckets of the process that it takes over.
     pub fn start_alone(replica: Replica, clock: WallClock, tasks: &Group) -> Arc<Self> {
         let document = replica.document(DOCUMENT).unwrap_or_default();
         let inherited =

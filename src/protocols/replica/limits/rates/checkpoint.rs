@@ -31,7 +31,7 @@ pub enum Origin {
     ThisPeer,
     /// Only what it says of the whole bucket applies here.
     Member,
-    /// The same, but its checkpoints will be deleted, so this peer needs its own.
+    /// Like a member, but its checkpoints will be deleted, so this peer needs its own.
     FormerMember,
 }
 
