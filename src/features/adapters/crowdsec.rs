@@ -17,7 +17,7 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use pontoon_async_methods::async_methods;
 use pontoon_bans::client::{Client, is_managed_header};
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_http::client_address::{self, FORWARDED_FOR};
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response};
@@ -37,6 +37,7 @@ pub(crate) use self::streams::Streams;
 
 /// Clients whose decisions `live` mode remembers.
 const CACHED_MAX: usize = 100_000;
+static CACHED: Table<IpAddr, Decided> = Table::empty();
 
 /// The error says why no decision can be had.
 type Decided = Result<Option<Remedy>, Arc<str>>;
@@ -90,7 +91,7 @@ fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
             &options.remediation_headers_custom_name,
         ),
         trace_header: header("traceHeadersCustomName", &options.trace_headers_custom_name),
-        known: Lookups::new(CACHED_MAX),
+        known: Lookups::new(&CACHED, CACHED_MAX),
         streams: context.adapters.streams.clone(),
         options,
     }))

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, StatusCode};
 use percent_encoding::percent_decode_str;
 use pontoon_async_methods::async_methods;
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_config::secret::Mark;
 use pontoon_http::geo::{self, Country};
 use pontoon_http::networks::Networks;
@@ -31,8 +31,9 @@ use crate::special::Special::{self, Cosmetic, Ignored, Protective, Replaced};
 use crate::{Adapter, Context, real_ip, respond};
 
 /// Files set `cacheSize` to a few dozen, which only costs calls.
-const CACHED_MIN: usize = 20_000;
+const CACHED_MIN: usize = 100_000;
 const CACHED_MAX: usize = 1_000_000;
+static CACHED: Table<IpAddr, Result<Country, Arc<Error>>> = Table::empty();
 const MONTH: Duration = Duration::from_hours(30 * 24);
 /// Stands for an unknown country.
 const UNKNOWN: &str = "AA";
@@ -119,7 +120,10 @@ fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
         .map(|name| ClientHeader::new(context, name, false)),
         status: context
             .status("httpStatusCodeDeniedRequest", options.http_status_code_denied_request),
-        known: Lookups::new(options.cache_size.saturating_mul(2).clamp(CACHED_MIN, CACHED_MAX)),
+        known: Lookups::new(
+            &CACHED,
+            options.cache_size.saturating_mul(2).clamp(CACHED_MIN, CACHED_MAX),
+        ),
         addresses: Addresses::new(context, &[], strategy, Networks::default())?,
         options,
     }))

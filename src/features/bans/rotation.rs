@@ -4,9 +4,12 @@
 //! time, at first only for clients that have never been served.
 
 use std::collections::HashSet;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use pontoon_base::recent::Recent;
 use tokio::time::Instant;
 
@@ -17,7 +20,14 @@ const NEW_CLIENT_SCORE: usize = 16;
 /// The score that suspends new clients. Twice as much suspends all.
 const SCORE_MAX: usize = 256;
 const SENDERS_MAX: usize = 256;
-const SERVED_MAX: usize = 20_000;
+const SERVED_MAX: usize = 100_000;
+
+/// The scope of a middleware, a sender and its client.
+type Visit = (u64, IpNet, IpNet);
+
+/// Ordinary visitors fill it, so all middlewares share it.
+static SERVED: LazyLock<Mutex<Recent<Visit, ()>>> =
+    LazyLock::new(|| Mutex::new(Recent::new(SERVED_MAX)));
 
 struct Period {
     end: Instant,
@@ -27,29 +37,31 @@ struct Period {
 
 pub(crate) struct Rotation {
     periods: Recent<IpNet, Period>,
-    /// By sender and client.
-    served: Recent<[IpNet; 2], ()>,
+    scope: u64,
 }
 
 impl Default for Rotation {
     fn default() -> Self {
-        Self { periods: Recent::new(SENDERS_MAX), served: Recent::new(SERVED_MAX) }
+        static SCOPES: AtomicU64 = AtomicU64::new(0);
+        Self { periods: Recent::new(SENDERS_MAX), scope: SCOPES.fetch_add(1, Relaxed) }
     }
 }
 
 impl Rotation {
-    pub(crate) fn succeed(&mut self, sender: IpNet, client: IpNet) {
+    pub(crate) fn succeed(&self, sender: IpNet, client: IpNet) {
         if !self.was_served(sender, client) {
-            self.served.insert([sender, client], (), 1);
+            SERVED.lock().insert((self.scope, sender, client), (), 1);
         }
     }
 
     pub(crate) fn fail(&mut self, sender: IpNet, client: IpNet, now: Instant) {
         let score = if self.was_served(sender, client) { 1 } else { NEW_CLIENT_SCORE };
         let empty = || Period { end: now + PERIOD, failing: HashSet::new(), score: 0 };
-        let period = match self.periods.get(&sender) {
-            Some(period) => period,
-            None => self.periods.insert(sender, empty(), 1),
+        let period = if let Some(period) = self.periods.get(&sender) {
+            period
+        } else {
+            self.periods.retain(|_, period| now < period.end);
+            self.periods.insert(sender, empty(), 1)
         };
         if now >= period.end {
             *period = empty();
@@ -67,8 +79,8 @@ impl Rotation {
         score >= 2 * SCORE_MAX || score >= SCORE_MAX && !self.was_served(sender, client)
     }
 
-    fn was_served(&mut self, sender: IpNet, client: IpNet) -> bool {
-        self.served.get(&[sender, client]).is_some()
+    fn was_served(&self, sender: IpNet, client: IpNet) -> bool {
+        SERVED.lock().get(&(self.scope, sender, client)).is_some()
     }
 }
 
@@ -80,6 +92,16 @@ mod tests {
 
     fn host(number: u32) -> IpNet {
         IpAddr::from(number.to_be_bytes()).into()
+    }
+
+    #[test]
+    fn a_client_counts_as_served_only_for_its_middleware_and_ended_periods_leave() {
+        let (mut one, other, now) = (Rotation::default(), Rotation::default(), Instant::now());
+        one.succeed(host(0), host(1));
+        assert!(one.was_served(host(0), host(1)) && !other.was_served(host(0), host(1)));
+        one.fail(host(0), host(1), now);
+        one.fail(host(2), host(1), now + PERIOD);
+        assert_eq!(one.periods.iter().count(), 1);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{self, ClientTls, Secret};
 use pontoon_http::fields::canonical;
@@ -33,7 +33,8 @@ use crate::secret::{Digest, digest};
 use crate::{page, recheck};
 
 const TOKEN_BYTES_MAX: usize = 16 << 10;
-const KNOWN_MAX: usize = 20_000;
+const KNOWN_MAX: usize = 50_000;
+static KNOWN: Table<Digest, Verdict> = Table::empty();
 /// By how much the server's clock may be ahead of ours.
 const CLOCK_SKEW: Duration = Duration::from_secs(10);
 
@@ -167,7 +168,7 @@ pub(crate) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
         name: context.name.into(),
         client: Client::new("clientConfig.url", &config.url, settings)?,
         names: forwarded.iter().map(|(name, _)| name.clone()).chain(withheld).collect(),
-        known: Lookups::new(KNOWN_MAX),
+        known: Lookups::new(&KNOWN, KNOWN_MAX),
         options,
         header,
         templates,

@@ -12,7 +12,7 @@ use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 use pontoon_async_methods::async_methods;
 use pontoon_base::clock;
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{self, FileOrContent, Secret};
 use pontoon_http::identity::{Identity, Scheme};
@@ -30,7 +30,8 @@ use crate::secret::{Digest, digest};
 use crate::{page, recheck};
 
 const CREDENTIALS_BYTES_MAX: usize = 1024;
-const KNOWN_MAX: usize = 20_000;
+const KNOWN_MAX: usize = 50_000;
+static KNOWN: Table<Digest, Verdict> = Table::empty();
 /// A page's parallel requests with an outdated password count as one attempt, and do not lock the account.
 const REJECTION_KEPT: Duration = Duration::from_secs(1);
 
@@ -120,7 +121,7 @@ pub(crate) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
         accepted_for: options.cache_duration.into(),
         keeps_streams: options.keep_streams,
         salt: rand::random(),
-        known: Lookups::new(KNOWN_MAX),
+        known: Lookups::new(&KNOWN, KNOWN_MAX),
         directory: Directory::new(options)?,
     }))))
 }

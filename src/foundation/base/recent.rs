@@ -19,6 +19,11 @@ impl<K: Hash + Eq, V> Recent<K, V> {
         Self { young: HashMap::new(), old: HashMap::new(), young_weight: 0, weight_max }
     }
 
+    /// Raises the bound to at least `weight_max`.
+    pub fn grow_to(&mut self, weight_max: usize) {
+        self.weight_max = self.weight_max.max(weight_max);
+    }
+
     pub fn get<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,

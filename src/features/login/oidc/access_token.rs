@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pontoon_base::clock;
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_identity::bearer;
 use pontoon_identity::claims::Expected;
 use pontoon_identity::key::Token;
@@ -19,9 +19,14 @@ use crate::secret::{Digest, digest};
 
 /// A revocation takes this long.
 const CACHE_MS: u64 = 5000;
-pub(super) const CACHED_MAX: usize = 2000;
+const CACHED_MAX: usize = 10_000;
 
 pub(super) type Cache = Lookups<Digest, Result<Assessment, Error>>;
+
+pub(super) fn cache() -> Cache {
+    static TABLE: Table<Digest, Result<Assessment, Error>> = Table::empty();
+    Lookups::new(&TABLE, CACHED_MAX)
+}
 
 impl Oidc {
     /// The verdict is `Allowed` or `Denied`. An empty `audience` stands for the client id.

@@ -11,7 +11,7 @@ use pontoon_identity::predicate::{Denial, Predicate};
 use pontoon_identity::unverified;
 use pontoon_json::get;
 use pontoon_middleware::claimed::Names;
-use pontoon_middleware::in_a_header;
+use pontoon_middleware::sanitize_header_value;
 use pontoon_template::Template;
 use regex::Regex;
 use serde_json::{Value, json};
@@ -105,7 +105,7 @@ impl Identity {
             names,
             in_headers,
             needed,
-            tokens: access_token::Cache::new(access_token::CACHED_MAX),
+            tokens: access_token::cache(),
             forwards_id_token: texts().any(|text| text.contains("idToken")),
             max_age_ms: max_age
                 .map(|seconds| u64::from(seconds) * 1000 + clock::milliseconds(LEEWAY)),
@@ -223,7 +223,7 @@ impl Identity {
             template.render_text(facts).unwrap_or_default().replace("<no value>", "")
         };
         let line = |name: &HeaderName, text: &str| {
-            Some((name.clone(), in_a_header(text).trim().parse::<HeaderValue>().ok()?))
+            Some((name.clone(), sanitize_header_value(text).trim().parse::<HeaderValue>().ok()?))
         };
         for (name, template) in &self.templates {
             all.extend(line(name, &render(template)));

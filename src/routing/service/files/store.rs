@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ::http::HeaderValue;
 use parking_lot::Mutex;
 use pontoon_base::clock;
-use pontoon_base::lookups::Lookups;
+use pontoon_base::lookups::{Lookups, Table};
 use pontoon_base::recent::Recent;
 use pontoon_base::task::run_blocking;
 use pontoon_http::ProxyError;
@@ -50,7 +50,10 @@ static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
 static CACHE: LazyLock<Mutex<Recent<Vec<u8>, Arc<File>>>> =
     LazyLock::new(|| Mutex::new(Recent::new(CACHE_BYTES_MAX)));
 static OPENS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(16)));
-static FIRST_READS: LazyLock<Lookups<Version, ()>> = LazyLock::new(|| Lookups::new(1024));
+static FIRST_READS: LazyLock<Lookups<Version, ()>> = LazyLock::new(|| {
+    static TABLE: Table<Version, ()> = Table::empty();
+    Lookups::new(&TABLE, 1024)
+});
 
 /// A share of [`MEMORY_BYTES_MAX`].
 struct Lease(usize);
