@@ -77,8 +77,8 @@ pub(super) fn intercept(socket: &TcpStream, first: &[u8]) -> bool {
     true
 }
 
-/// As [`intercept`], for a connection whose server may speak first. There is no need to wait, because a probe's request arrives
-/// with the last packet of the TCP handshake.
+/// As [`intercept`], for a connection whose server may speak first. A probe's request arrives with the last packet of the TCP
+/// handshake, unless the prober stalls for 200 ms. The server then gets a connection without data (`Stream::for_router`).
 pub(super) fn intercept_unread(socket: &TcpStream) -> bool {
     let mut queued = [0_u8; REQUEST.len()];
     RESPONDER.get().is_some()

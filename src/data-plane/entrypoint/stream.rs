@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use pontoon_base::task::Group;
@@ -16,18 +16,40 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Entry;
 use super::connection_limit::Batch;
+use super::probe;
 
 /// Gives what was read before, then the rest of the socket. Counts as an open connection until it is dropped,
 /// wherever it is by then: an upgraded connection outlives its HTTP.
 pub(super) struct Stream {
     first: Bytes,
     rest: TcpStream,
+    may_be_probe: bool,
     _open: ConnectionGuard,
 }
 
 impl Stream {
     pub(super) fn new(first: Bytes, rest: TcpStream, open: ConnectionGuard) -> Self {
-        Self { first, rest, _open: open }
+        Self { first, rest, may_be_probe: false, _open: open }
+    }
+
+    /// For a TCP router, which may get a connection before its first bytes. If those turn out to be a probe, the stream ends.
+    pub(super) fn for_router(first: Bytes, rest: TcpStream, open: ConnectionGuard) -> Self {
+        Self { may_be_probe: first.is_empty(), first, rest, _open: open }
+    }
+
+    #[cold]
+    fn poll_read_unless_probe(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.rest).poll_read(cx, buffer))?;
+        self.may_be_probe = false;
+        if probe::intercept(&self.rest, buffer.filled().get(before..).unwrap_or_default()) {
+            buffer.set_filled(before);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -74,7 +96,7 @@ impl Drop for ConnectionGuard {
 // SAFETY: it owns its socket, and never replaces it.
 unsafe impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
-        self.first.is_empty().then_some(&self.rest)
+        (self.first.is_empty() && !self.may_be_probe).then_some(&self.rest)
     }
 
     fn tcp(&self) -> Option<&TcpStream> {
@@ -88,6 +110,9 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.may_be_probe {
+            return self.poll_read_unless_probe(cx, buffer);
+        }
         if self.first.is_empty() {
             return Pin::new(&mut self.rest).poll_read(cx, buffer);
         }

@@ -127,7 +127,8 @@ async fn set_up(
             pinned(|| https(entry, Stream::new(first, socket, open), ends, direct, drain)).await?
         }
         Destination::Other { route, starttls } => {
-            pinned(|| routed(&route, Stream::new(first, socket, open), ends, starttls)).await?
+            pinned(|| routed(&route, Stream::for_router(first, socket, open), ends, starttls))
+                .await?
         }
     }))
 }
