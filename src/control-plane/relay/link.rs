@@ -11,13 +11,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::RelayConnector;
+use pontoon_service::health::verdicts::Inbox;
 use pontoon_upstream::peer::{Destination, Peer, PeerStream};
 use pontoon_upstream::{connect_tcp, descriptors, host_and_port};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use crate::Relay;
@@ -142,7 +143,8 @@ impl Link {
     }
 
     fn request(&self, destination: Option<Destination>) -> Request {
-        Request { from: self.relay.0.name.clone(), to: self.peer.name().to_string(), destination }
+        let (from, to) = (self.relay.0.name.clone(), self.peer.name().to_string());
+        Request { from, to, verdicts: destination.is_none(), destination }
     }
 
     async fn open(
@@ -222,19 +224,39 @@ impl Link {
     }
 
     async fn exchange_heartbeats(&self, stream: &mut PeerStream) -> io::Result<()> {
+        let inbox = Inbox::new(self.peer.name().clone());
         while self.relay.0.members.get(self.peer.name()).is_some() {
             self.mark_alive();
             self.spares.lock().retain(|spare| spare.opened.elapsed() < wire::IDLE_TIMEOUT / 2);
             // Anything but an echo means that the process is ending.
-            if timeout(TICK, stream.read_u8()).await.is_ok() {
+            if self.read_signal(stream, &inbox, TICK).await?.is_some() {
                 break;
             }
             wire::signal(stream, wire::HEARTBEAT).await?;
-            if timeout(TIMEOUT, stream.read_u8()).await?? != wire::HEARTBEAT {
+            if self.read_signal(stream, &inbox, TIMEOUT).await? != Some(wire::HEARTBEAT) {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Receives verdicts until another signal arrives, for at most `wait`.
+    async fn read_signal(
+        &self,
+        stream: &mut PeerStream,
+        inbox: &Inbox,
+        wait: Duration,
+    ) -> io::Result<Option<u8>> {
+        let deadline = Instant::now() + wait;
+        while let Ok(signal) = timeout_at(deadline, stream.read_u8()).await {
+            match signal? {
+                wire::VERDICTS => inbox.apply(timeout(TIMEOUT, wire::read(stream)).await??),
+                other => return Ok(Some(other)),
+            }
+            // The echo may be queued behind many verdicts.
+            self.silent_ticks.store(0, Relaxed);
+        }
+        Ok(None)
     }
 
     /// Returns once the link is unused and unlisted.
@@ -278,6 +300,7 @@ impl Link {
     fn mark_lost(&self, error: &Error) {
         *self.reason.lock() = error.to_string();
         if self.peer.set_lost(true) {
+            pontoon_service::health::changes::note();
             warn!(peer = %self.peer.name(), %error, "cannot relay through a peer: its servers are skipped");
             self.retire_connections();
         }

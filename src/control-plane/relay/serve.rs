@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
 use pontoon_cluster::RelayHandler;
+use pontoon_service::health::verdicts::Feed;
 use pontoon_upstream::ServerStream;
 use pontoon_upstream::descriptors::Permit;
 use pontoon_upstream::peer::{Destination, Path, Protocol, frames};
@@ -18,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -121,7 +122,9 @@ impl Relay {
             Err(refusal) => return self.refuse(stream, &request, refusal).await,
         };
         let serving = async {
-            let Some(destination) = &request.destination else { return self.echo(stream).await };
+            let Some(destination) = &request.destination else {
+                return self.echo(stream, &request).await;
+            };
             drop(slot);
             self.forward(stream, &request, destination).await
         };
@@ -187,16 +190,24 @@ impl Relay {
         wire::write(stream, &Response { error: Some(refusal) }).await
     }
 
-    async fn echo(&self, stream: &mut Stream) -> io::Result<()> {
+    async fn echo(&self, stream: &mut Stream, request: &Request) -> io::Result<()> {
         wire::write(stream, &Response::default()).await?;
         let draining = &self.0.inbound.draining;
-        while let Some(read) =
-            draining.run_until_cancelled(timeout(wire::IDLE_TIMEOUT, stream.read_u8())).await
-        {
-            read??;
-            wire::signal(stream, wire::HEARTBEAT).await?;
+        let (mut feed, mut deadline) = (Feed::default(), Instant::now() + wire::IDLE_TIMEOUT);
+        loop {
+            tokio::select! {
+                biased;
+                () = draining.cancelled() => return wire::signal(stream, wire::DRAINING).await,
+                read = timeout_at(deadline, stream.read_u8()) => {
+                    read??;
+                    deadline = Instant::now() + wire::IDLE_TIMEOUT;
+                    wire::signal(stream, wire::HEARTBEAT).await?;
+                }
+                updates = feed.updates(), if request.verdicts => {
+                    timeout_at(deadline, wire::write_verdicts(stream, &updates)).await??;
+                }
+            }
         }
-        wire::signal(stream, wire::DRAINING).await
     }
 
     async fn forward(

@@ -1,11 +1,12 @@
 //! The relay's protocol: one request and one response, as frames of JSON.
 //!
 //! After a request with a destination, the connection carries the server's bytes, or its datagrams as frames. After one without,
-//! it carries heartbeats of one byte, which the relaying peer echoes.
+//! it carries heartbeats of one byte, which the relaying peer echoes. Between the echoes come the verdicts of its health checks.
 
 use std::io;
 use std::time::Duration;
 
+use pontoon_service::health::verdicts::{REASON_BYTES_MAX, Update};
 use pontoon_upstream::peer::{Destination, frames};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,10 @@ use tokio::net::TcpStream;
 pub(crate) const HEARTBEAT: u8 = 0;
 /// Instead of an echo: this process is stopping, and waits for its connections to be closed.
 pub(crate) const DRAINING: u8 = 1;
+/// A frame with a list of [`Update`]s follows.
+pub(crate) const VERDICTS: u8 = 2;
+/// JSON takes up to six bytes for each one of a reason, and the rest of an update takes less than that reason.
+const UPDATES_PER_FRAME: usize = u16::MAX as usize / (7 * REASON_BYTES_MAX);
 /// How long a connection may stay open without a request or a heartbeat.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -26,6 +31,9 @@ pub(crate) struct Request {
     /// An address may have passed to another peer, which has other servers.
     pub(crate) to: String,
     pub(crate) destination: Option<Destination>,
+    /// The caller understands [`VERDICTS`]. Release 0.3.0 neither sends nor reads this.
+    #[serde(default)]
+    pub(crate) verdicts: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,6 +85,17 @@ pub(crate) async fn write(
     message: &impl Serialize,
 ) -> io::Result<()> {
     frames::write(stream, &serde_json::to_vec(message)?).await
+}
+
+pub(crate) async fn write_verdicts(
+    stream: &mut (impl AsyncWrite + Unpin),
+    updates: &[Update],
+) -> io::Result<()> {
+    for part in updates.chunks(UPDATES_PER_FRAME) {
+        stream.write_u8(VERDICTS).await?;
+        write(stream, &part).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn signal(stream: &mut (impl AsyncWrite + Unpin), byte: u8) -> io::Result<()> {

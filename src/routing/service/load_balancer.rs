@@ -163,9 +163,7 @@ impl LoadBalancer {
 
 fn policy(options: &options::LoadBalancer, service: &str) -> Result<Policy, BuildError> {
     let check = options.health_check.as_ref();
-    let schedule = |check: &HealthCheck| {
-        Schedule::new(service, &check.into(), &Timing::from(&HealthCheck::default()))
-    };
+    let schedule = |check: &HealthCheck| Schedule::new(service, check, Timing::of_http);
     Ok(Policy {
         strategy: Strategy::named(&options.strategy)
             .ok_or_else(|| BuildError::Strategy(options.strategy.clone()))?,

@@ -299,6 +299,7 @@ impl<U: Upstream> Latest<U> {
         }
         let new = Arc::new(Endpoints::new(&old.config, &resolutions, Some(&old)));
         self.snapshot.store(new.clone());
+        crate::health::changes::note();
         new
     }
 }
@@ -313,6 +314,7 @@ impl<U: Upstream> Source for Latest<U> {
             Some(Probed {
                 server: server.name.clone(),
                 target: endpoint.target().copied(),
+                path: endpoint.upstream.path().cloned(),
                 probe: server.probe.clone()?,
                 health: endpoint.health.clone(),
             })

@@ -1,7 +1,9 @@
 //! Active health checks: probes each endpoint of a service on its own schedule.
 //!
-//! Differs: the first probe is sent at once, where Traefik waits for one interval.
+//! Differs: the first probe is sent at once, where Traefik waits for one interval. The next two may come early, so that each
+//! endpoint gets a phase of its own.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,23 +12,25 @@ use futures_util::future::{BoxFuture, join, join_all, pending};
 use pontoon_async_methods::async_methods;
 use pontoon_base::log_throttle;
 use pontoon_config::value;
+use pontoon_upstream::peer::Path;
 use pontoon_upstream::resolver::Target;
 use pontoon_upstream::{self as upstream, descriptors};
-use tokio::sync::{Mutex, Notify, Semaphore};
+use serde::Serialize;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::field::display;
 use tracing::{debug, error, info, warn};
 
 use super::Health;
+use super::admission::Admission;
+use super::verdicts::{Follower, Publisher, Verdict, digest};
 use crate::options::HealthCheck;
 
-/// Probes of one service that run at the same time.
-const PROBES_MAX: usize = 32;
 /// The interval while an endpoint may still be starting, or a verdict is needed soon.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-/// An endpoint whose first probe takes longer gets no more requests until it has passed.
-const FIRST_PROBE_GRACE: Duration = Duration::from_millis(500);
+/// A probe that takes longer leaves its quick lane. If its endpoint has never passed, that gets no more requests until it does.
+const SLOW_PROBE: Duration = Duration::from_millis(500);
 
 /// Checks the health of one server.
 #[async_methods]
@@ -71,6 +75,7 @@ impl ProbeError {
 pub(crate) struct Probed {
     pub(crate) server: Arc<str>,
     pub(crate) target: Option<Target>,
+    pub(crate) path: Option<Path>,
     pub(crate) probe: Arc<dyn Probe>,
     pub(crate) health: Arc<Health>,
 }
@@ -86,7 +91,7 @@ pub(crate) trait Source: Send + Sync {
 pub(super) struct Progress {
     state: Mutex<ProbeState>,
     is_expedited: AtomicBool,
-    expedited: Notify,
+    changed: Notify,
     /// When the path to the endpoint last changed.
     restarted: crate::timestamp::Timestamp,
 }
@@ -94,22 +99,38 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn restart(&self) {
         self.restarted.set(Instant::now());
-        self.expedited.notify_one();
+        self.wake();
     }
 
     /// Requests the next probe early.
     pub(super) fn expedite(&self) {
         self.is_expedited.store(true, Relaxed);
-        self.expedited.notify_one();
+        self.wake();
+    }
+
+    pub(super) fn wake(&self) {
+        self.changed.notify_one();
     }
 }
 
 #[derive(Default)]
 struct ProbeState {
     running: Option<BoxFuture<'static, Result<(), ProbeError>>>,
-    /// The starts of the first and the latest probe.
+    /// The starts of the first and the latest probe, or when the owner's verdict last stood in for one.
     started: Option<(Instant, Instant)>,
+    /// A random offset of its schedule.
+    phase: Duration,
     has_passed: bool,
+    was_slow: bool,
+}
+
+impl ProbeState {
+    fn begin_round(&mut self, now: Instant) {
+        if self.started.is_none() {
+            self.phase = Duration::from_nanos(rand::random());
+        }
+        self.started.get_or_insert((now, now)).1 = now;
+    }
 }
 
 /// The configured intervals and timeout of an HTTP or TCP health check.
@@ -121,8 +142,8 @@ pub struct Timing {
     pub fall: u32,
 }
 
-impl From<&HealthCheck> for Timing {
-    fn from(check: &HealthCheck) -> Self {
+impl Timing {
+    pub(crate) fn of_http(check: &HealthCheck) -> Self {
         let &HealthCheck { interval, unhealthy_interval, timeout, rise, fall, .. } = check;
         Self { interval, unhealthy_interval, timeout, rise, fall }
     }
@@ -136,11 +157,18 @@ pub struct Schedule {
     pub timeout: Duration,
     rise: u32,
     fall: u32,
+    /// Of all options of the check.
+    digest: u64,
 }
 
 impl Schedule {
-    /// From the options of `service`; `defaults` stand in for what is not above zero.
-    pub fn new(service: &str, times: &Timing, defaults: &Timing) -> Self {
+    /// From the `options` of the check of `service`. Their defaults stand in for times that are not above zero.
+    pub fn new<T: Default + Serialize>(
+        service: &str,
+        options: &T,
+        timing: fn(&T) -> Timing,
+    ) -> Self {
+        let (times, defaults) = (timing(options), timing(&T::default()));
         let positive = |value: value::Duration, default: value::Duration, option: &str| {
             value.positive().unwrap_or_else(|| {
                 error!(service, option, "health check: not above zero, default used");
@@ -158,6 +186,7 @@ impl Schedule {
             timeout: positive(times.timeout, defaults.timeout, "timeout"),
             rise: times.rise,
             fall: times.fall,
+            digest: digest(options),
         }
     }
 
@@ -165,13 +194,27 @@ impl Schedule {
     fn due(&self, state: &ProbeState, health: &Health) -> Option<Instant> {
         let (first, latest) = state.started?;
         let interval = if health.is_up() { self.interval } else { self.unhealthy_interval };
+        let is_urgent = self.is_urgent(state, health);
+        let interval = if is_urgent { interval.min(SHORT_INTERVAL) } else { interval };
+        Some(latest + pause(latest - first + state.phase, interval))
+    }
+
+    fn is_urgent(&self, state: &ProbeState, health: &Health) -> bool {
+        let Some((first, latest)) = state.started else { return true };
         // A server that starts together with the proxy must not stay down for a whole interval.
         let is_starting = !state.has_passed && latest - first < self.interval;
         let has_new_path = !health.is_up()
             && health.progress.restarted.get().is_some_and(|at| latest < at + self.interval);
-        let is_urgent = is_starting || has_new_path || health.progress.is_expedited.load(Relaxed);
-        Some(latest + if is_urgent { interval.min(SHORT_INTERVAL) } else { interval })
+        is_starting || has_new_path || health.progress.is_expedited.load(Relaxed)
     }
+}
+
+/// From `time` to the next multiple of `interval`. If that is near, two equal pauses lead to the one after it instead, so that
+/// `rise` and `fall` never count probes in quick succession.
+fn pause(time: Duration, interval: Duration) -> Duration {
+    let late = time.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);
+    let late = Duration::from_nanos(u64::try_from(late).unwrap_or(0));
+    interval.saturating_sub(if late > interval / 2 { late / 2 } else { late })
 }
 
 /// Probes the endpoints of one service.
@@ -179,12 +222,11 @@ pub struct Checker {
     service: Arc<str>,
     schedule: Schedule,
     source: Arc<dyn Source>,
-    permits: Semaphore,
 }
 
 impl Checker {
     pub(crate) fn new(service: Arc<str>, schedule: Schedule, source: Arc<dyn Source>) -> Self {
-        Self { service, schedule, source, permits: Semaphore::new(PROBES_MAX) }
+        Self { service, schedule, source }
     }
 
     /// Whether each endpoint has had its first probe, or is avoided until it passes one.
@@ -211,41 +253,118 @@ impl Checker {
     async fn watch(&self, endpoint: &Probed) {
         let health = &*endpoint.health;
         let mut state = health.progress.state.lock().await;
+        // A predecessor's probe may have had other options, so its result is not shared.
+        self.complete(endpoint, &mut state, None).await;
+        let (publisher, mut follower) = self.share(endpoint);
         loop {
-            self.complete(endpoint, &mut state).await;
-            while let Some(due) = self.schedule.due(&state, health)
-                && Instant::now() < due
+            self.follow(endpoint, follower.as_mut());
+            let now = Instant::now();
+            if let Some(due) = self.schedule.due(&state, health).filter(|due| now < *due) {
+                timeout_at(due, health.progress.changed.notified()).await.unwrap_or(());
+            } else if follower.as_ref().is_some_and(Follower::agrees)
+                && !self.schedule.is_urgent(&state, health)
             {
-                timeout_at(due, health.progress.expedited.notified()).await.unwrap_or(());
+                state.begin_round(now);
+                // With a tiny interval, nothing else in this loop would wait.
+                tokio::task::coop::consume_budget().await;
+            } else {
+                let admission = self.admit(endpoint, state.was_slow, follower.as_mut()).await;
+                let has_result = self.probe(endpoint, &mut state, admission).await;
+                if let Some(publisher) = &publisher {
+                    publisher.publish(health.verdict().filter(|_| has_result));
+                }
+                if let Some(follower) = &mut follower {
+                    follower.has_probed |= has_result;
+                }
             }
-            let Ok(_permit) = self.permits.acquire().await else { return };
-            let (probe, target, now) = (endpoint.probe.clone(), endpoint.target, Instant::now());
-            health.progress.is_expedited.store(false, Relaxed);
-            state.started.get_or_insert((now, now)).1 = now;
-            state.running = Some(Box::pin(async move { probe.check(target.as_ref()).await }));
-            self.complete(endpoint, &mut state).await;
         }
     }
 
-    /// Waits for the running probe, if there is one.
-    async fn complete(&self, endpoint: &Probed, state: &mut ProbeState) {
-        let (Some(running), Some((_, started))) = (&mut state.running, state.started) else {
-            return;
+    /// This peer's part in the check of a server that has an owner.
+    fn share(&self, endpoint: &Probed) -> (Option<Publisher>, Option<Follower>) {
+        let Some(path) = endpoint.path.as_ref().filter(|path| path.has_owner()) else {
+            return (None, None);
         };
-        let early = timeout_at(started + FIRST_PROBE_GRACE, &mut *running).await.ok();
-        let is_doubtful = early
+        let key = digest(&(&self.service, &endpoint.server, path.server(), self.schedule.digest));
+        if path.is_local() {
+            (Some(Publisher(key)), None)
+        } else {
+            (None, Some(Follower::new(key, path.clone(), endpoint.health.clone())))
+        }
+    }
+
+    fn follow(&self, endpoint: &Probed, follower: Option<&mut Follower>) {
+        if let Some(verdict) = follower.and_then(Follower::refresh) {
+            self.apply(endpoint, &verdict, "healthy, according to its owner");
+        }
+    }
+
+    /// Waits until a probe may start. The owner's verdicts apply meanwhile.
+    async fn admit(
+        &self,
+        endpoint: &Probed,
+        is_slow: bool,
+        mut follower: Option<&mut Follower>,
+    ) -> Admission {
+        let queued = Instant::now();
+        let mut admitted = pin!(Admission::acquire(endpoint, is_slow));
+        let admission = loop {
+            tokio::select! {
+                biased;
+                admission = &mut admitted => break admission,
+                () = endpoint.health.progress.changed.notified() => {}
+            }
+            self.follow(endpoint, follower.as_deref_mut());
+        };
+        if queued.elapsed() > self.schedule.interval.max(SHORT_INTERVAL)
+            && let Some(left_out) = log_throttle::due("probes", "late")
+        {
+            warn!(service = %self.service, left_out, "health checks are late: too many servers are slow");
+        }
+        admission
+    }
+
+    /// True if the result says something about the server.
+    async fn probe(&self, endpoint: &Probed, state: &mut ProbeState, admission: Admission) -> bool {
+        let (probe, target) = (endpoint.probe.clone(), endpoint.target);
+        endpoint.health.progress.is_expedited.store(false, Relaxed);
+        state.begin_round(Instant::now());
+        state.running = Some(Box::pin(async move { probe.check(target.as_ref()).await }));
+        self.complete(endpoint, state, Some(admission)).await
+    }
+
+    /// Waits for the running probe, if there is one. `admission` is not part of `state`, which may outlive all checkers.
+    async fn complete(
+        &self,
+        endpoint: &Probed,
+        state: &mut ProbeState,
+        admission: Option<Admission>,
+    ) -> bool {
+        let (Some(running), Some((_, started))) = (&mut state.running, state.started) else {
+            return false;
+        };
+        let health = &*endpoint.health;
+        let mut result = timeout_at(started + SLOW_PROBE, &mut *running).await.ok();
+        let is_doubtful = result
             .as_ref()
             .is_none_or(|result| result.as_ref().is_err_and(|error| !error.is_local()));
         if is_doubtful && !state.has_passed {
-            endpoint.health.is_unverified.store(true, Relaxed);
+            health.is_unverified.store(true, Relaxed);
         }
-        let result = match early {
-            Some(result) => result,
-            None => running.await,
-        };
+        state.was_slow = result.is_none() || started.elapsed() >= self.schedule.timeout;
+        if result.is_none()
+            && let Some(_held) = Admission::prolong(admission, endpoint)
+        {
+            result = Some(running.await);
+        }
         state.running = None;
+        let Some(result) = result else {
+            health.progress.expedite();
+            return false;
+        };
         self.record(endpoint, &result, started.elapsed());
-        state.has_passed |= result.is_ok() && endpoint.health.is_up();
+        state.has_passed |= result.is_ok() && health.is_up();
+        !result.as_ref().is_err_and(ProbeError::is_local)
     }
 
     fn record(&self, endpoint: &Probed, result: &Result<(), ProbeError>, took: Duration) {
@@ -263,15 +382,23 @@ impl Checker {
             debug!(%service, %url, address, reason, "a probe disagrees with the server's state");
             return;
         }
-        let has_changed = health.set_up(result.is_ok());
-        match (result, has_changed) {
+        let verdict: Verdict = reason.map_or(Ok(()), |reason| Err(reason.into()));
+        self.apply(endpoint, &verdict, &format!("healthy, in {} ms", took.as_millis()));
+    }
+
+    /// `if_up` is what the API shows for a healthy server.
+    fn apply(&self, endpoint: &Probed, verdict: &Verdict, if_up: &str) {
+        let (service, url, health) = (&self.service, &endpoint.server, &endpoint.health);
+        let address = endpoint.target.map(|target| display(target.address));
+        let reason = verdict.as_ref().err().map(|reason| &**reason);
+        let has_changed = health.set_up(verdict.is_ok());
+        match (verdict, has_changed) {
             (Ok(()), true) => info!(%service, %url, address, "server is up"),
             (Ok(()), false) => {}
             (Err(_), true) => warn!(%service, %url, address, reason, "server is down"),
             (Err(_), false) => debug!(%service, %url, address, reason, "server is still down"),
         }
-        let message = reason.unwrap_or_else(|| format!("healthy, in {} ms", took.as_millis()));
-        health.record_probe(&message, has_changed);
+        health.record_probe(reason.unwrap_or(if_up), has_changed);
     }
 }
 
@@ -305,12 +432,13 @@ mod tests {
     impl Source for (Arc<Scripted>, Arc<Health>) {
         fn watch(&self) -> (Vec<Probed>, BoxFuture<'static, ()>) {
             let (probe, health) = self.clone();
-            (vec![Probed { server: "a".into(), target: None, probe, health }], Box::pin(pending()))
+            let probed = Probed { server: "a".into(), target: None, path: None, probe, health };
+            (vec![probed], Box::pin(pending()))
         }
     }
 
     fn schedule(options: &HealthCheck) -> Schedule {
-        Schedule::new("x@p", &options.into(), &Timing::from(&HealthCheck::default()))
+        Schedule::new("x@p", options, Timing::of_http)
     }
 
     /// The health after a probe that one checker has started and its successor has completed.
@@ -346,6 +474,20 @@ mod tests {
     }
 
     #[test]
+    fn any_phase_is_reached_in_two_pauses_of_between_half_an_interval_and_a_whole_one() {
+        let interval = Duration::from_secs(10);
+        for mut time in (0..30_000).step_by(125).map(Duration::from_millis) {
+            for _ in 0..2 {
+                let pause = pause(time, interval);
+                assert!((interval / 2..=interval).contains(&pause), "{time:?}: {pause:?}");
+                time += pause;
+            }
+            assert_eq!(time.as_nanos() % interval.as_nanos(), 0);
+            assert_eq!(pause(time, interval), interval);
+        }
+    }
+
+    #[test]
     fn intervals_have_defaults_and_depend_on_health() {
         let (interval, unhealthy_interval) =
             (value::Duration::default(), Some(value::Duration::from_secs(7)));
@@ -354,7 +496,9 @@ mod tests {
         let (health, first) = (Health::default(), Instant::now());
         let interval = |age: u64, has_passed: bool| {
             let latest = first + Duration::from_secs(age);
-            let state = ProbeState { running: None, started: Some((first, latest)), has_passed };
+            // On schedule for each of the intervals.
+            let (started, phase) = (Some((first, latest)), Duration::from_secs(7 * 30 - age));
+            let state = ProbeState { started, phase, has_passed, ..ProbeState::default() };
             (schedule.due(&state, &health).unwrap() - latest).as_secs()
         };
         assert_eq!(interval(0, true), 30);

@@ -1,10 +1,13 @@
 //! The health of endpoints, from active probes and from failed requests (passive checks).
 //!
-//! Each peer decides independently. The state survives configuration changes.
+//! Each peer decides independently, apart from the [`verdicts`] of a server's owner. The state survives configuration changes.
 
+mod admission;
+pub mod changes;
 mod checker;
 mod passive;
 mod probe;
+pub mod verdicts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
@@ -79,7 +82,11 @@ impl Health {
             self.is_unverified.store(false, Relaxed);
             self.failures.clear();
         }
-        self.is_down.swap(!up, Relaxed) == up
+        let has_changed = self.is_down.swap(!up, Relaxed) == up;
+        if has_changed {
+            changes::note();
+        }
+        has_changed
     }
 
     /// Probes at short intervals, as after a start: what has failed was the path and not the server.
@@ -94,9 +101,19 @@ impl Health {
         self.is_up() == up || self.contrary.fetch_add(1, Relaxed) + 1 >= needed
     }
 
+    /// Whether another probe with this result would change nothing.
+    fn is_settled(&self, up: bool) -> bool {
+        let agrees = if up { self.is_up() && !self.is_unverified() } else { self.is_down() };
+        agrees && self.contrary.load(Relaxed) == 0
+    }
+
     /// What the last probe found; `None` before the first one, and for servers that are not probed.
     pub(crate) fn checked(&self) -> Option<ProbeResult> {
         self.checked.lock().clone()
+    }
+
+    fn verdict(&self) -> Option<verdicts::Verdict> {
+        self.checked().map(|checked| if self.is_down() { Err(checked.said) } else { Ok(()) })
     }
 
     fn record_probe(&self, message: &str, has_changed: bool) {

@@ -38,7 +38,7 @@ pub(super) fn schedule(
         rise: check.rise,
         fall: check.fall,
     };
-    Ok(Schedule::new(service, &times(options), &times(&options::HealthCheck::default())))
+    Ok(Schedule::new(service, options, times))
 }
 
 /// The probe for the endpoints of one server.
