@@ -1,4 +1,4 @@
-//! `pontoon reload` under HTTP/2 and HTTP/3 connections. The other kinds of options are in `real_peers/edge/reload.py`.
+//! `pontoon reload` under HTTP/2 and HTTP/3 connections. The other kinds of options are in `python/edge/reload.py`.
 
 use std::net::UdpSocket;
 

@@ -27,6 +27,8 @@ COMMIT = RELEASES["PONTOON_TEST_PREVIOUS"]
 SOURCE = CACHE / f"previous/source-{COMMIT}"
 OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
+# Where released files are today. The first match counts.
+MOVES = {"tests/it/real_peers/": "tests/it/python/"}
 
 
 def unpack() -> bool:
@@ -72,9 +74,14 @@ def files_of(script: Path, candidates: list[Path]) -> set[Path]:
     return found
 
 
+def moved(path: Path) -> str:
+    name = str(path)
+    return next((new + name.removeprefix(old) for old, new in MOVES.items() if name.startswith(old)), name)
+
+
 def stage_for(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT) -> str:
     """`previous` if one of these released files has been edited, moved or deleted."""
-    pairs = ((path, current / path.relative_to(released)) for path in files if path.is_file())
+    pairs = ((path, current / moved(path.relative_to(released))) for path in files if path.is_file())
     is_unchanged = all(new.is_file() and new.read_bytes() == old.read_bytes() for old, new in pairs)
     return "release" if is_unchanged else "previous"
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from .model import CACHE, ROOT, SetupError, Test
 
-SUITES = ROOT / "tests/it/real_peers"
+SUITES = ROOT / "tests/it/python"
 INSTALLED = CACHE / "peers"
 ONE_PASSED = r"\nRan 1 test in .*\n\nOK\n"
 

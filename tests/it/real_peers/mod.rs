@@ -1,6 +1,6 @@
 //! Programs that others wrote, as clients, in front and behind: what they take for right is right.
 //!
-//! Most are Debian packages; `tests/run peers` installs them. The Python tests in `ai/` and `edge/` are run by `tests/runner/python.py`.
+//! Most are Debian packages; `tests/run peers` installs them.
 
 pub(crate) mod acme;
 mod acme_accounts;

@@ -1,4 +1,4 @@
-//! Tests of fills in memory. Those with a disk tier are in `tests/it/real_peers/edge/cache_blocks.py`.
+//! Tests of fills in memory. Those with a disk tier are in `tests/it/python/edge/cache_blocks.py`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -8,7 +8,7 @@ use crate::ingress_nginx::catalog;
 use crate::testing::{options, urls};
 
 const SAMPLES: &str =
-    include_str!("../../../../../tests/it/real_peers/providers/ingress_annotations.txt");
+    include_str!("../../../../../tests/it/python/providers/ingress_annotations.txt");
 
 const OBJECTS: &str = "
 {apiVersion: v1, kind: Secret, metadata: {name: users}, data: {auth: YTp4Cg==}}
