@@ -3,6 +3,9 @@
 A test that is edited along with the code cannot notice that the change breaks what worked. So the stage `previous`
 runs the released version of each test that has changed and needs no build. The stage `release` runs the others that
 need only mocks, including those in Rust. Only the tests in tests/outdated.toml may fail.
+
+All suites share the launcher, and CI has no time for all of them. Where only the launcher differs, `previous` runs one
+test of each script, and `release` the rest.
 """
 
 from __future__ import annotations
@@ -28,7 +31,12 @@ SOURCE = CACHE / f"previous/source-{COMMIT}"
 OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
 # Where released files are today. The first match counts.
-MOVES = {"tests/it/real_peers/": "tests/it/python/"}
+MOVES = {
+    "tests/it/real_peers/providers/server.py": "tests/kit/server.py",
+    "tests/it/real_peers/providers/sources.py": "tests/kit/sources.py",
+    "tests/it/real_peers/": "tests/it/python/",
+}
+LAUNCHER = {"harness.py", "support.py"}
 
 
 def unpack() -> bool:
@@ -57,7 +65,9 @@ def references(path: Path) -> set[str]:
         if isinstance(node, ast.Import):
             names |= {f"{alias.name}.py" for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
-            names.add(f"{node.module}.py")
+            # The kit is a package, whose modules are also imported by `from kit import NAME` and `from . import NAME`.
+            modules = [node.module] if node.module and node.module != "kit" else [alias.name for alias in node.names]
+            names |= {f"{module.removeprefix('kit.')}.py" for module in modules}
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):
             names.add(node.value)
     return names
@@ -79,11 +89,44 @@ def moved(path: Path) -> str:
     return next((new + name.removeprefix(old) for old, new in MOVES.items() if name.startswith(old)), name)
 
 
+@cache
+def behavior(source: bytes) -> str:
+    """A module's code without its description, its top-level imports and its declarations of needs."""
+    tree = ast.parse(source)
+    statements = tree.body[1:] if ast.get_docstring(tree) else tree.body
+    tree.body = [it for it in statements if not isinstance(it, (ast.Import, ast.ImportFrom))]
+    for node in ast.walk(tree):
+        if isinstance(node, (ast.ClassDef, ast.FunctionDef)):
+            node.decorator_list = [it for it in node.decorator_list if not python.is_declaration(it)]
+    return ast.dump(tree)
+
+
+def changed(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT) -> set[str]:
+    """The names of those released files that have been edited or deleted."""
+
+    def differs(path: Path) -> bool:
+        today = current / moved(path.relative_to(released))
+        if not today.is_file():
+            return True
+        old, new = path.read_bytes(), today.read_bytes()
+        return old != new and (path.suffix != ".py" or behavior(old) != behavior(new))
+
+    return {path.name for path in files if path.is_file() and differs(path)}
+
+
 def stage_for(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT) -> str:
-    """`previous` if one of these released files has been edited, moved or deleted."""
-    pairs = ((path, current / moved(path.relative_to(released))) for path in files if path.is_file())
-    is_unchanged = all(new.is_file() and new.read_bytes() == old.read_bytes() for old, new in pairs)
-    return "release" if is_unchanged else "previous"
+    return "previous" if changed(files, released, current) else "release"
+
+
+def staged(tests: list[Test], changes: set[str], may_fail: set[str]) -> list[Test]:
+    """Assigns the released tests of one script to stages, given the names of its changed files."""
+    if not changes:
+        return [replace(test, stage="release") for test in tests if test.stage == "it"]
+    if changes - LAUNCHER:
+        return [replace(test, stage="previous") for test in tests]
+    # A test that may fail, or is skipped, would prove nothing.
+    sample = min(tests, key=lambda test: (test.name in may_fail, bool(test.needs), test.stage != "it"))
+    return [replace(test, stage="previous" if test is sample else "release") for test in tests]
 
 
 def released_python_tests(binary: Path) -> list[Test]:
@@ -96,18 +139,19 @@ def released_python_tests(binary: Path) -> list[Test]:
     return [Test(it.stage, it.name, it.command, it.directory, it.environment, it.evidence, it.needs) for it in listed]
 
 
-def python_tests(binary: Path) -> Iterator[Test]:
-    slow = tuple(prefix for prefix, needed in python.WITH_PROGRAMS.items() if needed.stage == "release")
+def python_tests(binary: Path, may_fail: set[str]) -> Iterator[Test]:
+    slow = {test.name for test in python.tests(binary) if test.stage == "release"}
+    by_script: dict[Path, list[Test]] = {}
     for test in released_python_tests(binary):
-        if test.stage not in ("it", "peers") or test.name.startswith(("runner::", *slow)):
+        if test.stage not in ("it", "peers") or test.name.startswith("runner::") or test.name in slow:
             continue
         if test.name.startswith("combinations::"):
-            stage = stage_for((SOURCE / "tests/combinations").glob("*.py"))
+            yield from staged([test], changed((SOURCE / "tests/combinations").glob("*.py")), may_fail)
         else:
-            script = Path(test.command[-2])
-            stage = stage_for(files_of(script, [*script.parent.iterdir(), *(script.parents[1] / "ai").iterdir()]))
-        if stage == "previous" or test.stage == "it":
-            yield replace(test, stage=stage)
+            by_script.setdefault(Path(test.command[-2]), []).append(test)
+    for script, listed in by_script.items():
+        candidates = [*script.parent.iterdir(), *(script.parents[1] / "ai").iterdir(), *SOURCE.glob("tests/kit/*.py")]
+        yield from staged(listed, changed(files_of(script, candidates)), may_fail)
 
 
 def fixtures(built: list[Test]) -> Test:
@@ -149,7 +193,7 @@ def tests(selection: Selection, binary: Path, built: list[Test]) -> list[Test]:
     if not unpack():
         return [Test(stage, f"{PREFIX}all", [], needs="the Git history: git fetch --unshallow") for stage in stages]
     listed = outdated(OUTDATED.read_text(), (ROOT / "docs/guides/UPGRADING.md").read_text())
-    found = [*python_tests(binary), fixtures(built), promises(binary)]
+    found = [*python_tests(binary, listed), fixtures(built), promises(binary)]
     if "release" in stages:
         found += rust_tests()
         if unknown := listed - {test.name for test in found}:

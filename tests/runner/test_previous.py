@@ -5,14 +5,16 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from .model import SetupError
-from .previous import files_of, outdated, stage_for
+from .model import SetupError, Test
+from .previous import changed, files_of, outdated, stage_for, staged
 
 FILES = {
     "suite.py": "from support import start",
     "suite.txt": "",
     "support.py": "import harness\nopen('cases.json')",
-    "harness.py": "import support",
+    "harness.py": "import support\nfrom kit import peer",
+    "peer.py": "from kit.waits import wait",
+    "waits.py": "",
     "cases.json": "[]",
     "unrelated.py": "import harness",
 }
@@ -30,6 +32,31 @@ class Previous(unittest.TestCase):
                 change(current / name)
                 expected = "release" if name == "unrelated.py" else "previous"
                 self.assertEqual(stage_for(used, released, current), expected, name)
+
+    def test_moves_imports_and_needs_are_no_changes(self):
+        released, current = (Path(self.enterContext(tempfile.TemporaryDirectory())) for _ in range(2))
+        before = "import harness\nclass A:\n def test(self): assert 1"
+        after = "from kit import harness\n@needs('a')\nclass A:\n @needs('b')\n def test(self): assert 1"
+        for source, target in [("edge/a.py", "it/python/edge/a.py"), ("providers/server.py", "kit/server.py")]:
+            old, new = released / "tests/it/real_peers" / source, current / "tests" / target
+            for path, text in [(old, before), (new, after)]:
+                path.parent.mkdir(parents=True)
+                path.write_text(text)
+            self.assertEqual(changed([old], released, current), set())
+            for edited in [after.replace("assert 1", "assert 2"), after.replace("needs", "skip")]:
+                new.write_text(edited)
+                self.assertEqual(changed([old], released, current), {old.name})
+
+    def test_a_changed_launcher_runs_one_test_in_ci_and_drops_none(self):
+        tests = [Test("it", "outdated", []), Test("peers", "real", []), Test("it", "a", []), Test("it", "b", [])]
+        for changes, in_ci, later in [
+            (set(), "", "outdated a b"),
+            ({"harness.py"}, "a", "outdated real b"),
+            ({"harness.py", "support.py"}, "a", "outdated real b"),
+            ({"harness.py", "suite.py"}, "outdated real a b", ""),
+        ]:
+            expected = dict.fromkeys(in_ci.split(), "previous") | dict.fromkeys(later.split(), "release")
+            self.assertEqual({it.name: it.stage for it in staged(tests, changes, {"outdated"})}, expected)
 
     def test_a_wrong_result_must_be_in_the_upgrade_notes(self):
         entry, notes = "[[outdated]]\ntests = ['a']\n", "- Sessions\n  stay."

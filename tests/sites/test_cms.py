@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 import yaml
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "it/python" / suite) for suite in ("ai", "edge")]
+sys.path[:0] = [str(Path(__file__).parents[1] / path) for path in (".", "it/python/edge")]
 
 from support import Case, eventually, free_port, listens, start_program  # noqa: E402
 

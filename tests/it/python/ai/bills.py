@@ -6,6 +6,7 @@ import time
 import unittest
 
 from harness import CHAT, Case, ai, begin, call, eventually, plain, said
+from kit.needs import needs
 from provider import Provider
 
 # A token of input costs 0.001, and one of output 0.002: the usual response costs 0.026.
@@ -179,6 +180,7 @@ class Cluster(Case):
             self.assertEqual(self.ask(body, peer=(peer + 1) % 3).text.count("tok"), 100)
 
 
+@needs("time")
 class LostQuorum(Case):
     PEERS = 3
 

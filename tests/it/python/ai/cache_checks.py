@@ -4,10 +4,9 @@ import json
 import os
 import threading
 import unittest
-from unittest import mock
 
-import harness
 from harness import Case, ai, call, eventually, plain, said
+from kit.needs import needs
 from provider import Provider
 
 QUESTION, EDITED = "Convert 100 USD to EUR", "Please convert 100 usd to eur."
@@ -182,20 +181,14 @@ class Cluster(CacheCase):
         self.assertEqual((shown["status"], shown["error"]), ("warning", [f"{name} cannot use its vectorizer"]))
 
 
+@needs(stage="release", given="PONTOON_TEST_OLDER")
 class Mixed(CacheCase):
     PEERS = 2
 
     @classmethod
     def start(cls, *peers):
-        spawn = harness.Peer.spawn
-
-        def spawn_mixed(peer):
-            program = os.environ["PONTOON_TEST_OLDER"] if peer is cls.peers[1] else harness.PROGRAM
-            with mock.patch.object(harness, "PROGRAM", program):
-                spawn(peer)
-
-        with mock.patch.object(harness.Peer, "spawn", spawn_mixed):
-            super().start(*peers)
+        cls.peers[1].program = os.environ["PONTOON_TEST_OLDER"]
+        super().start(*peers)
 
     def test_an_entry_at_a_previous_peer_is_never_served_unconfirmed(self):
         self.serve_cache()

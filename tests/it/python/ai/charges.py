@@ -8,6 +8,7 @@ import unittest
 
 from billing import Mock, request, response
 from harness import Case, ai, eventually, said
+from kit.needs import needs
 from usage_samples import SAMPLES, USAGE, classified
 
 TEXT = {"input": 2, "output": 11, "cachedInput": 0.3, "cacheWrite": 3, "cacheWriteLong": 5}
@@ -50,6 +51,7 @@ def expected(sample, is_priced):
     return charges
 
 
+@needs(stage="release", libraries=("frameworks",))
 class Sdks(unittest.TestCase):
     def test_each_usage_field_is_classified(self):
         from usage_fields import in_sdks

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import IncompleteRead
 
 from harness import CHAT, PROGRAM, Case, ai, begin, call, eventually, plain, said
+from kit.needs import needs
 from provider import Provider
 
 GEMINI = "/v1beta/models/m:generateContent"
@@ -95,6 +96,7 @@ class Lists(Case):
             for path in (CHAT, "/v1/responses", "/v1/messages", GEMINI):
                 self.assert_needs("may only request", said(**members), path)
 
+    @needs("time to load the SDKs")
     def test_the_sdks_name_no_model_elsewhere(self):
         for members in places_in_sdks():
             self.assert_needs("may only request", said(**members))
@@ -244,6 +246,7 @@ class Changes(KeyCase):
             self.assertRaises((IncompleteRead, ConnectionResetError), stream.read)
 
 
+@needs("time")
 class Cluster(KeyCase):
     PEERS = 3
 

@@ -11,6 +11,7 @@ from classified import OMITTED, REJECTED, TRANSLATED
 from google import genai
 from google.genai import errors, types
 from harness import Case, ai, eventually, said
+from kit.needs import needs
 from provider import Provider
 
 BEDROCK = botocore.session.get_session().get_service_model("bedrock-runtime")
@@ -68,6 +69,7 @@ def vectors(seen):
     return {}, {**found, "usageMetadata": {"promptTokenCount": 6}}
 
 
+@needs(stage="release", libraries=("frameworks",))
 class Clouds(Case):
     def setUp(self):
         self.provider = Provider()

@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 
 from harness import Case, ai, eventually, said
+from kit.needs import needs
 from strict import Strict
 
 MODELS = [
@@ -100,6 +101,7 @@ async def google_sdk(url, _api, streams):
     return "".join(part.text for part in parts if part.text and not part.thought)
 
 
+@needs(stage="release", libraries=("frameworks",))
 class Frameworks(Case):
     ENVIRONMENT = {**KEYS, "AWS_EC2_METADATA_DISABLED": "true"}
 

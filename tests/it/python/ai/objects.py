@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 import anthropic
 import openai
 from harness import CHAT, Case, ai, call, eventually, plain, said
+from kit.needs import needs
 
 # Every id of the mock has this, and no client may see it.
 RAW = "0ddba11c0ffee0"
@@ -211,6 +212,7 @@ class Base(Case):
         self.start(*self.peers)
 
 
+@needs("time to load the SDKs")
 class Cluster(Base):
     PEERS = 3
 
@@ -264,12 +266,13 @@ class Cluster(Base):
         self.assertEqual(self.send("ann", f"/v1/files/{file}"), (404, ""))
 
 
+@needs(stage="release", given="PONTOON_TEST_OLDER")
 class Mixed(Base):
     PEERS = 3
 
     @classmethod
     def setUpClass(cls):
-        with patch("harness.PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
+        with patch("kit.harness.PROGRAM", os.environ["PONTOON_TEST_OLDER"]):
             super().setUpClass()
 
     def test_ids_work_at_every_peer_during_and_after_a_rolling_upgrade(self):
@@ -288,6 +291,7 @@ class Mixed(Base):
                 self.assertEqual(self.gpt.responses.retrieve(response).id, response)
 
 
+@needs("time to load the SDKs")
 class Alone(Base):
     def test_ids_outlast_a_restart_with_another_token(self):
         self.configure("a-first-token")

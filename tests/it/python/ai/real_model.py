@@ -4,6 +4,7 @@ import os, signal, subprocess, unittest
 from harness import ai, call, eventually, free_port, said
 from outcomes import KEYS, Judged
 from provider import Provider
+from kit.needs import needs
 
 TEMPLATE = (
     "{% if tools %}<|im_start|>system\nTools: {{ tools | tojson }}<|im_end|>\n{% endif %}"
@@ -13,6 +14,7 @@ TEMPLATE = (
 )
 
 
+@needs("llama-server", stage="release", given="PONTOON_TEST_MODEL")
 class RealModel(Judged):
     def start_server(self, *more):
         port = free_port()

@@ -3,6 +3,7 @@ import gzip, subprocess, unittest
 
 from harness import Case, ai, call, eventually, plain, said
 from provider import Provider
+from kit.needs import needs
 
 COLLECTOR = Provider(reply=lambda _: ({}, b""))
 OTLP = {"http": {"endpoint": COLLECTOR.url}}
@@ -12,6 +13,7 @@ def collected(signal):
     return b"".join(gzip.decompress(seen.raw) if seen.headers["content-encoding"] else seen.raw for seen in COLLECTOR.requests if signal in seen.path)
 
 
+@needs("promtool")
 class Telemetry(Case):
     PEERS, STARTUP = 3, {"metrics": {"prometheus": {}, "otlp": {**OTLP, "pushInterval": "1s"}}, "tracing": {"otlp": OTLP}}
 

@@ -9,6 +9,7 @@ import unittest
 from classified import OMITTED, REJECTED, TRANSLATED, below, check, fields, literals
 from content_types import FUNCTION, IMAGE, MARK, REQUESTS, RESPONSES, SCHEMA, STOPS
 from harness import CHAT, Case, ai
+from kit.needs import needs
 from provider import Provider
 
 CLIENTS = ["Chat", "Responses", "Messages", "Gemini"]
@@ -185,6 +186,7 @@ def anthropic_types():
     }
 
 
+@needs("time to load the SDKs")
 class Sdks(unittest.TestCase):
     def test_each_type_is_classified_and_each_omission_is_documented(self):
         in_sdks, tables = openai_types() | anthropic_types(), REQUESTS | RESPONSES | STOPS

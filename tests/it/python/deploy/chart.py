@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 import yaml
+from kit.needs import needs
 from released import ROOT, run, unpack
 
 CHART = ROOT / "deploy/kubernetes/chart"
@@ -142,6 +143,7 @@ class Chart(unittest.TestCase):
         self.directory = Path(temporary.name)
 
 
+@needs("helm", stage="release")
 class Schema(Chart):
     def test_every_value_changes_the_output_or_is_listed(self):
         cases, paths = {}, []
@@ -176,6 +178,7 @@ class Schema(Chart):
         return {path: {found[f"{path}-{number}"] for number in range(len(cases[path]))} for path in cases}
 
 
+@needs("helm")
 class Flags(Chart):
     def test_the_binary_accepts_those_of_the_current_layout(self):
         objects = render("--values", ROOT / "tests/kubernetes/values/current-layout.yaml")
@@ -185,6 +188,7 @@ class Flags(Chart):
         run(os.environ["PONTOON"], "check", *flags, cwd=self.directory)
 
 
+@needs("helm", stage="release", given="PONTOON_TEST_PREVIOUS")
 class Upgrade(Chart):
     def test_the_values_of_the_last_release_give_the_same_objects(self):
         source = unpack(self.directory / "source")

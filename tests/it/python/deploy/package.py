@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 
 from guest import Guest
+from kit.needs import needs
 from released import ROOT, run, unpack
 
 STARTUP = "/etc/pontoon/pontoon.yml"
@@ -57,6 +58,7 @@ def write_files(directory):
     return files
 
 
+@needs("qemu", stage="release", given="PONTOON_TEST_PREVIOUS")
 class Systemd(unittest.TestCase):
     def setUp(self):
         temporary = tempfile.TemporaryDirectory()

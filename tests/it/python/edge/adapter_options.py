@@ -8,7 +8,8 @@ import time
 import unittest
 from pathlib import Path
 
-import harness
+from kit import harness
+from kit.needs import needs
 from login_support import CLIENT, NAVIGATION, SECRET, Provider, User
 from open_streams import open_streams
 from originals import BANNED, CAPTCHA, CLEAN, MODULES, bouncer, local_api
@@ -144,6 +145,7 @@ class Behavior(Case):
         for verdict["action"] in ["ban", "allow", None]:
             self.assertEqual(self.get().status, 403)
 
+    @needs("nghttp")
     def test_appsec_before_1_7_inspects_bodies_without_a_length(self):
         self.appsec(lambda call: (403 if b"attack" in call.body else 200, b"", []), service={"respond": {}})
         for body, status in [(b"fine", b"200"), (b"attack", b"403")]:

@@ -7,6 +7,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
+from kit.needs import needs
 from originals import BANNED, CAPTCHA, CLEAN, MODULES, bouncer, local_api, pangolin
 from support import ENTRY_POINTS, JSON, PAGE, Case, Server, declare, eventually
 
@@ -156,6 +157,7 @@ class Adapters(Case):
         self.assertIn(b'class="cf-turnstile" data-sitekey="site"', self.get("/", CAPTCHA).body)
         self.assertEqual(self.get("/", CLEAN).json["target"], "/")
 
+    @needs("nghttp")
     def test_appsec_passes_grpc_and_rejects_other_bodies_without_a_length(self):
         server = Server(lambda _: (200, b"", []))
         self.use(
@@ -175,6 +177,7 @@ class Adapters(Case):
             ]
             self.assertIn(b":status: " + status, subprocess.run(command, capture_output=True, timeout=30).stdout)
 
+    @needs("nghttp")
     def test_appsec_rejects_grpc_if_unreadable_bodies_are_blocked_explicitly(self):
         server = Server(lambda _: (200, b"", []))
         options = {"crowdsecMode": "appsec", "crowdsecAppsecEnabled": True, "crowdsecAppsecHost": server.host}
@@ -375,6 +378,7 @@ class Adapters(Case):
         self.assertEqual([self.get(target).status for target in ("/?a=attack", "/")], [403, 200])
         self.assert_streams()
 
+    @needs("openssl")
     def test_jwt_always_checks_signature_and_expiry(self):
         def openssl(line, given=None):
             return subprocess.run(

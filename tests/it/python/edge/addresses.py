@@ -8,8 +8,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import harness
 from countries import DE, FR, countries
+from kit import harness
 from originals import BANNED, CLEAN, MODULES, bouncer, local_api
 from support import ENTRY_POINTS, JSON, Case, Server, declare, eventually
 

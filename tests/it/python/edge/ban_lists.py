@@ -10,8 +10,9 @@ import unittest
 import zipfile
 from unittest.mock import patch
 
-import harness
 from browser import Browser
+from kit import harness
+from kit.needs import needs
 from support import ENTRY_POINTS, Case, declare, eventually, request
 
 LISTED, OTHER = "203.0.113.7", "198.51.100.7"
@@ -183,6 +184,7 @@ class Cluster(Lists):
         self.assertIn(b"state.bans.list a", self.api("GET", "config/history", peer=2).raw)
 
 
+@needs(stage="release", given="PONTOON_TEST_OLDER")
 class Mixed(Lists):
     PEERS = 3
 
@@ -207,6 +209,7 @@ class Mixed(Lists):
         self.fails("gunzip", "geoip", "install", str(packed))
 
 
+@needs("chromium")
 class Dashboard(Lists):
     def test_a_huge_range_needs_a_confirmation_and_a_list_can_be_removed(self):
         self.ban("add --name drop --file -", f"{DROP}{OTHER}")

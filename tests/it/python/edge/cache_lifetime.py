@@ -4,8 +4,8 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-import harness
 from cache_origin import FRESH, ORIGIN, calls, on, unique
+from kit import harness
 from support import Case, Server, eventually
 
 CREDENTIALS = [{"Authorization": "Bearer a"}, {"Cookie": "session=a"}, {"X-Api-Key": "a"}]

@@ -6,8 +6,8 @@ import hashlib
 import threading
 import unittest
 
-import harness
 from cache_origin import FRESH, ORIGIN, calls, on, unique
+from kit import harness
 from support import Case, Server, eventually
 
 CACHE, COMPRESS = {"plugin": {"httpCache": {}}}, {"compress": {}}

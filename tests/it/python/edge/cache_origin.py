@@ -2,7 +2,7 @@
 
 import itertools
 
-import harness
+from kit import harness
 from support import Server
 
 FRESH = [("Cache-Control", "max-age=60")]

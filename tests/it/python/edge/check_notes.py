@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import PROGRAM
+from kit.harness import PROGRAM
 
 URL = "https://login.test"
 GUARDS = {

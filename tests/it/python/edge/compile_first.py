@@ -9,6 +9,7 @@ import time
 import unittest
 from pathlib import Path
 
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from reload import FIRST, HOST, SECOND, Reloads, merged
 from support import APP, Server, app, eventually
@@ -169,6 +170,7 @@ class Upgrade(Sites):
         self.assert_accepts_intended_changes("upgrade")
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class PreviousTakeover(Sites):
     STARTUP = {**Sites.STARTUP, "cluster": {"dataDir": "data"}}
 
@@ -194,6 +196,7 @@ class PreviousTakeover(Sites):
         self.assertEqual(self.routers(), self.before)
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class PreviousPeer(WithPreviousPeer, Reloads):
     OLD = 1
 

@@ -4,7 +4,7 @@ import json
 import subprocess
 import unittest
 
-import harness
+from kit import harness
 from support import APP, Case
 
 USERS = ["admin:$apr1$7kQx2mVd$11vgZ4BCl5CFh/qtlF3SP/"]

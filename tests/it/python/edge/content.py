@@ -15,6 +15,7 @@ import time
 import unittest
 from pathlib import Path
 
+from kit.needs import needs
 from support import APP, ENTRY_POINTS, PAGE, Case, Server, app, eventually
 
 
@@ -425,6 +426,7 @@ class Small(Case):
             ('"default";q=2;w=120', '"default";r=1;t=60'),
         )
 
+    @needs("openssl")
     def test_a_revoked_certificate_is_rejected_also_with_a_session_ticket(self):
         def openssl(line):
             subprocess.run(["openssl", *line.split()], cwd=self.root, check=True, capture_output=True)

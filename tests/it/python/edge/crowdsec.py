@@ -7,12 +7,14 @@ import subprocess
 import unittest
 from pathlib import Path
 
+from kit.needs import needs
 from originals import MODULES, local_api
 from support import ENTRY_POINTS, Case, Server, declare, eventually
 
 PACKAGE = Path(os.environ["CROWDSEC"])
 
 
+@needs("crowdsec", given="root", unshare="--net")
 class CrowdSec(Case):
     PEERS = 3
     STARTUP = {"entryPoints": ENTRY_POINTS, "experimental": declare(crowdsec=MODULES["bouncer"])}

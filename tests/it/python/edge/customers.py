@@ -3,9 +3,6 @@
 import base64
 import contextlib
 import http.client
-import json
-import os
-import random
 import socket
 import ssl
 import subprocess
@@ -13,12 +10,15 @@ import tempfile
 import threading
 import time
 import unittest
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-import harness
+from kit import ca, harness
+from kit.needs import needs
+from kit.ports import loopback_network
+from kit.processes import kill
+from kit.web import Responder
 
-HANG = (0, {}, b"")
+HANG = object()
 
 
 def eventually(look, seconds=60):
@@ -27,35 +27,7 @@ def eventually(look, seconds=60):
 
 
 def problem(status, kind, headers=None):
-    return status, headers or {}, json.dumps({"type": f"urn:ietf:params:acme:error:{kind}", "detail": "No."}).encode()
-
-
-def serve(respond, context=None):
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
-
-        def do_GET(self):
-            status, headers, body = respond(self, self.rfile.read(int(self.headers.get("Content-Length", 0))))
-            if not status:
-                threading.Event().wait()
-            self.send_response_only(status)
-            for name, value in {**headers, "Content-Length": len(body)}.items():
-                self.send_header(name, value)
-            self.end_headers()
-            self.wfile.write(b"" if self.command == "HEAD" else body)
-
-        do_POST = do_HEAD = do_GET
-
-    class Server(ThreadingHTTPServer):
-        def finish_request(self, request, address):
-            with contextlib.suppress(OSError):
-                stream = context.wrap_socket(request, server_side=True) if context else request
-                with stream:
-                    super().finish_request(stream, address)
-
-    server = Server(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    return f"127.0.0.1:{server.server_port}"
+    return status, {"type": f"urn:ietf:params:acme:error:{kind}", "detail": "No."}, (headers or {}).items()
 
 
 def unverified():
@@ -67,17 +39,17 @@ def unverified():
 class Front:
     def __init__(self, pebble, context):
         self.pebble, self.fault, self.orders = pebble, None, 0
-        self.url = f"https://{serve(self.respond, context)}/dir"
+        self.url = f"{Responder(self.respond, tls=context).url}/dir"
 
-    def respond(self, request, body):
+    def respond(self, request):
         self.orders += request.path == "/order-plz"
         if fault := self.fault:
-            return fault
+            return threading.Event().wait() if fault is HANG else fault
         with contextlib.closing(http.client.HTTPSConnection(self.pebble, context=unverified())) as connection:
-            connection.request(request.command, request.path, body, dict(request.headers))
+            connection.request(request.method, request.target, request.body, dict(request.headers))
             response = connection.getresponse()
             kept = [name for name in ["Content-Type", "Location", "Replay-Nonce"] if name in response.headers]
-            return response.status, {name: response.headers[name] for name in kept}, response.read()
+            return response.status, response.read(), [(name, response.headers[name]) for name in kept]
 
 
 class Case(harness.Case):
@@ -86,33 +58,20 @@ class Case(harness.Case):
 
     @classmethod
     def start_cas(cls, directory):
-        request = (
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout api.key -out api.pem "
-            "-subj /CN=pebble -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-        )
-        subprocess.run(request.split(), cwd=directory, check=True, capture_output=True)
-        host = f"127.{random.randrange(128, 255)}.{random.randrange(255)}.9"
-        options = {"listenAddress": f"{host}:7314", "certificate": "api.pem", "privateKey": "api.key"}
-        (directory / "pebble.json").write_text(json.dumps({"pebble": options}))
-        variables = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_VA_ALWAYS_VALID": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
-        command = ["setpriv", "--pdeathsig", "KILL", "pebble", "-config", "pebble.json", "-dnsserver", f"{host}:7353"]
-        with (directory / "log").open("w") as log:
-            pebble = subprocess.Popen(command, cwd=directory, env=os.environ | variables, stdout=log, stderr=log)
-        cls.addClassCleanup(cls.enterClassContext(pebble).kill)
-        eventually(lambda: "Listening on" in (directory / "log").read_text(), 90)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(directory / "api.pem", directory / "api.key")
-        return [Front(options["listenAddress"], context) for _ in range(2)]
+        context = ca.self_signed(directory / "api.pem", directory / "api.key")
+        address = f"{loopback_network()}.9:7314"
+        cls.addClassCleanup(kill, ca.start_pebble(directory / "api.pem", address, directory / "log"))
+        return [Front(address, context) for _ in range(2)]
 
     @classmethod
     def setUpClass(cls):
-        def ask(request, _):
+        def ask(request):
             is_authorized = request.headers["Authorization"] == "Basic " + base64.b64encode(b"ann:p@ss").decode()
-            return cls.verdicts.get(request.path.split("=")[-1], 200) if is_authorized else 401, {}, b""
+            return cls.verdicts.get(request.target.split("=")[-1], 200) if is_authorized else 401, b"", []
 
         directory = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
         (cls.first, cls.second), cls.verdicts = cls.start_cas(directory), {}
-        permission = {"ask": f"http://ann:p%40ss@{serve(ask)}/"} if cls.HAS_ASK else {"allowList": True}
+        permission = {"ask": f"http://ann:p%40ss@{Responder(ask).host}/"} if cls.HAS_ASK else {"allowList": True}
         acme = {
             "caServer": cls.first.url,
             "caServers": [cls.second.url] if cls.HAS_FALLBACK else [],
@@ -149,11 +108,13 @@ class Case(harness.Case):
         return any(name in line and ("_expiry_" in line or "_not_after" in line) for line in lines)
 
 
+@needs("pebble")
 class Fallback(Case):
     HAS_FALLBACK = True
 
     def test_it_takes_over_all_names_during_each_kind_of_failure(self):
-        faults = [problem(503, "serverInternal"), HANG, (200, {}, b"<h1>Back soon"), (429, {"Retry-After": 3600}, b"")]
+        faults = [problem(503, "serverInternal"), HANG, (200, b"<h1>Back soon", [])]
+        faults += [(429, b"", [("Retry-After", 3600)])]
         self.assertTrue(self.is_served("before.test"))
         for number, fault in enumerate(faults):
             self.first.fault = None
@@ -166,6 +127,7 @@ class Fallback(Case):
             self.assertEqual(self.first.orders, orders, fault)
 
 
+@needs("pebble")
 class Listed(Case):
     PEERS, HAS_ASK, MAX_ORDERS = 3, False, 3
 
@@ -191,6 +153,7 @@ class Listed(Case):
         eventually(lambda: self.problems() == [("orders_blocked", "warn")])
 
 
+@needs("pebble")
 class Asked(Case):
     def test_a_name_that_has_left_is_dropped_from_the_renewal_of_a_shared_certificate(self):
         request = (

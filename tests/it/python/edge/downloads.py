@@ -6,7 +6,7 @@ import socket
 import time
 import unittest
 
-import harness
+from kit import harness
 from login_support import CLIENT, Provider, User
 from open_streams import is_open
 from support import Case, Server, eventually

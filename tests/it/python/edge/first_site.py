@@ -18,6 +18,10 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
+from kit import ca, namespaces
+from kit.needs import needs
+from kit.processes import kill, start_program
+
 ROOT = Path(__file__).resolve().parents[4]
 BINARY = Path(os.environ["PONTOON"]).resolve()
 manual = SimpleNamespace(**runpy.run_path(str(ROOT / "tests/manual")))
@@ -50,13 +54,11 @@ class Machine(manual.Shell):
         super().__init__(BINARY, root / str(number), "unshare", "--net", "--mount", "--uts")
         self.address = f"10.0.0.{number}"
         self.do("true")
-        link = f"ip link add port{number} up master bridge0 type veth peer name eth0 netns {self.process.pid}"
-        subprocess.run(link.split(), check=True)
+        namespaces.plug("bridge0", f"port{number}", f"/proc/{self.process.pid}/ns/net", self.address)
         self.do(
             "cp -a /etc ../etc && rm -rf ../etc/{pontoon,traefik} && sed -i /^pontoon:/d ../etc/{passwd,group}",
             "mount --bind ../etc /etc && mount -t tmpfs none /var/lib && mount -t tmpfs -o mode=755 none /run",
             f"echo edge-{number} > /proc/sys/kernel/hostname",
-            f"ip link set lo up && ip address add {self.address}/24 dev eth0 && ip link set eth0 up",
         )
 
     def do(self, *commands: str) -> None:
@@ -95,24 +97,15 @@ class Network(unittest.TestCase):
         self.start_ca()
 
     def start_ca(self) -> None:
-        options = {"listenAddress": f"{CA}:14000", "managementListenAddress": f"{CA}:15000"}
-        options |= {"certificate": "api.pem", "privateKey": "api.key", "httpPort": 80, "tlsPort": 443}
-        (self.files / "pebble.json").write_text(json.dumps({"pebble": options}))
-        steps = [
-            "ip link set lo up && ip link add bridge0 address 02:00:00:00:00:01 up type bridge",
-            f"ip address add {CA}/24 dev bridge0",
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout api.key -out api.pem "
-            f"-subj /CN=pebble -addext subjectAltName=IP:{CA},DNS:{CA_NAME} -addext basicConstraints=CA:FALSE",
-            "pebble-challtestsrv -defaultIPv4 10.0.0.1 -defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 '' &",
-            "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config pebble.json -dnsserver 127.0.0.1:8053 &",
-        ]
-        manual.follow(self.shell, "sh", "\n".join(steps))
+        namespaces.add_bridge("bridge0", CA)
+        context = ca.self_signed(self.files / "api.pem", self.files / "api.key", f"IP:{CA},DNS:{CA_NAME}")
+        start_program(self, *ca.NAME_SERVER, "-defaultIPv4=10.0.0.1")
+        pebble = ca.start_pebble(self.files / "api.pem", f"{CA}:14000", self.files / "pebble.log", f"{CA}:15000")
+        self.addCleanup(kill, pebble)
         for url, name in [("14000/dir", "directory"), ("15000/roots/0", "root.pem")]:
             manual.wait_for_output(self.shell, f"curl -fsS --cacert api.pem -o {name} https://{CA}:{url}", "")
         # Pebble's directory has another path than Let's Encrypt's.
         server = ThreadingHTTPServer((CA, 443), partial(SimpleHTTPRequestHandler, directory=self.files))
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.files / "api.pem", self.files / "api.key")
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
 
@@ -139,6 +132,7 @@ class Network(unittest.TestCase):
         self.assertEqual(machine.run("grep -E 'WARN|ERROR' pontoon.log")[1], "")
 
 
+@needs("pebble", given="root", unshare="--net")
 class Manual(Network):
     def serves_across_a_restart(self, machine: Machine, *commands: str) -> None:
         machine.start_upstream()
@@ -189,6 +183,7 @@ class Manual(Network):
         self.assertEqual(len(certificates), 1)
 
 
+@needs("docker, pebble", stage="release", given="root", unshare="--net")
 class Compose(Network):
     def test_the_image_keeps_its_certificate_in_a_new_container(self) -> None:
         machine, page = self.machine(), "docs/guides/CERTIFICATES.md"
@@ -218,6 +213,7 @@ class Compose(Network):
         self.assertEqual(self.visit(machine), certificate)
 
 
+@needs("pebble", given="root", unshare="--net")
 class Packaged(Network):
     def node(self, number: int = 1, startup: Path = PACKAGED, edit: str = "") -> Machine:
         machine = self.machine(number)

@@ -4,7 +4,8 @@ import shutil
 import unittest
 from unittest import mock
 
-import harness
+from kit import harness
+from kit.needs import needs
 
 SLOW_SYNCS = "strace -Df -o /dev/null -e trace=/sync -e inject=/sync:delay_enter=60ms"
 WRITES = [
@@ -14,6 +15,7 @@ WRITES = [
 ]
 
 
+@needs("strace")
 class NewCluster(harness.Case):
     STARTUP = {"cluster": {"dataDir": "data"}, "providers": {"providersThrottleDuration": "20ms"}}
 

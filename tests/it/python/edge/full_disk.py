@@ -8,9 +8,11 @@ import unittest
 from pathlib import Path
 
 from cache_origin import FRESH, ORIGIN, unique
+from kit.needs import needs
 from support import ENTRY_POINTS, Case, eventually
 
 
+@needs(given="root", unshare="--mount")
 class FullDisk(Case):
     @classmethod
     def setUpClass(cls):

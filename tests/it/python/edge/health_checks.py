@@ -8,6 +8,7 @@ import time
 import unittest
 from itertools import pairwise
 
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from support import Case, Server, eventually, request
 
@@ -147,6 +148,7 @@ class Owners(Checks):
         self.wait_for("UP", "other")
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Checks):
     def test_all_peers_judge_the_servers_of_an_old_and_a_new_owner(self):
         origin, owners = Origin(), ["edge-1", "edge-2"]

@@ -5,6 +5,7 @@ import socket
 import subprocess
 import unittest
 
+from kit.needs import needs
 from open_streams import open_streams
 from support import Case, eventually, free_port, listens, start_program
 
@@ -39,6 +40,7 @@ def basic(name, password="pass:word"):
     return {"Authorization": "Basic " + base64.b64encode(f"{name}:{password}".encode()).decode()}
 
 
+@needs("slapd, openssl")
 class Directory(Case):
     @classmethod
     def setUpClass(cls):

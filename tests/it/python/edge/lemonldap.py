@@ -7,6 +7,7 @@ from pathlib import Path
 
 from browser import Browser
 from cryptography.hazmat.primitives import serialization
+from kit.needs import needs
 from login_support import new_key
 from support import APP, ENTRY_POINTS, Case, eventually, free_port, listens, start_program
 
@@ -67,6 +68,7 @@ def configuration(home, issuer, callback):
     }
 
 
+@needs("lemonldap-ng", stage="release")
 class LemonLdap(Case):
     STARTUP = {
         "entryPoints": ENTRY_POINTS,

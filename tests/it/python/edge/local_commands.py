@@ -12,8 +12,9 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-import harness
 import support
+from kit import harness
+from kit.needs import needs
 from support import eventually, request
 
 ROOT, SERVICE, ANN, BOB = 0, 990, 1001, 1002
@@ -40,6 +41,7 @@ class OnUsualPort(support.Server):
         super().server_bind()
 
 
+@needs(given="root", unshare="-nm")
 class Machine(unittest.TestCase):
     """Has its own network and `/etc`."""
 

@@ -12,6 +12,7 @@ from datetime import datetime
 from unittest.mock import patch
 from urllib.parse import parse_qsl, urlsplit
 
+from kit.needs import needs
 from login_support import NAVIGATION, Provider, User
 from support import APP, ENTRY_POINTS, Case, Server, declare, eventually, harness, request
 
@@ -377,6 +378,7 @@ class WithoutQuorum(Site):
         self.assertEqual(len(self.provider.refreshes()), 2)
 
 
+@needs(stage="release", given="PONTOON_TEST_OLDER")
 class Mixed(Site):
     PEERS = 3
 

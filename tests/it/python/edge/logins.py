@@ -7,6 +7,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
+from kit.needs import needs
 from login_support import CLIENT, LOGOUT, NAVIGATION, SECRET, Provider, User, new_key
 from support import APP, ENTRY_POINTS, Case, declare, eventually
 
@@ -192,6 +193,7 @@ class Logins(Three):
             self.start()
             eventually(lambda ann=ann, bob=bob: ann.statuses() + bob.statuses() == [401] * 3 + [200] * 3)
 
+    @needs("faketime")
     def test_a_peer_with_a_wrong_clock_logs_in_admits_and_logs_out(self):
         self.guard()
         for offset in ["-2h", "+2h"]:

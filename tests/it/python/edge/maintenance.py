@@ -3,7 +3,7 @@
 import json
 import unittest
 
-import harness
+from kit import harness
 from support import Case, eventually
 
 

@@ -3,8 +3,6 @@
 import os
 from unittest.mock import patch
 
-import harness
-
 
 class WithPreviousPeer:
     """The peer with the index OLD runs the previous release."""
@@ -13,13 +11,5 @@ class WithPreviousPeer:
 
     @classmethod
     def start(cls, *peers):
-        old = cls.peers[cls.OLD]
-        spawn = harness.Peer.spawn
-
-        def spawn_its_release(peer):
-            program = os.environ["PONTOON_TEST_PREVIOUS"] if peer is old else harness.PROGRAM
-            with patch.object(harness, "PROGRAM", program):
-                spawn(peer)
-
-        with patch.object(harness.Peer, "spawn", spawn_its_release):
+        with patch.object(cls.peers[cls.OLD], "program", os.environ["PONTOON_TEST_PREVIOUS"]):
             super().start(*peers)

@@ -7,7 +7,8 @@ import subprocess
 import unittest
 from pathlib import Path
 
-import harness
+from kit import harness
+from kit.needs import needs
 from support import ENTRY_POINTS, Case, Server, eventually, free_port, listens, request, start_program
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -191,6 +192,7 @@ class Alone(Sites):
         eventually(lambda: ["was dropped" in it["detail"] for it in self.problems("webhook_failing")] == [True] * 3)
         self.assertEqual(len(re.findall("a notification was dropped.*poison@", self.peers[0].log())), 3)
 
+    @needs("promtool")
     def test_prometheus_names_the_failing_site(self):
         # Without webhooks, only the periodic diagnosis updates the metrics.
         self.configure().check_returncode()

@@ -12,8 +12,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import harness
 import jsonschema
+from kit import harness
+from kit.needs import needs
 from support import APP, Case, eventually
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -171,6 +172,7 @@ def call_cluster_endpoints(peer):
     succeed("DELETE", "/api/tokens/b")
 
 
+@needs(stage="release", libraries=("openapi-client", "schemas"))
 class Generated(Case):
     def test_a_generated_client_creates_reads_and_deletes_a_router(self):
         settings = {"post_hooks": [], "content_type_overrides": {"application/gzip": "application/octet-stream"}}

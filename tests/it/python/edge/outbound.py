@@ -14,7 +14,7 @@ import unittest
 from pathlib import Path
 
 from egress_proxy import LOGIN, EgressProxy, basic, write_certificates
-from harness import CHAT, PROGRAM, Peer, call, eventually, free_port, said
+from kit.harness import CHAT, PROGRAM, Peer, call, eventually, free_port, said
 
 # It resolves to 127.0.0.1, but Pontoon takes it for a name, which does not bypass the proxy.
 REMOTE = "127.1"

@@ -12,7 +12,7 @@ import time
 import unittest
 from http.client import HTTPConnection
 
-import harness
+from kit import harness
 from support import APP, Case, Server, app, eventually, free_port
 
 RESERVED = "own API or peer port"
@@ -107,7 +107,7 @@ class Teams(Case):
             self.addCleanup(self.api, "DELETE", f"{path}?wait=all")
 
     def address(self, name, peer=0):
-        ready = dict(line.split() for line in (self.peers[peer].home / "ready").read_text().splitlines())
+        ready = self.peers[peer].addresses()
         return "127.0.0.1:" + ready[name].rsplit(":", 1)[1]
 
     def apply(self, document, name="shop", token=None):

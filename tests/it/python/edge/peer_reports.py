@@ -9,6 +9,7 @@ import threading
 import time
 import unittest
 
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from support import ENTRY_POINTS, Case, eventually, free_port, request
 
@@ -131,6 +132,7 @@ class Three(Gated):
         eventually(self.copied_errors, 90)
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Gated):
     def test_changes_of_the_previous_release_spread(self):
         self.assert_changes_spread(changed=self.OLD, observer=1)

@@ -7,6 +7,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from cache_origin import FRESH, ORIGIN, calls, on, unique
+from kit.needs import needs
 from support import ENTRY_POINTS, Case, eventually
 
 
@@ -106,6 +107,7 @@ class Three(Case):
             self.assertEqual(self.versions(purged), [2] * 3)
             self.start()
 
+    @needs("faketime")
     def test_a_peer_with_a_wrong_clock_caches_and_purges(self):
         for offset in ["-2h", "+2h"]:
             self.set_clock(self.peers[2], offset)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from browser import Browser
 from cryptography.hazmat.primitives import serialization
+from kit.needs import needs
 from login_support import new_key
 from support import APP, ENTRY_POINTS, Case, Server, eventually, free_port, listens, request, start_program
 
@@ -32,6 +33,7 @@ database={{type="sqlite3"; path="{database}";}};
 STATUSES = "Promise.all(Array.from({{length: {}}}, (_, n) => fetch(`/${{n}}`).then(it => it.status)))"
 
 
+@needs("identity providers, chromium", stage="release")
 class Real(Case):
     PEERS = 3
     STARTUP = {

@@ -11,8 +11,8 @@ import unittest
 from pathlib import Path
 from urllib.parse import quote
 
-import harness
 from certificates import self_signed
+from kit import harness
 from support import ENTRY_POINTS, Case, Server, declare, eventually, request
 
 ROOT = Path(__file__).resolve().parents[4]

@@ -13,9 +13,10 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-import harness
 from browser import Browser
 from certificates import self_signed
+from kit import harness
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from support import APP, ENTRY_POINTS, Case, app, eventually, request
 
@@ -331,13 +332,14 @@ class Watches(Sets):
             with contextlib.suppress(OSError):
                 return request(addresses["stream"]).status == 200
 
-        addresses = dict(line.split() for line in (self.peers[0].home / "ready").read_text().splitlines())
+        addresses = self.peers[0].addresses()
         self.apply("db", database(app.host))
         revision = self.apply("db", database(NOWHERE), "watch=5m")
         eventually(connects)
         self.assertEqual(self.report("db", revision)["evidence"][0]["subject"], "TCP service db@cluster")
 
 
+@needs("chromium")
 class Dashboard(Sets):
     def test_sets_watches_and_rollbacks_are_visible(self):
         markup = "<img src=x>"
@@ -378,6 +380,7 @@ class Cluster(Sets):
         self.assertEqual((self.routers(), self.change("GET", "sets/shop")["watches"]), ({"shop": ["shop"]}, []))
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Sets):
     def test_either_release_prepares_counts_and_judges_for_the_other(self):
         eventually(lambda: all(self.api("GET", "cluster", peer=n).json["level"] >= 5 for n in range(3)))

@@ -4,7 +4,8 @@ import itertools
 import time
 import unittest
 
-import harness
+from kit import harness
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from support import Case, Server, eventually
 
@@ -62,6 +63,7 @@ class Shared(Three):
         self.assert_at_home()
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Three):
     def test_both_releases_learn_the_sessions_of_the_other(self):
         self.log_in(12)

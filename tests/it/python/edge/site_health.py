@@ -13,8 +13,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 import customers
-import harness
 from browser import Browser
+from kit import harness
+from kit.needs import needs
 from support import APP, Case, app, eventually, free_port, request
 
 ROOT = Path(__file__).parents[4]
@@ -224,7 +225,7 @@ class WithCa(Health):
 
     def visit(self, host):
         """The status over HTTPS, or None without a certificate for `host`."""
-        address = dict(line.split() for line in (self.peers[0].home / "ready").read_text().splitlines())["websecure"]
+        address = self.peers[0].addresses()["websecure"]
         with contextlib.closing(http.client.HTTPConnection(host)) as connection, contextlib.suppress(OSError):
             stream = socket.create_connection(address.split(":"), 30)
             connection.sock = customers.unverified().wrap_socket(stream, server_hostname=host)
@@ -234,6 +235,7 @@ class WithCa(Health):
         return None
 
 
+@needs("pebble, openssl, faketime")
 class Certificates(WithCa):
     ENVIRONMENT = {"PONTOON_TEST_WAIT_SECONDS_MAX": "3"}
 
@@ -322,6 +324,7 @@ class Certificates(WithCa):
         self.assertEqual(self.cli("status").returncode, 1)
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(Health):
     PEERS = 3
 
@@ -341,6 +344,7 @@ class Mixed(Health):
         self.assertIn("earlier release", self.cli("status", peer=1).stderr)
 
 
+@needs("chromium, pebble")
 class Dashboard(WithCa):
     def open(self, **options):
         resolvers = {"le": resolver(**self.cas[0])}

@@ -5,6 +5,7 @@ import time
 import unittest
 
 import upgrade
+from kit.needs import needs
 from support import Case, eventually
 
 BURST = 30
@@ -70,6 +71,7 @@ class Three(Limited):
         self.assertEqual(self.admitted("first", 1), 1)
         self.spend("first", 15)
 
+    @needs("faketime")
     def test_a_peer_with_a_wrong_clock_does_not_refill_its_buckets(self):
         self.route({"rateLimit": DAILY})
         self.exhaust("ann")

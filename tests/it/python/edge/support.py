@@ -1,82 +1,29 @@
-"""Servers and clients for the tests of bans, files and built-in plugins. The peers come from `../ai/harness.py`."""
+"""Servers and clients for the tests of bans, files and built-in plugins."""
 
 import base64
 import contextlib
 import gzip
 import hashlib
 import http.client
-import http.server
 import json
 import os
 import socket
 import subprocess
 import threading
 import time
-from pathlib import Path
 from types import SimpleNamespace
-from urllib.parse import parse_qsl, urlsplit
 
-import harness
+from kit import harness, ports, processes
+from kit.web import JSON, Server
 
-eventually, free_port = harness.eventually, harness.free_port
+eventually, free_port, listens = harness.eventually, ports.free_port, ports.listens
+start_program = processes.start_program
 PAGE = b"<html><head><title>app</title></head><body>hello world</body></html>"
 # Requests from 127.0.0.1 can name any client. Those from other loopback addresses cannot.
 ENTRY_POINTS = {
     "web": {"address": "127.0.0.1:0", "forwardedHeaders": {"trustedIPs": ["127.0.0.1/32"]}},
     "traefik": {"address": "127.0.0.1:0"},
 }
-
-
-class Server(http.server.ThreadingHTTPServer):
-    """Calls `respond(call)`, which returns status, body and headers, or None if it has written the response itself."""
-
-    request_queue_size = 128
-
-    def __init__(self, respond):
-        self.calls = calls = []
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
-
-            def serve(self):
-                url = urlsplit(self.path)
-                body = self.rfile.read(int(self.headers["Content-Length"] or 0))
-                call = SimpleNamespace(
-                    method=self.command,
-                    target=self.path,
-                    path=url.path,
-                    query=dict(parse_qsl(url.query)),
-                    headers=self.headers,
-                    body=body,
-                    handler=self,
-                )
-                calls.append(call)
-                if not (response := respond(call)):
-                    self.close_connection = True
-                    return
-                status, body, headers = response
-                body = body if isinstance(body, bytes) else json.dumps(body).encode()
-                self.send_response(status)
-                for name, value in [*headers, ("Content-Length", len(body))]:
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(b"" if self.command == "HEAD" else body)
-
-            do_GET = do_POST = do_HEAD = do_PUT = do_DELETE = serve
-
-            def log_message(self, *_):
-                pass
-
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.host = f"127.0.0.1:{self.server_port}"
-        self.url = f"http://{self.host}"
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-    def handle_error(self, *_):
-        pass
-
-
-JSON = [("Content-Type", "application/json")]
 proceed = threading.Semaphore(0)
 
 
@@ -128,22 +75,6 @@ def request(address, target="/", client=None, headers=(), method="GET", body=Non
     return SimpleNamespace(
         status=response.status, headers=response.headers, body=body, json=json.loads(body) if is_json else None
     )
-
-
-def listens(port):
-    def accepts():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    eventually(accepts)
-
-
-def start_program(case, *command):
-    """It ends with `case`, a test or a class of tests."""
-    words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
-    process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    (case.addClassCleanup if isinstance(case, type) else case.addCleanup)(lambda: (process.kill(), process.wait()))
-    return process
 
 
 def declare(**modules):
@@ -200,9 +131,8 @@ class Case(harness.Case):
             peer.environment = environment
             self.start(peer)
 
-        (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
         self.addCleanup(restart, self.ENVIRONMENT)
-        restart({**self.ENVIRONMENT, "LD_PRELOAD": str(library), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"})
+        restart({**self.ENVIRONMENT, **processes.wrong_clock(offset)})
         eventually(lambda: "clock" in request(peer.api, "/api/problems").body.decode())
 
     def running(self):

@@ -13,7 +13,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import harness
+from kit import harness
 from login_support import Provider, User
 from support import APP, Case, app, eventually, request
 

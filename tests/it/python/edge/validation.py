@@ -7,7 +7,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import harness
+from kit import harness
+from kit.needs import needs
 from mixed import WithPreviousPeer
 from support import APP, Case, Server, application, eventually
 
@@ -141,6 +142,7 @@ class Running(Case):
         self.assertCountEqual([it["address"] for it in self.api("GET", "bans").json], ["203.0.113.1", "203.0.113.9"])
 
 
+@needs("openssl")
 class Certificates(Case):
     def setUp(self):
         self.cert, self.key = self.root / "a.crt", self.root / "a.key"
@@ -190,6 +192,7 @@ class Certificates(Case):
         self.assertNotRegex(self.peers[0].log(), "OtherError|DnsName|InvalidContentType")
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Case):
     OLD = 2
 

@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
-import harness
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from kit import harness
 from sets import NOWHERE, OPEN_GUARD, Sets, header, user
 from support import ENTRY_POINTS, Server, eventually
 
@@ -411,7 +411,7 @@ class Changes(Sets):
         )
 
     def observe(self, row):
-        addresses = dict(line.split() for line in (self.peers[0].home / "ready").read_text().splitlines())
+        addresses = self.peers[0].addresses()
 
         def works(visit):
             with contextlib.closing(Visitor(row, addresses)) as visitor:

@@ -1,17 +1,17 @@
 """Three peers, each with its own relay to Pebble."""
 
 import contextlib
-import json
-import os
 import socket
-import subprocess
 import threading
 import time
 import unittest
 
 from case import Case
-from server import Connection, Fault, Json, Mock
-from sources import Http
+from kit import ca
+from kit.needs import needs
+from kit.processes import kill
+from kit.server import Connection, Fault, Json, Mock
+from kit.sources import Http
 
 
 class Relay(Mock):
@@ -39,28 +39,13 @@ class Secure(Http):
         return {"http": {"routers": routers}}
 
 
+@needs("pebble")
 class Authority(Case):
     def setUp(self) -> None:
         super().setUp()
-        request = (
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout api.key -out api.pem "
-            "-subj /CN=pebble -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-        )
-        subprocess.run(request.split(), cwd=self.root, check=True, capture_output=True)
         host, port = f"{self.network}.9", 7314
-        options = {"listenAddress": f"{host}:{port}", "certificate": "api.pem", "privateKey": "api.key"}
-        (self.root / "pebble.json").write_text(json.dumps({"pebble": options}))
-        environment = {
-            **os.environ,
-            "PEBBLE_VA_NOSLEEP": "1",
-            "PEBBLE_VA_ALWAYS_VALID": "1",
-            "PEBBLE_WFE_NONCEREJECT": "0",
-        }
-        command = ["setpriv", "--pdeathsig", "KILL", "pebble", "-config", "pebble.json", "-dnsserver", f"{host}:7353"]
-        log = self.enterContext((self.root / "pebble.log").open("w"))
-        pebble = self.enterContext(subprocess.Popen(command, cwd=self.root, env=environment, stdout=log, stderr=log))
-        self.addCleanup(pebble.kill)
-        self.until(lambda: "Listening on" in (self.root / "pebble.log").read_text())
+        ca.self_signed(self.root / "api.pem", self.root / "api.key")
+        self.addCleanup(kill, ca.start_pebble(self.root / "api.pem", f"{host}:{port}", self.root / "pebble.log"))
         self.source, self.relays = Secure(), [Relay((host, port)) for _ in range(3)]
 
     def resolvers(self, relay: Relay, **more: object) -> Json:

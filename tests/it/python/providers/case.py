@@ -1,4 +1,4 @@
-"""Peers that each have their own startup configuration. The processes come from `../ai/harness.py`."""
+"""Peers that each have their own startup configuration."""
 
 import json
 import os
@@ -11,9 +11,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import harness
-from server import Json, Source
-from sources import WEB_PORT, Ecs
+from kit import harness
+from kit.server import Json, Source
+from kit.sources import WEB_PORT, Ecs
 
 DEADLINE_SECONDS = 90
 

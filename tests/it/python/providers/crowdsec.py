@@ -7,7 +7,7 @@ import time
 import unittest
 
 from case import Case
-from server import Connection, Fault, Mock, Request
+from kit.server import Connection, Fault, Mock, Request
 
 VISITOR, BANNED, BANNED_LATER = "127.0.0.1", "127.0.0.66", "127.0.0.67"
 PLUGIN = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}

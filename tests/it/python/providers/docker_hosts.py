@@ -8,10 +8,10 @@ import subprocess
 import threading
 import unittest
 
-import harness
 from case import Case
-from server import Fault, Mock
-from sources import WEB_PORT, Docker
+from kit import docker, harness
+from kit.server import Fault, Mock
+from kit.sources import WEB_PORT, Docker
 
 TCP_PORT, UDP_PORT = 7381, 7382
 GUARD = {"http.routers.web.middlewares": "guard", "http.middlewares.guard.ipallowlist.sourcerange": "192.0.2.0/24"}
@@ -54,14 +54,8 @@ class Engine(Docker):
         for protocol in {key.split(".")[0] for key in labels}:
             port = app.udp.getsockname()[1] if protocol == "udp" else app.port
             labels[f"{protocol}.services.web.loadbalancer.server.port"] = str(port)
-        self.containers[name] = {
-            "Id": name,
-            "Created": next(CLOCK),
-            "State": "running",
-            "Labels": {f"traefik.{key}": value for key, value in labels.items()},
-            "HostConfig": {"NetworkMode": "default"},
-            "NetworkSettings": {"Networks": {network: {"IPAddress": "127.0.0.1"}}},
-        }
+        labels = {f"traefik.{key}": value for key, value in labels.items()}
+        self.containers[name] = docker.container(name, labels, "127.0.0.1", network, next(CLOCK))
         if project:
             compose = {"com.docker.compose.project": project, "com.docker.compose.service": "app"}
             self.containers[name]["Labels"] |= compose
@@ -73,12 +67,7 @@ class Engine(Docker):
         self.set_sites(*self.containers)
 
     def resources(self):
-        listed = list(self.containers.values())
-        found = {"/containers/json": listed, "/networks": [{"Name": it, "Driver": it} for it in ["bridge", "overlay"]]}
-        for it in listed:
-            inspected = {"Name": it["Id"], "Created": "", "State": {"Status": "running"}, "Config": it}
-            found[f"/containers/{it['Id']}/json"] = it | inspected
-        return found
+        return docker.resources(self.containers.values(), [{"Name": it, "Driver": it} for it in ["bridge", "overlay"]])
 
 
 class Hosts(Case):

@@ -13,13 +13,15 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
-import harness
 from case import DEADLINE_SECONDS
 from docker_hosts import GUARD, Hosts
+from kit import harness
+from kit.needs import needs
 
 TOKEN = "token-of-the-tests"
 
 
+@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Upgrade(Hosts):
     def test_deploys_and_removals_reach_old_and_new_peers_under_either_leader(self):
         self.engines, self.serials = self.prepare("eachPeer"), itertools.count()

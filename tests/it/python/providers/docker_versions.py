@@ -5,8 +5,8 @@ import re
 import unittest
 
 from case import Case
-from server import Connection, Json, Request
-from sources import Docker, Swarm
+from kit.server import Connection, Json, Request
+from kit.sources import Docker, Swarm
 
 
 class Engine(Docker):

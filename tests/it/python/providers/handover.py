@@ -5,8 +5,8 @@ import unittest
 from datetime import datetime
 
 from case import Case
-from server import Fault, Source
-from sources import ConsulCatalog, Crd, Docker, Ecs, Gateway, Http, Ingress, IngressNginx, Knative, Nomad, Swarm
+from kit.server import Fault, Source
+from kit.sources import ConsulCatalog, Crd, Docker, Ecs, Gateway, Http, Ingress, IngressNginx, Knative, Nomad, Swarm
 from stores import Consul, Etcd, Redis, ZooKeeper
 
 

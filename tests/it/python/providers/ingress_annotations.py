@@ -3,8 +3,8 @@
 import unittest
 from pathlib import Path
 
-import harness
 from ingresses import PASSWORD, IngressCase, ingress
+from kit import harness
 
 INVALID = "-(\u00e9\n1"
 

@@ -11,10 +11,11 @@ import subprocess
 import unittest
 from dataclasses import dataclass, field, replace
 
-import harness
 from ingresses import Application, IngressCase, backend, ingress
-from server import Json
-from sources import WEB_PORT
+from kit import harness
+from kit.needs import needs
+from kit.server import Json
+from kit.sources import WEB_PORT
 
 HOSTS = ["a.ZONE", "a.ZONE", "longer-name.ZONE", "*.ZONE", "*.a.ZONE"]
 ALIASES = ["b.ZONE", "a.ZONE", "b.a.ZONE,c.ZONE", "*.ZONE", "*.b.ZONE", "~^[bc][.].*ZONE$"]
@@ -145,6 +146,7 @@ def configuration(specs: list[Spec], address: str, ports: list[int]) -> str:
     return text + "}"
 
 
+@needs("nginx")
 class Nginx(IngressCase):
     def start_nginx(self, specs: list[Spec]) -> str:
         address, home = f"{self.network}.{len(self.peers)}:{WEB_PORT + 1}", self.peers[-1].home

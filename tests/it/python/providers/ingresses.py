@@ -5,10 +5,10 @@ import hashlib
 import threading
 from typing import Any
 
-import harness
 from case import Case
-from server import Connection, Json, Mock, Request
-from sources import IngressNginx
+from kit import harness
+from kit.server import Connection, Json, Mock, Request
+from kit.sources import IngressNginx
 
 PREFIX = "nginx.ingress.kubernetes.io/"
 PASSWORD = {"auth-type": "basic", "auth-secret": "users"}

@@ -12,8 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from server import Connection, Json, Mock, Request
-from sources import Ingress
+from kit.server import Connection, Json, Mock, Request
+from kit.sources import Ingress
 
 SECRET = "not-for-the-log"
 

@@ -2,10 +2,23 @@
 
 import unittest
 
-import harness
 from case import Case
-from server import Fault, Source
-from sources import Agent, ConsulCatalog, Crd, Docker, Ecs, Gateway, Http, Ingress, IngressNginx, Knative, Nomad, Swarm
+from kit import harness
+from kit.server import Fault, Source
+from kit.sources import (
+    Agent,
+    ConsulCatalog,
+    Crd,
+    Docker,
+    Ecs,
+    Gateway,
+    Http,
+    Ingress,
+    IngressNginx,
+    Knative,
+    Nomad,
+    Swarm,
+)
 from stores import Consul, Etcd, Redis, ZooKeeper
 
 OVER_HTTP: list[type[Source]] = [

@@ -4,9 +4,9 @@ import json
 import unittest
 from typing import Any
 
-import harness
 from case import Case
-from server import APP, Connection, Json, Mock, Request
+from kit import harness
+from kit.server import APP, Connection, Json, Mock, Request
 
 
 class Authenticator(Mock):

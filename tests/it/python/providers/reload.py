@@ -3,9 +3,9 @@
 import unittest
 
 from case import Case
+from kit.server import Fault
+from kit.sources import Docker, Ecs, Http
 from outages import ALL
-from server import Fault
-from sources import Docker, Ecs, Http
 
 
 class Reload(Case):

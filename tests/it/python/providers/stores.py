@@ -5,8 +5,8 @@ import struct
 import threading
 from collections.abc import Iterable, Iterator
 
-from server import APP, Connection, Fault, Json, Source
-from sources import Agent
+from kit.server import APP, Connection, Fault, Json, Source
+from kit.sources import Agent
 
 
 class Store(Source):

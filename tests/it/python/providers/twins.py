@@ -23,8 +23,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from case import DEADLINE_SECONDS, Case
 from docker_hosts import TCP_PORT
-from sources import WEB_PORT
-from twins_host import PRIVATE, Host, create_switches, shell
+from kit.needs import needs
+from kit.processes import shell
+from kit.sources import WEB_PORT
+from twins_host import PRIVATE, Host, create_switches
 from twins_model import FILE_MIDDLEWARES, HOSTS, SITES, VISITORS, Container, Model, generate
 
 # docs/internals/PROOF.md says what each finds in 0.3.0. A change to `generate` needs new ones.
@@ -46,6 +48,7 @@ def resolve(server):
     return result.stdout.split() if result.returncode == 0 else []
 
 
+@needs(given="root", unshare="--mount")
 class Twins(Case):
     def test_a_cluster_is_no_worse_than_independent_proxies(self):
         seeds = os.environ.get("PONTOON_TEST_TWINS_SEEDS", SEEDS).split()

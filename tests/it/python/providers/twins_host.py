@@ -1,45 +1,27 @@
 """A host of `twins.py`: a network namespace with a mock engine, its containers, and a disk that can fill up."""
 
 import contextlib
-import ctypes
-import os
 import shutil
 import socket
-import subprocess
 import threading
 
 from docker_hosts import CLOCK, Engine
-from server import Fault, Mock
+from kit import docker, namespaces
+from kit.processes import shell
+from kit.server import Fault, Mock
 from twins_model import APP_PORT, PUBLIC, VISITORS
 
 PRIVATE = "10.0.0"
 # Equal on all hosts, as in Docker.
 ADDRESSES = [f"172.17.0.{number}" for number in range(2, 30)]
 DISK_BYTES = 1 << 30
-LIBC, CLONE_NEWNET = ctypes.CDLL(None, use_errno=True), 0x40000000
-
-
-def shell(*commands):
-    subprocess.run(["sh", "-ec", "\n".join(commands)], check=True)
-
-
-def require_success(result):
-    if result != 0:
-        raise OSError(ctypes.get_errno(), "cannot change the network namespace; this test needs root")
-
-
-def enter_new_namespace():
-    """Moves this thread, and the threads and processes that it starts from now on."""
-    require_success(LIBC.unshare(CLONE_NEWNET))
-    shell("ip link set lo up")
-    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
 
 def create_switches():
     """Enters and returns the visitors' namespace, which has no link to the outside."""
-    namespace = enter_new_namespace()
-    shell("ip link add public address 02:00:00:00:00:01 up type bridge", "ip link add private up type bridge")
-    shell(*(f"ip address add {address}/24 dev public" for address in set(VISITORS.values())))
+    namespace = namespaces.enter_new()
+    namespaces.add_bridge("public", *set(VISITORS.values()))
+    shell("ip link add private up type bridge")
     return namespace
 
 
@@ -78,12 +60,11 @@ class Host:
         # The public addresses of the two proxies.
         self.peer, self.twin = f"{PUBLIC}.{number + 1}", f"{PUBLIC}.{number + 11}"
         self.processes, self.marker, self.boots = {}, "", 0
-        self.namespace = enter_new_namespace()
+        self.namespace = namespaces.enter_new()
         with self.inside():
             self.engine = Engine()
-            outside = f"/proc/{os.getpid()}/fd/{switches}"
             shell(
-                *(f"ip link add {it} up type veth peer {it}{number} netns {outside}" for it in ["public", "private"]),
+                *(f"ip link add {it} up type veth peer {it}{number} netns {switches}" for it in ["public", "private"]),
                 *(f"ip address add {it}/24 dev public" for it in [self.peer, self.twin]),
                 f"ip address add {PRIVATE}.{number + 1}/24 dev private",
                 "ip address add 172.17.0.1/24 dev lo",
@@ -91,11 +72,11 @@ class Host:
 
     @contextlib.contextmanager
     def inside(self):
-        require_success(LIBC.setns(self.namespace, CLONE_NEWNET))
+        namespaces.enter(self.namespace)
         try:
             yield
         finally:
-            require_success(LIBC.setns(self.switches, CLONE_NEWNET))
+            namespaces.enter(self.switches)
 
     def connect(self, **links):
         """A link that is not connected loses packets silently."""
@@ -157,14 +138,9 @@ class Host:
     def announce(self, name, project, labels, address):
         listed = self.engine.containers
         compose = {"com.docker.compose.project": project, "com.docker.compose.service": "web"}
-        listed[name] = {
-            "Id": name,
-            "Created": listed[name]["Created"] if name in listed else next(CLOCK),
-            "State": "running",
-            "Labels": compose | {f"traefik.{key}": value for key, value in labels.items()},
-            "HostConfig": {"NetworkMode": "default"},
-            "NetworkSettings": {"Networks": {"bridge": {"IPAddress": address}}},
-        }
+        labels = compose | {f"traefik.{key}": value for key, value in labels.items()}
+        created = listed[name]["Created"] if name in listed else next(CLOCK)
+        listed[name] = docker.container(name, labels, address, created=created)
         # The mock sends an event only for an ID that comes or goes.
         self.engine.set_sites(*(it for it in listed if it != name))
         self.engine.set_sites(*listed)

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator
 
-from server import APP, Connection, Json, Request, Source
+from .server import APP, Connection, Json, Request, Source
 
 # A Gateway names the port of its entry point. Each peer has a loopback address of its own.
 WEB_PORT = 7380
