@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import http.server
 import socket
-import threading
 import time
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
-from cache_and_login import SECRET, Provider
+from kit import oidc
+from kit.web import JSON, Call, Reply, Responder
 
 SLOW_CLIENTS = 10
 # More than the socket buffers hold. At 200 kB/s, a download lasts through four reloads.
@@ -21,11 +19,15 @@ CACHE_BYTES, PAGE_BYTES, PURGE_EVERY = 8 << 20, 60_000, 10
 FORBIDDEN_QUERY = "q=%3Cscript%3Ealert(1)%3C/script%3E"
 
 
+def identity_provider(call: Call) -> Reply:
+    issuer = f"http://{call.headers['Host']}"
+    return 200, oidc.respond(issuer, call.body.decode(), email="ann@example.com", groups=["staff"]), JSON
+
+
 def configuration() -> dict[str, Any]:
     """Starts the identity provider, and returns routers and middlewares."""
-    provider = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Provider)
-    threading.Thread(target=provider.serve_forever, daemon=True).start()
-    client = {"issuer": f"http://127.0.0.1:{provider.server_port}", "clientId": "bench", "clientSecret": SECRET}
+    issuer = Responder(identity_provider).url
+    client = {"issuer": issuer, "clientId": oidc.CLIENT_ID, "clientSecret": oidc.CLIENT_SECRET}
     middlewares = {
         "cache": {"plugin": {"httpCache": {"defaultTtl": "1h", "store": {"memory": {"limit": str(CACHE_BYTES)}}}}},
         "login": {"plugin": {"oidc": {**client, "redirectUrl": "/callback", "logoutUrl": "/logout"}}},
@@ -74,9 +76,8 @@ def use_cache(peer: Any, number: int) -> None:
 
 def log_in(peer: Any) -> str:
     redirect, _ = get(peer, "login.test", "/")
-    asked = dict(parse_qsl(urlsplit(redirect.headers["Location"]).query))
     state = redirect.headers["Set-Cookie"].split(";")[0]
-    done, _ = get(peer, "login.test", f"/callback?code={asked['nonce']}&state={asked['state']}", state)
+    done, _ = get(peer, "login.test", oidc.callback(redirect.headers["Location"]), state)
     return str(done.headers["Set-Cookie"].split(";")[0])
 
 
