@@ -10,7 +10,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .common import ROOT, WORK, require, say, shell, wait
+from kit.processes import shell
+
+from .common import ROOT, WORK, require, say, wait
 from .machine import Machine
 
 # In a PID namespace, so that one signal ends the engine with its containers. The loop is the service manager.

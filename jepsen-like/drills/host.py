@@ -16,6 +16,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from kit.processes import spawn
+
 from .common import ROOT, WORK, require, say, wait
 from .machine import Machine
 from .web import Request, Response
@@ -64,10 +66,9 @@ class Host(Machine):
     def launch(self, *variables: str) -> None:
         require(not self.is_running(), f"{self.name} is already running")
         say(f"{self.name} starts")
-        with self._log.open("ab") as log:
-            self._log_start = log.tell()
-            command = [*self.enter, "sh", "-ec", SERVICE, "service", *variables]
-            self.process = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log)
+        self._log_start = self._log.stat().st_size if self._log.exists() else 0
+        command = [*self.enter, "sh", "-ec", SERVICE, "service", *variables]
+        self.process = spawn(command, self._log, environment=self.environment)
 
     def start(self, *variables: str) -> None:
         self.launch(*variables)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import socket
@@ -12,21 +11,20 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from .common import DEADLINE_SECONDS, WORK, require, say, shell, wait
+from kit import namespaces
+from kit.processes import shell
+
+from .common import DEADLINE_SECONDS, WORK, require, say, wait
 
 PUBLIC, PRIVATE = "198.51.100", "10.0.0"
-CLONE_NEWNET = 0x40000000
-LIBC = ctypes.CDLL(None, use_errno=True)
 # No interface has this address, so frames for it are lost without an error.
 UNUSED_MAC = "02:00:00:00:00:ff"
 
 
 def create_networks() -> None:
     """There is no default route, and no link out of the drill."""
-    shell("ip link set lo up")
     for number, (bridge, network) in enumerate([("public", PUBLIC), ("private", PRIVATE)]):
-        shell(f"ip link add {bridge} address 02:00:00:00:01:0{number} up type bridge")
-        shell(f"ip address add {network}.100/24 dev {bridge}")
+        namespaces.add_bridge(bridge, f"{network}.100", mac=f"02:00:00:00:01:0{number}")
 
 
 def link_of(address: str) -> str:
@@ -50,15 +48,10 @@ class Machine:
         self._init = subprocess.Popen(["unshare", "-nmu", "sh", "-ec", boot], stdout=subprocess.PIPE)
         require(self._init.stdout and self._init.stdout.readline(), f"cannot create the namespaces of {self.name}")
         self.enter = ["nsenter", f"--target={self._init.pid}", "-n", "-m", "-u"]
+        network = f"/proc/{self._init.pid}/ns/net"
         for link, address in [("public", self.public), ("private", self.private)]:
-            shell(f"ip link add {link}{number} up master {link} type veth peer name {link} netns {self._init.pid}")
-            self.prepare(f"ip link set lo up; ip link set {link} up; ip address add {address}/24 dev {link}")
-        self._inside = ThreadPoolExecutor(1, initializer=self._enter_network)
-
-    def _enter_network(self) -> None:
-        with open(f"/proc/{self._init.pid}/ns/net") as namespace:
-            if LIBC.setns(namespace.fileno(), CLONE_NEWNET) != 0:
-                raise OSError(ctypes.get_errno(), "setns")
+            namespaces.plug(link, f"{link}{number}", network, address, link)
+        self._inside = ThreadPoolExecutor(1, initializer=namespaces.enter, initargs=(network,))
 
     def local_socket(self) -> socket.socket:
         """A socket that reaches the loopback interface of this machine."""

@@ -13,8 +13,11 @@ import traceback
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from kit.processes import shell
+from kit.waits import Failure
+
 from . import registry, setups
-from .common import WORK, Failure, require, say, shell
+from .common import WORK, require, say
 from .world import CURRENT, TRAEFIK, World
 
 CHAIN = "chain"

@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-import base64
-import hmac
 import json
-import os
 import signal
 import ssl
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs
 
-from .common import WORK, require, say, shell, wait
+from kit import ca, oidc
+from kit.processes import kill, shell, spawn
+
+from .common import WORK, require, say, wait
 from .machine import PRIVATE, PUBLIC, link_of
 from .web import Request, Response, serve
 
 UPSTREAM, ENDPOINT, REDIS, CROWDSEC = (f"{PRIVATE}.{number}" for number in range(101, 105))
 AUTHORITY, ISSUER, BANNED_CLIENT = (f"{PUBLIC}.{number}" for number in range(101, 104))
-CLIENT_ID, CLIENT_SECRET = "drill", "a-secret-that-protects-nothing-at-all"
 
 Document = dict[str, Any]
 
@@ -31,30 +29,8 @@ def start_services() -> None:
     addresses = [UPSTREAM, ENDPOINT, REDIS, CROWDSEC, AUTHORITY, ISSUER, BANNED_CLIENT]
     shell("\n".join(f"ip address add {address}/24 dev {link_of(address)}" for address in addresses))
     serve(UPSTREAM, lambda request: Response(200, request.url))
-    serve(ISSUER, identity_provider)
+    serve(ISSUER, lambda request: Response(200, json.dumps(oidc.respond(f"http://{ISSUER}", request.body or ""))))
     serve(CROWDSEC, local_api)
-
-
-def spawn(*command: str, **variables: str) -> subprocess.Popen[bytes]:
-    with open(f"{command[0]}.log", "ab") as log:
-        return subprocess.Popen(command, cwd=WORK, env={**os.environ, **variables}, stdout=log, stderr=log)
-
-
-def identity_provider(request: Request) -> Response:
-    """OpenID Connect that logs anybody in. The authorization code is the login's nonce."""
-
-    def encode(part: bytes) -> str:
-        return base64.urlsafe_b64encode(part).decode().rstrip("=")
-
-    issuer = f"http://{ISSUER}"
-    if not request.body:
-        urls = {name: f"{issuer}/{name}" for name in ["authorization_endpoint", "token_endpoint", "jwks_uri"]}
-        return Response(200, json.dumps({"issuer": issuer, "id_token_signing_alg_values_supported": ["HS256"], **urls}))
-    code, now = parse_qs(request.body)["code"][0], int(time.time())
-    claims = {"iss": issuer, "aud": CLIENT_ID, "sub": code, "nonce": code, "iat": now, "exp": now + 86400}
-    signed = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "HS256"}, claims])
-    signature = encode(hmac.digest(CLIENT_SECRET.encode(), signed.encode(), "sha256"))
-    return Response(200, json.dumps({"access_token": "any", "expires_in": 86400, "id_token": f"{signed}.{signature}"}))
 
 
 def local_api(request: Request) -> Response:
@@ -70,11 +46,8 @@ class Pebble:
 
     def __init__(self, port: int, visitors: ssl.SSLContext) -> None:
         self.directory, management = f"https://{AUTHORITY}:{port}/dir", f"{AUTHORITY}:{15000 + port}"
-        addresses = {"listenAddress": f"{AUTHORITY}:{port}", "managementListenAddress": management}
-        options = {**addresses, "certificate": "site.pem", "privateKey": "site.key", "httpPort": 80, "tlsPort": 443}
-        (WORK / f"pebble-{port}.json").write_text(json.dumps({"pebble": options}))
-        variables = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"}
-        self._process = spawn("pebble", f"-config=pebble-{port}.json", "-dnsserver=127.0.0.1:8053", **variables)
+        address, log = f"{AUTHORITY}:{port}", Path("pebble.log")
+        self._process = ca.start_pebble(WORK / "site.pem", address, log, management, PEBBLE_AUTHZREUSE="0")
         request = Request(f"https://{management}/roots/0", trust=visitors)
         wait("Pebble listens", lambda: request.send(AUTHORITY).status == 200)
         self.root = root = request.send(AUTHORITY).body
@@ -95,13 +68,13 @@ class Authority:
     """A private CA with the certificate `site.pem`, and Pebble, which validates over the public link."""
 
     def __init__(self) -> None:
-        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365"
+        request = f"openssl {ca.NEW_CERTIFICATE} -days 365"
         shell(f"""cd {WORK}
             {request} -subj /CN=drills -keyout ca.key -out ca.pem -addext keyUsage=keyCertSign
             {request} -subj /CN=files.test -keyout site.key -out site.pem -CA ca.pem -CAkey ca.key \
                 -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:files.test,IP:{AUTHORITY}""")
         self.trust = ssl.create_default_context(cafile=WORK / "ca.pem")
-        spawn("pebble-challtestsrv", "-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01=")
+        spawn(ca.NAME_SERVER, "pebble-challtestsrv.log")
         self.pebble = Pebble(443, self.trust)
 
     def validate_at(self, address: str) -> None:
@@ -145,13 +118,12 @@ class Redis:
     def start(self) -> None:
         self._keys: dict[str, str] = {}
         options = ["--bind", REDIS, "--save", "", "--protected-mode", "no", "--notify-keyspace-events", "KEA"]
-        self._process = spawn("redis-server", *options)
+        self._process = spawn(["redis-server", *options], "redis-server.log", WORK)
         wait("Redis listens", lambda: "PONG" in self.call("PING"))
 
     def kill(self) -> None:
         say("Redis is killed")
-        self._process.kill()
-        self._process.wait()
+        kill(self._process)
 
     def call(self, *commands: str) -> str:
         client = ["redis-cli", "-h", REDIS]

@@ -8,9 +8,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from kit.oidc import CLIENT_ID, CLIENT_SECRET
+
 from .common import WORK
 from .host import ETC
-from .services import CLIENT_ID, CLIENT_SECRET, ISSUER, UPSTREAM, Document
+from .services import ISSUER, UPSTREAM, Document
 
 ACME = {"certResolver": "letsencrypt"}
 CA_FILE, CERTIFICATE, KEY, USERS = (f"{ETC}/{name}" for name in ["ca.pem", "tls/site.pem", "tls/site.key", "users"])

@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
+from kit.processes import shell, spawn
+
 from . import setups
-from .common import WORK, require, say, shell, wait
+from .common import WORK, require, say, wait
 from .host import ETC, Host
 from .machine import PUBLIC
-from .services import spawn
 from .sites import Site, Source
 from .web import Request, Response, serve
 from .world import PREVIOUS, World
@@ -83,7 +84,7 @@ def install(world: World, floating: list[dict[str, object]]) -> None:
     server += "local-zone: test. nodefault"
     stubs = "".join(f"stub-addr: {host.public}\n" for host in world.hosts)
     (WORK / "unbound.conf").write_text(f"server:\n{server}\nstub-zone:\nname: {ZONE}\n{stubs}")
-    spawn("unbound", "-d", "-c", str(WORK / "unbound.conf"))
+    spawn(["unbound", "-d", "-c", WORK / "unbound.conf"], "unbound.log", WORK)
 
 
 def resolve(server: str = "127.0.0.1") -> set[str]:

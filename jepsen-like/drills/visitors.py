@@ -7,7 +7,8 @@ import threading
 import time
 import traceback
 from collections import Counter
-from urllib.parse import parse_qs, urlsplit
+
+from kit import oidc
 
 from .common import require, say
 from .host import Host
@@ -74,8 +75,7 @@ class Visitors:
         redirect = self.request(host, site, navigation)
         if not redirect.values("location"):
             return None
-        query = parse_qs(urlsplit(redirect.values("location")[0]).query)
-        path = f"/callback?code={query['nonce'][0]}&state={query['state'][0]}"
+        path = oidc.callback(redirect.values("location")[0])
         callback = self.request(host, site, {**navigation, **cookies(redirect)}, path)
         return cookies(callback) if callback.values("location") else None
 

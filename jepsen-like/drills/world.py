@@ -10,7 +10,9 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 
-from .common import WORK, Failure, require, say, wait
+from kit.waits import Failure
+
+from .common import WORK, require, say, wait
 from .host import ROUTES, Host
 from .machine import create_networks
 from .services import Authority, Endpoint, Redis, start_services

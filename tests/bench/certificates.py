@@ -16,7 +16,6 @@ import random
 import socket
 import ssl
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,8 +24,11 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from failover_clusters import MEMBERS, Pontoon, ScenarioError, free_ports, wait
+from failover_clusters import MEMBERS, Pontoon, wait
 from failover_network import Network
+from kit.ports import free_ports
+from kit.processes import kill, spawn
+from kit.waits import Failure
 
 HANDSHAKES = 3000
 WRITES = 200
@@ -91,13 +93,10 @@ class Peers(Pontoon):
         acme = {"caServer": "https://127.0.0.1:9/", "tlsChallenge": {}, "onDemand": {"allowList": True}}
         configuration["certificatesResolvers"] = {"le": {"acme": acme}}
         path.write_text(json.dumps(configuration))
-        with (self.directory / f"{member}.log").open("ab") as log:
-            self.processes[member] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.processes[member] = spawn(command, self.directory / f"{member}.log")
 
     def kill(self, member: int) -> None:
-        process = self.processes.pop(member)
-        process.kill()
-        process.wait()
+        kill(self.processes.pop(member))
 
     def serves(self, member: int, name: str) -> bool:
         try:
@@ -124,19 +123,19 @@ class Peers(Pontoon):
             time.sleep(1)
             if self.cpu(member) - before < IDLE:
                 return begin - start
-        raise ScenarioError("a peer does not become idle")
+        raise Failure("a peer does not become idle")
 
     def handshake_cost(self, member: int, names: list[str]) -> float:
         """Microseconds of the peer's CPU for each."""
         before = self.cpu(member)
         if not all(self.serves(member, name) for name in names):
-            raise ScenarioError("a wrong certificate is served")
+            raise Failure("a wrong certificate is served")
         return (self.cpu(member) - before) / len(names) * 1e6
 
     def write_time(self, member: int, number: int) -> float:
         start = time.monotonic()
         if not self.write(member, "timed", str(number), 10):
-            raise ScenarioError("a write failed")
+            raise Failure("a write failed")
         return (time.monotonic() - start) * 1000
 
     def load(self, entries: list[dict[str, object]]) -> float:
@@ -150,7 +149,7 @@ class Peers(Pontoon):
             part = entries[first : first + PART]
             response = self.call(leader, "POST", "/api/certificates/import", {"le": {"Certificates": part}}, 120)
             if not response or len(response["taken"]) != len(part):
-                raise ScenarioError("an import failed")
+                raise Failure("an import failed")
         seconds = time.monotonic() - start
         for member in MEMBERS:
             self.until_idle(member)

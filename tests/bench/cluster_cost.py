@@ -31,7 +31,8 @@ from typing import Any
 import cluster_cost_lab as lab
 import visitors
 import visitors_configs as configs
-from presence_lab import isolate, run
+from kit.namespaces import isolate
+from presence_lab import run
 
 SETTLE_SECONDS = 5
 VISITOR_ROUNDS = 5

@@ -29,8 +29,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from failover_clusters import MEMBERS, Cluster, Etcd, Pontoon, ScenarioError, wait
+from failover_clusters import MEMBERS, Cluster, Etcd, Pontoon, wait
 from failover_network import Network
+from kit.waits import Failure
 
 WRITE_SECONDS = 5.0
 RECOVERY_SECONDS = 60.0
@@ -162,7 +163,7 @@ def far_latency(cluster: Cluster, repetitions: int) -> list[str]:
         time.sleep(random.random() * ROUND_TRIP_SECONDS)
         start = time.monotonic()
         if not cluster.write(member, "key", secrets.token_hex(8), WRITE_SECONDS):
-            raise ScenarioError("a write failed")
+            raise Failure("a write failed")
         return time.monotonic() - start
 
     count = repetitions * LATENCY_WRITES_PER_REPETITION
@@ -230,7 +231,7 @@ def running(product: type[Cluster], program: str, scenario: Scenario) -> Iterato
             cluster.start(member)
         cluster.settle()
         yield cluster
-    except ScenarioError:
+    except Failure:
         keep = True
         print(f"  logs are in {directory}", file=sys.stderr)
         raise
@@ -272,7 +273,7 @@ def main() -> int:
             try:
                 with running(product, program, scenario) as cluster:
                     columns.append(scenario.measure(cluster, arguments.repetitions))
-            except ScenarioError as error:
+            except Failure as error:
                 columns.append([f"failed: {error}"] * len(scenario.rows))
                 status = 1
         lines += [f"| {' | '.join(cells)} |" for cells in zip(scenario.rows, *columns)]

@@ -7,25 +7,21 @@ import hashlib
 import http.client
 import json
 import secrets
-import socket
 import subprocess
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from failover_network import Network
+from kit import waits
+from kit.ports import free_ports
+from kit.processes import spawn
 
 MEMBERS = range(3)
 SETTLE_SECONDS = 60.0
 STATUS_SECONDS = 2.0
-
-
-class ScenarioError(Exception):
-    """A cluster did not do what a measurement depends on."""
 
 
 @dataclass
@@ -35,17 +31,7 @@ class Status:
 
 
 def wait(condition: Callable[[], bool], seconds: float, what: str) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise ScenarioError(f"{what} after {seconds:.0f} s")
-        time.sleep(0.02)
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [one.getsockname()[1] for one in sockets]
+    waits.wait(what, condition, seconds, 0.02)
 
 
 class Cluster(ABC):
@@ -92,8 +78,7 @@ class Cluster(ABC):
 
     def start(self, member: int) -> None:
         self.network.open(member, self.relay_ports[member], self.peer_ports[member])
-        with (self.directory / f"{member}.log").open("ab") as log:
-            process = subprocess.Popen(self.command(member), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        process = spawn(self.command(member), self.directory / f"{member}.log")
         self.processes[member] = process
         self.network.processes[member] = process.pid
 

@@ -1,29 +1,19 @@
 """Real peers on loopback for the measuring tools: started, asked, measured, ended. Standard library only."""
-import hashlib, http.client, json, os, re, shutil, signal, socket, subprocess, tempfile, threading, time
+import hashlib, http.client, json, os, re, shutil, signal, socket, subprocess, tempfile
+from pathlib import Path
+
+import kit.cluster, kit.peer
+from kit.ports import free_ports
+from kit.processes import TIED, kill, spawn
+from kit.waits import wait
 
 HZ = os.sysconf("SC_CLK_TCK")
 TOKEN = "bench_0123456789abcdef"
 HERE = os.path.dirname(os.path.abspath(__file__))
 
 
-def free_ports(count):
-    held = [socket.socket() for _ in range(count)]
-    for one in held:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in held]
-    for one in held:
-        one.close()
-    return ports
-
-
 def until(condition, limit, what):
-    end = time.monotonic() + limit
-    while time.monotonic() < end:
-        found = condition()
-        if found:
-            return found
-        time.sleep(0.002)
-    raise SystemExit(f"gave up after {limit} s: {what}")
+    return wait(what, condition, limit, 0.002)
 
 
 class Backend:
@@ -33,12 +23,10 @@ class Backend:
         program = os.path.join(folder, "backend")
         subprocess.run(["gcc", "-O2", "-pthread", "-o", program, os.path.join(HERE, "backend.c")], check=True)
         self.port = free_ports(1)[0]
-        self.process = subprocess.Popen([program, str(self.port)],
-                                        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.process = spawn([*TIED, program, self.port])
 
     def end(self):
-        self.process.kill()
-        self.process.wait()
+        kill(self.process)
 
 
 class Peer:
@@ -46,32 +34,27 @@ class Peer:
         self.name, self.web, self.api, self.cores = name, web, api, cores
         self.program, self.home = program, os.path.join(folder, name)
         os.makedirs(self.home, exist_ok=True)
-        self.config = os.path.join(self.home, "pontoon.yml")
         tokens = os.path.join(self.home, "tokens")
         with open(tokens, "w") as file:
             file.write(f"bench admin sha256:{hashlib.sha256(TOKEN.encode()).hexdigest()}\n")
-        with open(self.config, "w") as file:
-            file.write(f"entryPoints:\n  web: {{ address: '127.0.0.1:{web}' }}\n"
+        self.launcher = kit.peer.Peer(Path(self.home),
+                       f"entryPoints:\n  web: {{ address: '127.0.0.1:{web}' }}\n"
                        f"  traefik: {{ address: '127.0.0.1:{api}' }}\n"
                        f"api: {{ insecure: true, writable: true, tokenFile: {tokens} }}\nping: {{}}\n"
                        f"metrics: {{ prometheus: {{}} }}\n"
-                       f"log: {{ level: INFO, filePath: {self.home}/log }}\n" + lines.replace("{home}", self.home))
+                       f"log: {{ level: INFO, filePath: {self.home}/log }}\n" + lines.replace("{home}", self.home), "pontoon")
         self.process = None
 
+    def launch(self):
+        self.launcher.launch(os.path.abspath(shutil.which(self.program) or self.program), dict(os.environ, PONTOON_CORES=str(self.cores)))
+        self.process = self.launcher.process
+
     def start(self):
-        ready = os.path.join(self.home, "ready")
-        if os.path.exists(ready):
-            os.remove(ready)
-        environment = dict(os.environ, PONTOON_READY_FILE=ready, PONTOON_CORES=str(self.cores))
-        self.process = subprocess.Popen([self.program, f"--configFile={self.config}"], env=environment,
-                                        stdout=subprocess.DEVNULL, stderr=open(os.path.join(self.home, "err"), "w"))
-        until(lambda: os.path.exists(ready) or self.process.poll() is not None, 120, f"{self.name} to be ready")
-        if self.process.poll() is not None:
-            raise SystemExit(f"{self.name} ended: " + open(os.path.join(self.home, "err")).read()[-2000:])
+        self.launch()
+        self.launcher.wait(120, 0.002)
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
+        kill(self.process)
 
     def end(self):
         if self.process and self.process.poll() is None:
@@ -163,30 +146,22 @@ def alone(program, folder, lines, cores=1):
 
 def cluster(program, folder, lines="", names=("one", "two", "three"), cores=1):
     """Three peers with real stores, started, with a leader."""
-    secret = os.path.join(folder, "secret")
-    text = subprocess.run([program, "cluster", "secret"], check=True, capture_output=True, text=True).stdout
-    with open(secret, "w") as file:
-        file.write(text)
-    os.chmod(secret, 0o600)
     ports = free_ports(3 * len(names))
-    raft = dict(zip(names, ports[::3]))
-    initial = "".join(f"    {name}: 127.0.0.1:{port}\n" for name, port in raft.items())
+    sections = kit.cluster.sections(Path(folder), {name: f"127.0.0.1:{port}" for name, port in zip(names, ports[::3])})
     peers = []
     for number, name in enumerate(names):
-        own = (f"cluster:\n  name: {name}\n  address: 127.0.0.1:{raft[name]}\n  advertise: 127.0.0.1:{raft[name]}\n"
-               f"  dataDir: {folder}/{name}/data\n  secretFile: {secret}\n  initialPeers:\n{initial}")
+        own = f"cluster: {json.dumps(sections[name])}\n"
         peers.append(Peer(program, folder, name, ports[3 * number + 1], ports[3 * number + 2], lines + own, cores))
-    threads = [threading.Thread(target=peer.start) for peer in peers]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    for peer in peers:
+        peer.launch()
+    for peer in peers:
+        peer.launcher.wait(120, 0.002)
     until(lambda: all(peer.leader() for peer in peers), 30, "a leader")
     return peers
 
 
 def workspace():
-    folder = tempfile.mkdtemp(prefix="pontoon-bench-", dir=os.environ.get("BENCH_DIR"))
+    folder = os.path.abspath(tempfile.mkdtemp(prefix="pontoon-bench-", dir=os.environ.get("BENCH_DIR")))
     return folder, lambda: shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -18,7 +18,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from presence_lab import ADDRESSES, IPV4, IPV6, PEERS, ZONE, Lab, isolate, resolve, run, serving, wait
+from kit.namespaces import isolate
+from presence_lab import ADDRESSES, IPV4, IPV6, PEERS, ZONE, Lab, resolve, run, serving, wait
 
 VRRP = "192.0.2.20"
 TTL_SECONDS = 2

@@ -11,13 +11,14 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import threading
-import time
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, TypeVar
+
+from kit import namespaces, waits
+from kit.processes import spawn
 
 T = TypeVar("T")
 
@@ -29,26 +30,12 @@ ZONE = "edge.test"
 PATIENCE_SECONDS = 30
 
 
-def isolate() -> None:
-    """Runs this program again as the first process of new namespaces, with a private /run."""
-    if os.getpid() != 1:
-        options = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        os.execvp("unshare", ["unshare", *options, sys.executable, "-B", *sys.argv])
-    run("mount -t tmpfs tmpfs /run")
-
-
 def run(command: str) -> str:
     return subprocess.run(command.split(), check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def wait(what: str, look: Callable[[], T | None]) -> T:
-    """Polls until `look` returns something true."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (found := look()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
-        time.sleep(0.01)
-    return found
+    return waits.wait(what, look, PATIENCE_SECONDS, 0.01)
 
 
 def get(address: str, path: str, port: int = 8080, timeout: float = 2) -> str | None:
@@ -85,19 +72,14 @@ class Lab:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.overlaps: list[str] = []
         self.changes_seen = False
-        run("ip link set lo up")
-        run("ip link add hub address 02:00:00:00:00:01 up type bridge mcast_snooping 0")
-        run("ip address add 192.0.2.100/24 dev hub")
+        namespaces.add_bridge("hub", "192.0.2.100", options="mcast_snooping 0")
         run("ip address add 2001:db8::100/64 dev hub nodad")
         (directory / "secret").write_text(run(f"{program} cluster secret"))
         initial = json.dumps({peer: f"{address}:7300" for peer, address in ADDRESSES.items()})
         for number, (peer, address) in enumerate(ADDRESSES.items(), 1):
             run(f"ip netns add {peer}")
-            run(f"ip link add to-{peer} master hub up type veth peer name eth0 netns {peer}")
-            run(f"ip -n {peer} address add {address}/24 dev eth0")
+            namespaces.plug("hub", f"to-{peer}", f"/run/netns/{peer}", address)
             run(f"ip -n {peer} address add 2001:db8::{number}/64 dev eth0 nodad")
-            run(f"ip -n {peer} link set eth0 up")
-            run(f"ip -n {peer} link set lo up")
             (directory / f"{peer}.yml").write_text(f"""
 entryPoints:
   traefik: {{address: ':8080', transport: {{lifeCycle: {{requestAcceptGraceTimeout: 0}}}}}}
@@ -129,8 +111,7 @@ cluster:
                     self.overlaps.append(line)
 
     def spawn(self, peer: str, command: Iterable[str]) -> subprocess.Popen[bytes]:
-        with (self.directory / f"{peer}.log").open("ab") as log:
-            return subprocess.Popen(["ip", "netns", "exec", peer, *command], stdout=log, stderr=log)
+        return spawn(["ip", "netns", "exec", peer, *command], self.directory / f"{peer}.log")
 
     def start(self, *peers: str) -> None:
         for peer in peers:

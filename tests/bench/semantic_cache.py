@@ -13,17 +13,16 @@ import importlib
 import json
 import os
 import random
-import subprocess
 import sys
 import tempfile
-import threading
-import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import NamedTuple
+
+from kit.peer import Peer
+from kit.web import JSON, Call, Reply, Responder
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKENS_MAX = 256
@@ -58,23 +57,14 @@ class Embedder:
 def start_provider(embedder: Embedder) -> str:
     """Its chat model repeats the question, which shows whose answer a client gets."""
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            if self.path.endswith("/embeddings"):
-                body = json.dumps({"data": [{"embedding": embedder.embed(request["input"])}]})
-            else:
-                message = {**request["messages"][-1], "role": "assistant"}
-                body = json.dumps({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]})
-            self.send_response_only(200)
-            self.send_header("Content-Type", "application/json")
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body.encode())
+    def respond(call: Call) -> Reply:
+        request = json.loads(call.body)
+        if call.path.endswith("/embeddings"):
+            return 200, {"data": [{"embedding": embedder.embed(request["input"])}]}, JSON
+        message = {**request["messages"][-1], "role": "assistant"}
+        return 200, {"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]}, JSON
 
-    server = HTTPServer(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    return f"http://127.0.0.1:{server.server_port}"
+    return Responder(respond).url
 
 
 @contextmanager
@@ -85,20 +75,17 @@ def gateway(binary: Path, provider: str, options: dict[str, object]) -> Iterator
         "middlewares": {"cache": {"plugin": {"semantic-cache": {"vectorizer": vectorizer, **options}}}},
         "services": {"models": {"ai": {"targets": [{"provider": "compatible", "baseUrl": provider}]}}},
     }
-    flags = ["--entryPoints.web.address=127.0.0.1:0", "--providers.file.filename=routes.yml", "--log.level=WARN"]
+    startup = {"entryPoints": {"web": {"address": "127.0.0.1:0"}}, "providers": {"file": {"filename": "routes.yml"}}}
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "routes.yml").write_text(json.dumps({"http": routing}))
-        ready, deadline = Path(directory, "ready"), time.monotonic() + 60
-        environment = {**os.environ, "PONTOON_READY_FILE": str(ready)}
-        with subprocess.Popen([binary.resolve(), *flags], cwd=directory, env=environment) as process:
-            try:
-                while not ready.exists():
-                    if process.poll() is not None or time.monotonic() > deadline:
-                        sys.exit(f"{binary} did not start")
-                    time.sleep(0.05)
-                yield dict(line.split() for line in ready.read_text().splitlines())["web"]
-            finally:
-                process.kill()
+        peer = Peer(Path(directory), {**startup, "log": {"level": "WARN"}})
+        peer.launch(binary.resolve(), os.environ)
+        try:
+            peer.wait(60)
+            yield peer.addresses()["web"]
+        finally:
+            peer.kill()
+            print(peer.log(), end="", file=sys.stderr)
 
 
 def is_hit(address: str, pair: Pair, user: str) -> bool:

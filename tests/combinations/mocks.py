@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from urllib.parse import parse_qsl
 
+from kit.oidc import discovery
+
 from . import origin
 from .origin import Call
 from .people import ANN, PASSWORD, STRANGER, USERS, credential, public_key, signed_token
@@ -99,8 +101,7 @@ def identity_provider(call: Call) -> object:
     if call.path == "/oidc/introspect":
         names = [user.name for user in USERS if credential("bearer", user)["authorization"][7:] == form["token"]]
         return {"active": bool(names), "sub": "".join(names)}
-    endpoints = {f"{name}_endpoint": f"{issuer}/{name}" for name in ("authorization", "token")}
-    return {"issuer": issuer, "jwks_uri": f"{issuer}/keys", **endpoints}
+    return discovery(issuer)
 
 
 async def ldap(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import base64
 import functools
-import json
-import time
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
+from kit.oidc import base64url, jwt
 
 from .wire import Headers
 
@@ -33,10 +32,6 @@ STRANGER = Person("stranger", "127.0.0.4", "198.51.100.4")
 USERS = (ANN, BOB)
 
 
-def base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
-
-
 def public_key() -> dict[str, str]:
     point = KEY.public_key().public_numbers()
     x, y = (base64url(number.to_bytes(32, "big")) for number in (point.x, point.y))
@@ -44,11 +39,11 @@ def public_key() -> dict[str, str]:
 
 
 def signed_token(**claims: str) -> str:
-    now = int(time.time())
-    parts = [{"alg": "ES256", "kid": "1"}, {"iat": now, "exp": now + 86400, **claims}]
-    signed = ".".join(base64url(json.dumps(part).encode()) for part in parts)
-    numbers = utils.decode_dss_signature(KEY.sign(signed.encode(), ec.ECDSA(hashes.SHA256())))
-    return f"{signed}.{base64url(b''.join(number.to_bytes(32, 'big') for number in numbers))}"
+    def sign(signed: bytes) -> bytes:
+        numbers = utils.decode_dss_signature(KEY.sign(signed, ec.ECDSA(hashes.SHA256())))
+        return b"".join(number.to_bytes(32, "big") for number in numbers)
+
+    return jwt(claims, sign, alg="ES256", kid="1")
 
 
 @functools.cache

@@ -12,6 +12,9 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
+from kit.cluster import admin_token
+from kit.peer import Peer
+
 from .client import Reply, close_idle, send
 from .mocks import PLUGIN
 from .routes import Place, Route, configuration
@@ -25,30 +28,17 @@ class SetupError(Exception):
     """The routes cannot be tested."""
 
 
-class Proxy:
+class Proxy(Peer):
     def __init__(self, binary: Path, directory: Path, routes: Sequence[Route], placeholders: dict[str, str]) -> None:
         self.binary, self.directory, self.routes, self.placeholders = binary, directory, routes, placeholders
         self.ports: dict[str, int] = {}
-        self.token, line = (line.split(": ")[1] for line in self.run("token", "tests", "--role", "admin").splitlines())
-        (directory / "tokens").write_text(line)
-        (directory / "pontoon.yml").write_text(json.dumps(self.startup()))
+        self.token = admin_token(binary, directory / "tokens")
+        super().__init__(directory, self.startup())
         (directory / "dynamic").mkdir()
         # Each router that enters maintenance causes a compilation, so the other routes come later.
         self.generation = 0
         self.write([route for route in routes if MAINTENANCE in route.samples], 0)
-        environment = {
-            **os.environ,
-            "PONTOON_READY_FILE": str(directory / "ready"),
-            "PONTOON_CORES": "1",
-            "no_proxy": "*",
-        }
-        command = ["setpriv", "--pdeathsig", "KILL", str(binary), "--configFile=pontoon.yml"]
-        with (directory / "log").open("w") as log:
-            self.process = subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log)
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.launch(binary, {**os.environ, "PONTOON_CORES": "1", "no_proxy": "*"})
 
     def run(self, *arguments: str) -> str:
         return subprocess.run([self.binary, *arguments], cwd=self.directory, capture_output=True, text=True).stdout
@@ -91,23 +81,23 @@ class Proxy:
         (self.directory / "next").write_text(text)
         (self.directory / "next").rename(self.directory / "dynamic/routes.yml")
 
-    async def wait(self, what: str, condition: Callable[[], Awaitable[bool]]) -> None:
+    async def until(self, what: str, condition: Callable[[], Awaitable[bool]]) -> None:
         deadline = time.monotonic() + DEADLINE_SECONDS
         while not await condition():
             if self.process.poll() is not None or time.monotonic() > deadline:
-                raise SetupError(f"waited in vain for {what}:\n{(self.directory / 'log').read_text()[-3000:]}")
+                raise SetupError(f"waited in vain for {what}:\n{self.log()[-3000:]}")
             await asyncio.sleep(0.1)
 
     async def wait_for_configuration(self) -> None:
         async def is_active() -> bool:
-            if not (ready := self.directory / "ready").exists():
+            if not self.ready_file.exists():
                 return False
-            self.ports = {name: int(port) for name, port in re.findall(r"(\S+) \S+:(\d+)", ready.read_text())}
+            self.ports = {name: int(address.split(":")[-1]) for name, address in self.addresses().items()}
             return (
                 await send(self.ports["web"], "127.0.0.1", "GET", "/", {"host": f"generation{self.generation}"})
             ).status == 200
 
-        await self.wait("the configuration", is_active)
+        await self.until("the configuration", is_active)
 
     async def api(self, method: str, path: str, body: str = "") -> Reply:
         headers = {"host": "127.0.0.1", "authorization": f"Bearer {self.token}", "content-type": "application/json"}

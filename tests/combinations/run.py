@@ -47,7 +47,7 @@ async def ban_stranger(proxy: Proxy) -> None:
     async def is_banned() -> bool:
         return (await browser.perform(Step("the stranger fails", STRANGER, "418"))).status == 403
 
-    await proxy.wait("the stranger's ban", is_banned)
+    await proxy.until("the stranger's ban", is_banned)
 
 
 async def record(proxy: Proxy, topics: dict[Route, frozenset[str]]) -> Transcripts:

@@ -40,6 +40,8 @@ from fixture_peer import (
     wait,
 )
 from fixture_servers import RefusingCa
+from kit.ca import openssl
+from kit.oidc import callback
 
 # `level::OWN` and the length of `Kind::ALL` in the release's cluster/state.
 LEVEL = 5
@@ -113,7 +115,7 @@ def use(peer: Peer) -> dict[str, object]:
     for name in ("quota-share", "quota-deny"):
         assert [peer.request(name, "/v1/chat/completions", CHAT).status for _ in range(2)] == [200, 429]
     redirect = peer.request("login", Accept="text/html")
-    cookie = peer.request("login", mocks.callback(redirect.headers["Location"]), Cookie=redirect.cookies()).cookies()
+    cookie = peer.request("login", callback(redirect.headers["Location"]), Cookie=redirect.cookies()).cookies()
     assert peer.request("login", Cookie=cookie).status == 200
     join_token = peer.api("cluster/token", "POST")["token"]
     run(peer.binary, f"join {join_token} --name edge-4 --advertise {HOST}:25924 --dir ../4 --data-dir ../4/data")
@@ -131,9 +133,9 @@ def use(peer: Peer) -> dict[str, object]:
 def import_certificate(peer: Peer) -> str:
     """Imports an account, and a certificate with its chain. Returns the certificate's SHA-256."""
     new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 200000"
-    mocks.openssl(*f"{new} -subj /CN=CA -keyout ../ca.key -out ../ca.pem".split())
+    openssl(*f"{new} -subj /CN=CA -keyout ../ca.key -out ../ca.pem".split())
     names = "-subj /CN=secure.test -addext subjectAltName=DNS:secure.test"
-    leaf = mocks.openssl(*f"{new} {names} -CA ../ca.pem -CAkey ../ca.key -keyout ../leaf.key".split())
+    leaf = openssl(*f"{new} {names} -CA ../ca.pem -CAkey ../ca.key -keyout ../leaf.key".split())
     certificate = {
         "domain": {"main": "secure.test"},
         "certificate": base64.b64encode(leaf + Path("../ca.pem").read_bytes()).decode(),
@@ -143,7 +145,7 @@ def import_certificate(peer: Peer) -> str:
     account = {
         "Email": "ann@example.com",
         "Registration": {"uri": f"https://{HOST}:{CA_PORT}/account/1"},
-        "PrivateKey": "".join(mocks.openssl("genrsa", "-traditional", "2048").decode().splitlines()[1:-1]),
+        "PrivateKey": "".join(openssl("genrsa", "-traditional", "2048").decode().splitlines()[1:-1]),
     }
     peer.api("certificates/import", "POST", {"le": {"Account": account, "Certificates": [certificate]}})
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(leaf.decode())).hexdigest()
@@ -193,7 +195,7 @@ def write_data(binary: str, stack: ExitStack) -> None:
         peer.api("config", "PATCH", {"http": {"routers": router("last", priority=number + 1)}})
     peer.command("cluster backup backup")
     expected |= {
-        "renewalFailures": int(re.findall(r'"secure.test"\] failures=(\d+)', (peer.home / "out").read_text())[-1]),
+        "renewalFailures": int(re.findall(r'"secure.test"\] failures=(\d+)', peer.log())[-1]),
         "records": peer.records(),
         "export": peer.api("certificates/export"),
         "usage": peer.api("ai/usage?from=2000-01-01&to=2200-01-01")["rows"],
@@ -215,7 +217,8 @@ def main(binary: str, archive: str) -> None:
         os.chdir(Path(directory, "fixture"))
         with ExitStack() as stack:
             write_data(binary, stack)
-        options = ["--exclude=out", "--exclude=ready", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+        options = ["--exclude=fixture/?/log", "--exclude=ready"]
+        options += ["--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
         subprocess.run(["tar", *options, "-C", directory, "-czf", archive, "fixture"], check=True)
 
 

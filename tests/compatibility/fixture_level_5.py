@@ -10,6 +10,7 @@ from pathlib import Path
 import mocks
 from fixture_peer import CLOSED_PORT, ENGINE_PORT, HOST, ROUTES_PORT, SERVER_PORTS, Peer, router, wait
 from fixture_servers import Source
+from kit import docker
 
 
 def write(peer: Peer) -> dict[str, object]:
@@ -43,9 +44,8 @@ def wait_problem(peer: Peer, *words: str) -> None:
 
 def start_containers(peer: Peer) -> None:
     """Two projects use one name for their routers. The first keeps it, but would not if both started at once."""
-    listed: list[object] = []
-    responses: dict[str, object] = {"/_ping": "OK", "/info": {}, "/networks": [], "/containers/json": listed}
-    engine = Source((HOST, ENGINE_PORT), responses)
+    listed = []
+    engine = Source((HOST, ENGINE_PORT), {"/_ping": "OK", "/info": {}, **docker.resources([])})
     for number, name in [(1, "wiki"), (0, "blog")]:
         labels = {
             "com.docker.compose.project": name,
@@ -53,11 +53,9 @@ def start_containers(peer: Peer) -> None:
             "traefik.http.routers.web.entryPoints": "web",
             "traefik.http.services.web.loadBalancer.server.port": str(SERVER_PORTS[number]),
         }
-        common = {"Id": str(number) * 64, "NetworkSettings": {"Networks": {"bridge": {"IPAddress": HOST}}}}
-        listed.append({**common, "Names": [f"/{name}"], "State": "running", "Labels": labels})
-        details = {"Name": f"/{name}", "State": {"Status": "running", "Running": True}, "Config": {"Labels": labels}}
-        responses[f"/containers/{common['Id']}/json"] = {**common, **details}
-        engine.events.append({"Type": "container", "Action": "start", "Actor": {"ID": common["Id"], "Attributes": {}}})
+        listed.append(docker.container(name, labels, HOST))
+        engine.responses |= docker.resources(listed)
+        engine.events.append({"Type": "container", "Action": "start", "Actor": {"ID": name, "Attributes": {}}})
         wait_served(peer, name)
 
 

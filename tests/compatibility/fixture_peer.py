@@ -18,6 +18,9 @@ from pathlib import Path
 from typing import Any
 
 import mocks
+from kit import waits
+from kit.peer import Peer as Launcher
+from kit.processes import wrong_clock
 
 # Some records expire after two minutes, so they are written in the future.
 CLOCK_OFFSET_SECONDS = int(datetime(2200, 1, 1, 12, tzinfo=timezone.utc).timestamp() - time.time())
@@ -52,33 +55,20 @@ class Response:
         return "; ".join(line.split(";")[0] for line in lines if "Max-Age=0" not in line)
 
 
-class Peer:
+class Peer(Launcher):
     """A process of the release, in a numbered directory below the current one."""
 
     def __init__(self, binary: str, number: int) -> None:
-        self.binary, self.home = binary, Path(str(number))
-        self.home.mkdir()
-        (self.home / "pontoon.yml").write_text(json.dumps(startup(number), indent=1))
+        super().__init__(Path(str(number)), json.dumps(startup(number), indent=1))
+        self.binary = binary
         self.start()
 
     def start(self) -> None:
-        (self.home / "ready").unlink(missing_ok=True)
-        with open(self.home / "out", "a") as log:
-            self.process = subprocess.Popen(
-                [self.binary, "--configFile=pontoon.yml"],
-                cwd=self.home,
-                env={**shifted_clock(), "PONTOON_READY_FILE": "ready"},
-                stdout=log,
-                stderr=log,
-            )
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.launch(self.binary, shifted_clock())
 
     def address(self, entry_point: str) -> str:
-        wait("the ready file", (self.home / "ready").exists)
-        return dict(line.split() for line in (self.home / "ready").read_text().splitlines())[entry_point]
+        self.wait(60)
+        return self.addresses()[entry_point]
 
     def send(self, entry_point: str, method: str, path: str, body: str | None, headers: dict[str, str]) -> Response:
         with closing(http.client.HTTPConnection(self.address(entry_point), timeout=60)) as connection:
@@ -109,8 +99,7 @@ class Peer:
 
 
 def shifted_clock() -> dict[str, str]:
-    (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
-    return {"LD_PRELOAD": str(library), "FAKETIME": f"+{CLOCK_OFFSET_SECONDS}", "DONT_FAKE_MONOTONIC": "1"}
+    return wrong_clock(f"+{CLOCK_OFFSET_SECONDS}")
 
 
 def run(binary: str, line: str) -> str:
@@ -118,11 +107,10 @@ def run(binary: str, line: str) -> str:
 
 
 def wait(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"{Path('1/out').read_text()}\ntimed out waiting for {what}")
-        time.sleep(0.05)
+    try:
+        waits.wait(what, condition, 60)
+    except waits.Failure as failure:
+        sys.exit(f"{Path('1/log').read_text()}\n{failure}")
 
 
 def startup(number: int) -> object:

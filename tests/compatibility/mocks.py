@@ -2,32 +2,31 @@
 
 from __future__ import annotations
 
-import base64
-import http.server
 import io
-import json
-import subprocess
 import tarfile
-import threading
 import time
 from pathlib import Path
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import parse_qsl
+
+from kit.ca import openssl
+from kit.oidc import base64url, discovery, jwt
+from kit.web import Call, Reply, Responder
 
 CLIENT_ID = "wiki"
 CROWDSEC_BANNED = "198.51.100.9"
 FILE = {"id": "file-a", "object": "file"}
 
 
-class Server(http.server.ThreadingHTTPServer):
+class Server(Responder):
     """An upstream, a language model, an OpenID provider and CrowdSec's Local API. Needs openssl."""
 
+    protocol = "HTTP/1.0"
+
     def __init__(self, address: tuple[str, int], directory: Path, clock_offset_seconds: int = 0) -> None:
-        super().__init__(address, Handler)
-        self.url = f"http://{address[0]}:{self.server_port}"
+        super().__init__(self.respond, address)
         self.clock_offset_seconds = clock_offset_seconds
         self.key = directory / f"provider-{self.server_port}.pem"
         openssl("genpkey", "-algorithm", "ed25519", "-out", self.key)
-        threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def keys(self) -> object:
         public = openssl("pkey", "-in", self.key, "-pubout", "-outform", "DER")[-32:]
@@ -36,67 +35,38 @@ class Server(http.server.ThreadingHTTPServer):
     def tokens(self, nonce: str) -> object:
         now = int(time.time()) + self.clock_offset_seconds
         claims = {"iss": self.url, "aud": CLIENT_ID, "sub": "ann", "nonce": nonce, "iat": now, "exp": now + 3600}
-        signed = ".".join(base64url(json.dumps(part).encode()) for part in [{"alg": "EdDSA"}, claims])
+        return {"access_token": "a", "id_token": jwt(claims, self.sign, alg="EdDSA"), "expires_in": 3600}
+
+    def sign(self, signed: bytes) -> bytes:
         # openssl signs with Ed25519 only what is in a file.
         message = self.key.with_suffix(".message")
-        message.write_text(signed)
-        signature = openssl("pkeyutl", "-sign", "-rawin", "-inkey", self.key, "-in", message)
-        return {"access_token": "a", "id_token": f"{signed}.{base64url(signature)}", "expires_in": 3600}
+        message.write_bytes(signed)
+        return openssl("pkeyutl", "-sign", "-rawin", "-inkey", self.key, "-in", message)
 
+    def respond(self, call: Call) -> Reply:
+        """Without `Date`, which would disagree with a shifted clock."""
+        value = self.post(call) if call.method == "POST" else self.get(call.path)
+        content_type = "text/plain" if isinstance(value, bytes) else "application/json"
+        return 200, value, [("Content-Type", content_type), ("Cache-Control", "max-age=86400")]
 
-class Handler(http.server.BaseHTTPRequestHandler):
-    server: Server
-
-    def do_GET(self) -> None:
-        path, url = urlsplit(self.path).path, self.server.url
+    def get(self, path: str) -> object:
         if path == "/.well-known/openid-configuration":
-            endpoints = {f"{name}_endpoint": f"{url}/{name}" for name in ("authorization", "token")}
-            self.respond({"issuer": url, "jwks_uri": f"{url}/keys", **endpoints})
-        elif path == "/keys":
-            self.respond(self.server.keys())
-        elif path == "/v1/decisions/stream":
-            ban = {"id": 1, "type": "ban", "scope": "Ip", "value": CROWDSEC_BANNED, "duration": "24h"}
-            self.respond({"new": [ban]})
-        else:
-            self.respond(str(self.server.server_port), "text/plain")
+            return discovery(self.url)
+        if path == "/v1/decisions/stream":
+            return {"new": [{"id": 1, "type": "ban", "scope": "Ip", "value": CROWDSEC_BANNED, "duration": "24h"}]}
+        return self.keys() if path == "/keys" else str(self.server_port).encode()
 
-    do_HEAD = do_GET
-
-    def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
-        if self.path == "/token":
-            self.respond(self.server.tokens(dict(parse_qsl(body))["code"]))
-            return
-        if self.path.endswith("/embeddings"):
-            self.respond({"data": [{"index": 0, "embedding": [1.0, 0.0]}]})
-            return
-        if self.path.endswith("/files"):
-            self.respond(FILE)
-            return
+    def post(self, call: Call) -> object:
+        if call.path == "/token":
+            return self.tokens(dict(parse_qsl(call.body.decode()))["code"])
+        if call.path.endswith("/embeddings"):
+            return {"data": [{"index": 0, "embedding": [1.0, 0.0]}]}
+        if call.path.endswith("/files"):
+            return FILE
         choice = {"index": 0, "finish_reason": "stop", "message": {"role": "assistant", "content": "a"}}
         usage = {"prompt_tokens": 1000, "completion_tokens": 1, "total_tokens": 1001}
         completion = {"id": "a", "object": "chat.completion", "model": "a", "choices": [choice]}
-        self.respond(completion if self.path.startswith("/no-usage/") else {**completion, "usage": usage})
-
-    def respond(self, value: object, content_type: str = "application/json") -> None:
-        body = (value if isinstance(value, str) else json.dumps(value)).encode()
-        # Without `Date`, which would disagree with a shifted clock.
-        self.send_response_only(200)
-        self.send_header("Content-Type", content_type)
-        self.send_header("Content-Length", str(len(body)))
-        self.send_header("Cache-Control", "max-age=86400")
-        self.end_headers()
-        if self.command != "HEAD":
-            self.wfile.write(body)
-
-    def log_message(self, format: str, *args: object) -> None:
-        pass
-
-
-def callback(location: str) -> str:
-    """Where the provider sends a user who was redirected to `location`. The code is the nonce, so it keeps no state."""
-    query = dict(parse_qsl(urlsplit(location).query))
-    return "/callback?" + urlencode({"code": query["nonce"], "state": query["state"]})
+        return completion if call.path.startswith("/no-usage/") else {**completion, "usage": usage}
 
 
 def geoip_database(record: dict[str, object]) -> bytes:
@@ -145,11 +115,3 @@ def rule_set() -> bytes:
             member.size = len(content)
             archive.addfile(member, io.BytesIO(content))
     return packed.getvalue()
-
-
-def openssl(*arguments: str | Path) -> bytes:
-    return subprocess.run(["openssl", *arguments], check=True, capture_output=True).stdout
-
-
-def base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")

@@ -6,7 +6,9 @@ import time
 from contextlib import AbstractContextManager, closing
 from http.client import HTTPConnection
 
-from ..common import require, shell, wait
+from kit.processes import shell
+
+from ..common import require, wait
 from ..host import Host
 from ..registry import drill
 from ..services import UPSTREAM

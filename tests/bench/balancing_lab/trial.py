@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import subprocess
 import time
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
+
+from kit.processes import kill, spawn
 
 from . import server
 from .client import Client, Outcome, Request
@@ -71,11 +72,9 @@ class Trial:
         self.directory.mkdir(parents=True, exist_ok=True)
         setup.file.write_text(proxy.configure(setup))
         # The log is outside the directory, which the file providers watch. An empty environment has no HTTP_PROXY.
-        with self.log.open("w") as log:
-            command = [self.candidate.program, *proxy.arguments, str(setup.file)]
-            self.process = subprocess.Popen(command, cwd=self.directory, env={}, stdout=log, stderr=log)
-        cleanup.callback(self.process.wait)
-        cleanup.callback(self.process.kill)
+        self.log.unlink(missing_ok=True)
+        self.process = spawn([self.candidate.program, *proxy.arguments, setup.file], self.log, self.directory, {})
+        cleanup.callback(kill, self.process)
         cleanup.callback(self.client.close)
 
     async def wait_until_ready(self) -> None:

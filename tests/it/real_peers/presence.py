@@ -18,7 +18,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bench"))
 
-from presence_lab import ADDRESSES, IPV4, IPV6, PEERS, ZONE, Lab, get, isolate, resolve, run, serving, status, wait
+from kit.namespaces import isolate
+from presence_lab import ADDRESSES, IPV4, IPV6, PEERS, ZONE, Lab, get, resolve, run, serving, status, wait
 
 NET_ADMIN_AND_RAW = 1 << 12 | 1 << 13
 

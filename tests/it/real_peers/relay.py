@@ -3,7 +3,6 @@
 usage: relay.py PROGRAM SCENARIO
 """
 
-import ctypes
 import hmac
 import http.client
 import json
@@ -25,7 +24,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bench"))
 
-from presence_lab import ADDRESSES, PEERS, Lab, get, isolate, run, wait
+from kit.docker import container
+from kit.docker import resources as docker_resources
+from kit.namespaces import enter, isolate
+from presence_lab import ADDRESSES, PEERS, Lab, get, run, wait
 
 PRIVATE = "172.17.0.2"
 SHARED = ("192.0.2.101", "192.0.2.102", "192.0.2.103", "192.0.2.104")
@@ -46,8 +48,7 @@ def background(function, *arguments):
 def bind(machine, port, kind=socket.SOCK_STREAM):
     def inside():
         if machine in PEERS:
-            with Path(f"/run/netns/{machine}").open() as namespace:
-                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
+            enter(f"/run/netns/{machine}")
         return socket.socket(type=kind)
 
     with ThreadPoolExecutor(1) as thread:
@@ -406,13 +407,8 @@ def configure(directory, old, new):
 def serve_docker(_machine, connection):
     """An engine with one container, on a bridge outside Docker's default pools."""
     labels = {"traefik.http.services.box.loadbalancer.server.port": "9000"}
-    networks = {"Networks": {"apps": {"NetworkID": "1", "IPAddress": "10.88.0.2"}}}
-    container = {"Id": "1", "Names": ["/box"], "State": "running", "Labels": labels, "NetworkSettings": networks}
-    resources = {
-        "/containers/json": [container],
-        "/containers/1/json": {**container, "Name": "box", "State": {"Status": "running"}, "Config": container},
-        "/networks": [{"Name": "apps", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "10.88.0.0/16"}]}}],
-    }
+    network = {"Name": "apps", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "10.88.0.0/16"}]}}
+    resources = docker_resources([container("box", labels, "10.88.0.2", "apps")], [network])
     with connection, connection.makefile("rb") as lines:
         while start := lines.readline().decode():
             http.client.parse_headers(lines)
