@@ -60,6 +60,8 @@ pub(super) async fn serve_until(
         }
     }
     serving.refuse_reloads();
+    let sessions = serving.components.settings.borrow().sessions.clone();
+    Box::pin(control::sessions::flush(store.clone(), sessions)).await;
     leave();
     let drain = async {
         if let Some(presence) = &presence {

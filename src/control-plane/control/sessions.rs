@@ -87,12 +87,9 @@ pub async fn start(store: &Store, sessions: &Sessions, interval: Duration, tasks
     tasks.spawn_until_stopped(
         store.replica().before_release(flush(store.clone(), sessions.clone())),
     );
-    let (store, sessions, stop) = (store.clone(), sessions.clone(), tasks.stop_token());
-    let mut sender = Sender { store, sessions, last: (0, Instant::now()), waits: false };
-    tasks.spawn(async move {
-        stop.run_until_cancelled(sender.run(interval)).await;
-        flush(sender.store, sender.sessions).await;
-    });
+    let (store, sessions) = (store.clone(), sessions.clone());
+    let sender = Sender { store, sessions, last: (0, Instant::now()), waits: false };
+    tasks.spawn_until_stopped(sender.run(interval));
 }
 
 fn follow_now(store: &Store, sessions: &Sessions) {
@@ -124,7 +121,8 @@ async fn write(store: &Store, sessions: &Sessions) -> Result<(), ProposeError> {
     Ok(())
 }
 
-async fn flush(store: Store, sessions: Sessions) {
+/// Writes the sessions that wait for an entry. A peer does so before it resigns: if all stop at once, none leads afterwards.
+pub async fn flush(store: Store, sessions: Sessions) {
     if sessions.backlog() != Backlog::default() {
         let result = timeout(FLUSH_TIMEOUT, write(&store, &sessions)).await;
         debug!(?result, "the last learned sessions were proposed");
@@ -147,7 +145,7 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(&mut self, interval: Duration) {
+    async fn run(mut self, interval: Duration) {
         let mut leadership = self.store.cluster().map(Cluster::leadership);
         loop {
             let leads = leadership.as_mut().is_none_or(|it| it.borrow_and_update().me);
@@ -195,9 +193,10 @@ impl Sender {
             && self.last.1.elapsed() < QUIET_TIME
             && !self.store.replica().is_released()
             && reports.iter().all(may_wait);
-        // Without other peers, only the disk keeps a session through a crash.
+        // The memory of peers can stand in for the disk only if there are several, and none is about to stop.
         let peers = cluster.status().peers;
-        if !is_useful || peers.len() < 2 || peers.iter().any(|peer| !peer.reachable) {
+        if !is_useful || peers.len() < 2 || peers.iter().any(|peer| !peer.reachable || !peer.ready)
+        {
             return false;
         }
         let request: Vec<_> = reports.iter().map(Announcement::new).collect();
