@@ -13,6 +13,7 @@ use pontoon_state::known_fault::{self, KnownFault};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::compaction;
@@ -54,6 +55,8 @@ const KEPT_ENTRIES_MAX: u64 = 1000;
 /// For this many election timeouts at a time, a leader without a quorum sends no heartbeats. The followers that it still
 /// reaches need two before they campaign, and some time for the election.
 const QUIET_ELECTIONS: u64 = 3;
+/// A disk that delays Raft for longer must not keep the peer from serving.
+const RAFT_START_WAIT: Duration = Duration::from_secs(1);
 const LOCK_RETRIES_MAX: u32 = 250;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -333,6 +336,8 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine));
     let raft =
         Arc::clone(&clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
+    // Raft shows no members until its loop runs, and the relay would reject them as strangers.
+    drop(timeout(RAFT_START_WAIT, raft.with_raft_state(|_| ())).await);
     let initial = identity.initial.clone();
     let contacts = Contacts::new(raft.clone(), Arc::clone(&links), Arc::clone(&timing), initial);
     let contacts = Arc::new(contacts);

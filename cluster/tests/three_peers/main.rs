@@ -227,6 +227,7 @@ async fn forms_writes_through_any_peer_and_survives_leader_and_restart() {
     }
     // Alone, a peer still knows everything, but takes no writes.
     let alone = peers.start("one").await;
+    assert_eq!(alone.status().peers.len(), NAMES.len());
     assert_eq!(value(&alone, "counter").unwrap(), "59");
     let refused = alone.propose(set("x", "y", Expected::Any)).await;
     assert!(matches!(refused, Err(ProposeError::NoQuorum { .. })), "{refused:?}");
