@@ -395,7 +395,8 @@ impl<'a> Item<'a> {
     }
 
     /// Those of [`Self::parts`] whose responses clients get now. A parent that has no choice left depends on all of them.
-    pub(super) fn serving_parts(self, is_up: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
+    pub(super) fn serving_parts(self, find: &dyn Fn(&str) -> Option<Self>) -> Vec<&'a str> {
+        let is_up = |part: &str| !matches!(find(part).and_then(Self::is_up), Some((false, _)));
         let (mut parts, mut follows_health) = (self.parts(), false);
         match self.service_report() {
             Some(Service::Http(one)) => {
@@ -408,7 +409,13 @@ impl<'a> Item<'a> {
                     follows_health = weighted.health_check.is_some();
                 } else if let Some(hashed) = &options.highest_random_weight {
                     follows_health = hashed.health_check.is_some();
-                } else if options.failover.is_some() {
+                } else if let Some(failover) = &options.failover {
+                    let main = find(&failover.service).and_then(Self::service_report);
+                    if let Some(Service::Http(main)) = main
+                        && main.built.as_deref().is_some_and(|main| !failover.replaces(main))
+                    {
+                        return vec![failover.service.as_str()];
+                    }
                     let first = parts.iter().copied().find(|it| is_up(it));
                     return first.map_or(parts, |first| vec![first]);
                 }

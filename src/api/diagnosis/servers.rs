@@ -1,6 +1,6 @@
 //! Services of which a server fails its checks, or that have none left.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl FailingServices {
         let (mut names, mut next_pass) = (Vec::new(), now);
         for kind in [Kind::HttpService, Kind::TcpService] {
             let services = kind.all(report);
-            let bypassed = bypassed(kind, report, &services);
+            let bypassed = bypassed(&services);
             for service in services {
                 next_pass += PAUSE_PER_SERVICE;
                 let is_bypassed = bypassed.contains(service.name);
@@ -59,25 +59,24 @@ impl FailingServices {
 }
 
 /// The child services on which no client depends now, such as a mirror, or one that its fallback has replaced.
-fn bypassed(kind: Kind, report: &Report, services: &[Item<'_>]) -> HashSet<String> {
+fn bypassed(services: &[Item<'_>]) -> HashSet<String> {
+    let by_name: HashMap<&str, Item<'_>> = services.iter().map(|it| (it.name, *it)).collect();
+    let find = |name: &str| by_name.get(name).copied();
     let (mut parents, mut bypassed) = (services.to_vec(), HashSet::new());
     parents.retain(|it| !it.parts().is_empty() && it.is_up().is_some());
     for parent in &parents {
         bypassed.extend(parent.parts().into_iter().map(|it| qualify(it, parent.provider())));
     }
-    bypassed.retain(|name: &String| !kind.find(report, name).is_some_and(Item::has_router));
+    bypassed.retain(|name: &String| !find(name).is_some_and(Item::has_router));
     let mut open: Vec<String> = parents
         .iter()
         .filter(|it| !bypassed.contains(it.name))
         .map(|it| it.name.to_owned())
         .collect();
     while let Some(name) = open.pop() {
-        let Some(parent) = kind.find(report, &name) else { continue };
-        let is_up = |child: &str| {
-            let child = qualify(child, parent.provider());
-            !matches!(kind.find(report, &child).and_then(Item::is_up), Some((false, _)))
-        };
-        let serving = parent.serving_parts(&is_up).into_iter();
+        let Some(parent) = find(&name) else { continue };
+        let find_child = |child: &str| find(&qualify(child, parent.provider()));
+        let serving = parent.serving_parts(&find_child).into_iter();
         open.extend(serving.filter_map(|it| bypassed.take(&qualify(it, parent.provider()))));
     }
     bypassed

@@ -234,6 +234,16 @@ impl Service for Failover {
     }
 }
 
+impl options::Failover {
+    /// Whether the fallback gets the requests while `main` has no server.
+    pub fn replaces(&self, main: &dyn Service) -> bool {
+        let status = ProxyError::NoServer.status().as_u16();
+        let mut failures = self.errors.iter().flat_map(|errors| &errors.status);
+        main.reports_health().is_ok()
+            || failures.any(|text| range(text).is_ok_and(|range| range.contains(&status)))
+    }
+}
+
 /// `503` or `500-504`.
 fn range(text: &str) -> Result<RangeInclusive<u16>, BuildError> {
     let bad = |problem: &str| {

@@ -19,8 +19,8 @@ def checked(protocol, address):
     return {"loadBalancer": {"servers": [{"url": f"http://{address}"}], "healthCheck": {"path": "/", **PROBE}}}
 
 
-def failover(main, fallback):
-    return {"failover": {"service": main, "fallback": fallback}}
+def failover(main, fallback, **more):
+    return {"failover": {"service": main, "fallback": fallback, **more}}
 
 
 def split(child, kind="weighted", weight=1, **more):
@@ -45,6 +45,8 @@ class Running(Case):
             "first": (failover("first", "last"), outage),
             "last": (failover("up", "last"), outage),
             "routed": (failover("routed", "up"), outage),
+            "caught": (failover("caught", "up", errors={"status": ["500-599"]}), warning),
+            "uncaught": (failover("uncaught", "up", errors={"status": ["500"]}), outage),
             "nested": (failover("up", "inner"), warning),
             "hashed": (split("hashed", "highestRandomWeight", healthCheck={}), warning),
             "blind": (split("blind", "highestRandomWeight"), outage),
@@ -60,6 +62,8 @@ class Running(Case):
                 services |= {name: checked(protocol, CLOSED), f"above-{name}": parent}
                 expected[protocol, f"{name}@file"] = verdict
             sections[protocol] = {"routers": routers, "services": services}
+        for unchecked in ["caught", "uncaught"]:
+            sections["http"]["services"][unchecked] = {"loadBalancer": {"servers": []}}
         sections["http"]["services"]["inner"] = split("nested")
         sections["http"]["routers"]["direct"] = {"rule": "Host(`direct.test`)", "service": "routed"}
         self.write(**sections)
