@@ -255,7 +255,7 @@ mod tests {
         }
     }
 
-    /// A gRPC answer with a message and trailers.
+    /// A gRPC response with a message and trailers.
     fn grpc_response() -> Response {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));

@@ -292,12 +292,12 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(ask("bob").await.status(), 200);
         }
-        let answer = ask("bob").await;
-        assert_eq!(answer.status(), 429);
-        assert_eq!(header(answer.headers(), "retry-after"), "60");
-        let exact = header(answer.headers(), "x-retry-in");
+        let response = ask("bob").await;
+        assert_eq!(response.status(), 429);
+        assert_eq!(header(response.headers(), "retry-after"), "60");
+        let exact = header(response.headers(), "x-retry-in");
         assert!(exact.starts_with("59.9") && exact.ends_with('s'), "{exact}");
-        assert_eq!(text(answer.into_body()).await, "Too Many Requests");
+        assert_eq!(text(response.into_body()).await, "Too Many Requests");
         assert_eq!(ask("zoe").await.status(), 200);
     }
 
@@ -325,8 +325,9 @@ mod tests {
             let limiter = built(&limit(options)).unwrap();
             let last = service(fine);
             for _ in 0..100 {
-                let answer = limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
-                assert_eq!(answer.unwrap().status(), 200, "{options}");
+                let response =
+                    limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
+                assert_eq!(response.unwrap().status(), 200, "{options}");
             }
         }
     }
@@ -345,8 +346,9 @@ mod tests {
             let limiter = built_among(&limit(options), &limits).unwrap();
             let mut passed = 0;
             for _ in 0..40 {
-                let answer = limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
-                passed += usize::from(answer.unwrap().status() == 200);
+                let response =
+                    limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
+                passed += usize::from(response.unwrap().status() == 200);
             }
             // A peer that has just started and has heard nobody has little of what is shared.
             assert_eq!(passed, passing, "{options}");
@@ -386,7 +388,7 @@ mod tests {
     async fn with_redis_too_an_average_of_0_means_no_limit() {
         let limiter = built(&limit(r#"{"redis": {"endpoints": ["127.0.0.1:1"]}}"#)).unwrap();
         let last = service(fine);
-        let answer = limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
-        assert_eq!(answer.unwrap().status(), 200);
+        let response = limiter.handle(request("GET", "/", &[]), Next::directly(&last)).await;
+        assert_eq!(response.unwrap().status(), 200);
     }
 }

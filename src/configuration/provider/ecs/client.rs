@@ -27,7 +27,7 @@ pub(super) enum Error {
     #[error("{call}: no response within {TIMEOUT:?}")]
     Timeout { call: &'static str },
     #[error("{call}: invalid response: {problem}")]
-    Answer { call: &'static str, problem: String },
+    Response { call: &'static str, problem: String },
 }
 
 /// The services of one region.
@@ -88,7 +88,7 @@ impl Client {
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
             let mut page: Value = self.ecs(call, &input).await?;
-            let missing = || Error::Answer { call, problem: format!("it has no `{field}`") };
+            let missing = || Error::Response { call, problem: format!("it has no `{field}`") };
             let elements = page.get(field).and_then(Value::as_array).ok_or_else(missing)?.iter();
             all.extend(elements.filter_map(Value::as_str).map(str::to_owned));
             match page.get_mut("nextToken").map(Value::take) {
@@ -109,7 +109,7 @@ impl Client {
         let payload = Payload { content_type: form, target: None, body: body.into() };
         let text = self.send(&self.ec2, CALL, payload).await?;
         read_instances(&text)
-            .map_err(|error| Error::Answer { call: CALL, problem: error.to_string() })
+            .map_err(|error| Error::Response { call: CALL, problem: error.to_string() })
     }
 
     /// Machines that Systems Manager knows, outside of EC2.
@@ -158,7 +158,7 @@ impl Client {
         let payload = Payload { content_type: "application/x-amz-json-1.1", target, body };
         let text = self.send(service, call, payload).await?;
         serde_json::from_str(&text)
-            .map_err(|error| Error::Answer { call, problem: error.to_string() })
+            .map_err(|error| Error::Response { call, problem: error.to_string() })
     }
 
     async fn send(
@@ -198,7 +198,7 @@ fn set_page_token(input: &mut Value, field: &str, next: String) {
 
 fn read_instances(xml: &str) -> Result<Vec<Machine>, quick_xml::DeError> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct Response {
         #[serde(rename = "reservationSet")]
         reservations: Set<Reservation>,
     }
@@ -228,7 +228,7 @@ fn read_instances(xml: &str) -> Result<Vec<Machine>, quick_xml::DeError> {
     struct State {
         name: String,
     }
-    let response: Answer = quick_xml::de::from_str(xml)?;
+    let response: Response = quick_xml::de::from_str(xml)?;
     let instances = response.reservations.item.into_iter().flat_map(|one| one.instances.item);
     let machine = |one: Instance| Machine {
         id: one.id,

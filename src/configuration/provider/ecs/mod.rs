@@ -129,7 +129,7 @@ impl Following<'_> {
 /// The tasks of a cluster whose desired status is running.
 async fn tasks(client: &Client, cluster: &str) -> Result<Vec<Task>, Error> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct Response {
         tasks: Vec<Task>,
     }
     let input = json!({"cluster": cluster, "desiredStatus": "RUNNING"});
@@ -137,7 +137,7 @@ async fn tasks(client: &Client, cluster: &str) -> Result<Vec<Task>, Error> {
     let mut all = Vec::new();
     for some in names.chunks(BATCH_SIZE) {
         let input = json!({"cluster": cluster, "tasks": some});
-        let reply: Answer = client.ecs("DescribeTasks", &input).await?;
+        let reply: Response = client.ecs("DescribeTasks", &input).await?;
         all.extend(reply.tasks);
     }
     Ok(all)
@@ -146,11 +146,11 @@ async fn tasks(client: &Client, cluster: &str) -> Result<Vec<Task>, Error> {
 async fn definition(client: &Client, name: &str) -> Result<Definition, Error> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Answer {
+    struct Response {
         task_definition: Definition,
     }
     let input = json!({"taskDefinition": name});
-    let reply: Answer = client.ecs("DescribeTaskDefinition", &input).await?;
+    let reply: Response = client.ecs("DescribeTaskDefinition", &input).await?;
     Ok(reply.task_definition)
 }
 
@@ -163,7 +163,7 @@ async fn machines(
 ) -> Result<BTreeMap<String, Machine>, Error> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Answer {
+    struct Response {
         container_instances: Vec<Instance>,
     }
     #[derive(Default, Deserialize)]
@@ -177,7 +177,7 @@ async fn machines(
     let mut found = BTreeMap::new();
     for some in names.chunks(BATCH_SIZE) {
         let input = json!({"cluster": cluster, "containerInstances": some});
-        let reply: Answer = client.ecs("DescribeContainerInstances", &input).await?;
+        let reply: Response = client.ecs("DescribeContainerInstances", &input).await?;
         let ids = reply.container_instances.iter().map(|one| &*one.ec2_instance_id);
         // Machines outside of EC2 have names of their own kind.
         let (managed, ec2): (Vec<&str>, Vec<&str>) = ids.partition(|id| id.starts_with("mi-"));

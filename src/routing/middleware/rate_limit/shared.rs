@@ -78,8 +78,8 @@ impl SharedBuckets {
         })
     }
 
-    /// Takes a token of the bucket of `source`. Tells how long to wait for it; as an error where that is too long, and
-    /// the token stays. `None`: Redis cannot tell.
+    /// Takes a token from the bucket of `source`, and returns the wait for it. A wait that is too long is an error, and
+    /// takes no token. Returns `None` if Redis is unavailable.
     pub(super) async fn take(&self, source: &[u8]) -> Option<Result<Duration, Duration>> {
         let key = key(&self.prefix, source);
         let arguments = self.arguments.each_ref().map(String::as_bytes);
