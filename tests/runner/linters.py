@@ -9,7 +9,7 @@ import tomllib
 from .model import ROOT, Scheduling, Test
 from .rust import SIMULATION
 
-SCRIPT_LINTERS = ["ruff", "mypy", "shellcheck", "oxlint", "typos", "deny", "actionlint"]
+SCRIPT_LINTERS = ["ruff", "mypy", "shellcheck", "oxlint", "typos", "deny", "machete", "actionlint"]
 
 
 def workspace_lints() -> str:
