@@ -110,7 +110,8 @@ api:
 
 ingressRoute:
   dashboard:
-    enabled: false
+    # `auto` is false, unless the route has `middlewares`, or the release has it already and no `hostNetwork`.
+    enabled: auto
     annotations: {}
     labels: {}
     matchRule: PathPrefix(`/dashboard`) || PathPrefix(`/api`)

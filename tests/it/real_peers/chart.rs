@@ -230,6 +230,23 @@ spec:
         cluster.helm(&["uninstall", "edge", "--namespace", "web"]).await;
     }
     a_daemon_set_keeps_a_claim_but_gets_none_by_default(&cluster).await;
+    an_upgrade_keeps_the_dashboard_unless_the_nodes_would_expose_it(&cluster).await;
+}
+
+async fn an_upgrade_keeps_the_dashboard_unless_the_nodes_would_expose_it(cluster: &Kubernetes) {
+    for (values, has_route) in [
+        ("hostNetwork=false", false),
+        ("ingressRoute.dashboard.enabled=true", true),
+        ("hostNetwork=false", true),
+        ("hostNetwork=true", false),
+        ("hostNetwork=true,ingressRoute.dashboard.middlewares[0].name=login", true),
+    ] {
+        let values = format!("--set=ingressClass.enabled=false,{values}");
+        cluster.helm(&["upgrade", "--install", "routes", CHART, "--namespace=shop", &values]).await;
+        let path = "/apis/traefik.io/v1alpha1/namespaces/shop/ingressroutes";
+        let routes = cluster.ask("GET", path, "").await.unwrap();
+        assert_eq!(routes.contains("routes-pontoon-dashboard"), has_route, "{values}: {routes}");
+    }
 }
 
 async fn a_daemon_set_keeps_a_claim_but_gets_none_by_default(cluster: &Kubernetes) {

@@ -47,6 +47,13 @@ annotations:
 {{- end }}
 {{- end -}}
 
+{{/* Whether the installed release has this object. `helm template` sees none. */}}
+{{- define "pontoon.isInRelease" -}}
+{{- $name := printf "%s%s" (include "pontoon.fullname" .root) (default "" .suffix) -}}
+{{- $object := lookup .version .kind (include "pontoon.namespace" .root) $name -}}
+{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $object) .root.Release.Name }}yes{{ end -}}
+{{- end -}}
+
 {{- define "pontoon.serviceAccount" -}}
 {{- default (include "pontoon.fullname" .) .Values.serviceAccount.name -}}
 {{- end -}}

@@ -40,8 +40,7 @@ so `auto` makes one only if the values choose a volume, or the release has the c
 {{- if or (ne (toString .enabled) "auto") .storageClass .volumeName (ne .accessMode "ReadWriteOnce") -}}
 yes
 {{- else -}}
-{{- $claim := lookup "v1" "PersistentVolumeClaim" (include "pontoon.namespace" $) (include "pontoon.fullname" $) -}}
-{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $claim) $.Release.Name }}yes{{ end -}}
+{{- include "pontoon.isInRelease" (dict "root" $ "version" "v1" "kind" "PersistentVolumeClaim") -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -11,7 +11,7 @@ spec:
 {{- end }}
 {{- $class := .Values.providers.kubernetesCRD.ingressClass }}
 {{- range $name, $route := .Values.ingressRoute }}
-{{- if and $route.enabled (or (ne $name "dashboard") $.Values.api.dashboard) }}
+{{- if and (include "pontoon.hasRoute" (dict "root" $ "name" $name)) (or (ne $name "dashboard") $.Values.api.dashboard) }}
 ---
 apiVersion: traefik.io/v1alpha1
 kind: IngressRoute
