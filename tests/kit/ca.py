@@ -29,12 +29,17 @@ def self_signed(certificate: Path, key: Path, names: str = "IP:127.0.0.1", days:
     return context
 
 
-def start_pebble(certificate: Path, address: str, log: Path, management: str = "", **variables: str) -> Process:
-    """The key is beside `certificate`. Only a Pebble with a `management` address validates, through NAME_SERVER."""
+def pebble_configuration(certificate: Path, address: str, management: str) -> str:
+    """The key is beside `certificate`."""
     files = {"certificate": str(certificate), "privateKey": str(certificate.with_suffix(".key"))}
     addresses = {"listenAddress": address, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443}
+    return json.dumps({"pebble": {**files, **addresses}})
+
+
+def start_pebble(certificate: Path, address: str, log: Path, management: str = "", **variables: str) -> Process:
+    """Only a Pebble with a `management` address validates, through NAME_SERVER."""
     configuration = certificate.with_name(f"pebble-{address}.json")
-    configuration.write_text(json.dumps({"pebble": {**files, **addresses}}))
+    configuration.write_text(pebble_configuration(certificate, address, management))
     variables |= {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
     resolver = "127.0.0.1:8053"
     if not management:

@@ -15,15 +15,16 @@ def base64url(data: bytes) -> str:
 
 
 def jwt(claims: Mapping[str, object], sign: Callable[[bytes], bytes], **header: str) -> str:
-    """It is valid for a day, unless the claims say otherwise."""
+    """It is valid for a day, unless the claims say otherwise. A claim that is None is left out."""
     now = int(time.time())
-    parts = [header, {"iat": now, "exp": now + 86400, **claims}]
+    every = {"iat": now, "exp": now + 86400, **claims}
+    parts = [header, {name: value for name, value in every.items() if value is not None}]
     signed = ".".join(base64url(json.dumps(part).encode()) for part in parts)
     return f"{signed}.{base64url(sign(signed.encode()))}"
 
 
-def discovery(issuer: str) -> dict[str, object]:
-    endpoints = {f"{name}_endpoint": f"{issuer}/{name}" for name in ("authorization", "token")}
+def discovery(issuer: str, *more_endpoints: str) -> dict[str, object]:
+    endpoints = {f"{name}_endpoint": f"{issuer}/{name}" for name in ("authorization", "token", *more_endpoints)}
     return {"issuer": issuer, "jwks_uri": f"{issuer}/keys", **endpoints}
 
 

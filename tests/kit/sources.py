@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 
+from . import docker
 from .server import APP, Connection, Json, Request, Source
 
 # A Gateway names the port of its entry point. Each peer has a loopback address of its own.
@@ -45,22 +46,7 @@ class Docker(Labeled):
     OPTION, EVENT = "docker", "container"
 
     def resources(self) -> Json:
-        found: Json = {"/containers/json": []}
-        network = {
-            "NetworkSettings": {"Networks": {"bridge": {"IPAddress": "127.0.0.1"}}},
-            "HostConfig": {"NetworkMode": "default"},
-        }
-        for site in self.sites:
-            found["/containers/json"].append(
-                {"Id": site, "Names": [f"/{site}"], "State": "running", "Labels": self.labels(site), **network}
-            )
-            found[f"/containers/{site}/json"] = {
-                "Name": f"/{site}",
-                "State": {"Status": "running"},
-                "Config": {"Labels": self.labels(site)},
-                **network,
-            }
-        return found
+        return docker.resources(docker.container(site, self.labels(site), "127.0.0.1") for site in self.sites)
 
     def handle(self, request: Request, connection: Connection) -> None:
         if request.path == "/events":

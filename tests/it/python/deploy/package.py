@@ -1,6 +1,5 @@
 """The Debian package under real systemd, by the manual's own lines."""
 
-import json
 import os
 import re
 import tempfile
@@ -8,19 +7,13 @@ import unittest
 from pathlib import Path
 
 from guest import Guest
+from kit import ca
 from kit.needs import needs
 from released import ROOT, run, unpack
 
 STARTUP = "/etc/pontoon/pontoon.yml"
 HOST = "shop.test"
-PEBBLE = {
-    "listenAddress": "127.0.0.1:14000",
-    "managementListenAddress": "127.0.0.1:15000",
-    "certificate": "/mnt/pebble.pem",
-    "privateKey": "/mnt/pebble.key",
-    "httpPort": 80,
-    "tlsPort": 443,
-}
+PEBBLE = ca.pebble_configuration(Path("/mnt/pebble.pem"), "127.0.0.1:14000", "127.0.0.1:15000")
 OUR_CA = r"s|^    acme:|&\n      caServer: https://localhost:14000/dir\n      caCertificates: [/etc/pebble.pem]|"
 SERVER = "systemd-run busybox httpd -f -p 127.0.0.1:3000 -h /mnt/www"
 # A response that stays open until the test ends it.
@@ -50,10 +43,8 @@ def write_files(directory):
     (files / "www/index.html").write_text("the shop\n")
     (files / "www/cgi-bin/download").write_text(DOWNLOAD)
     (files / "www/cgi-bin/download").chmod(0o755)
-    (files / "pebble.json").write_text(json.dumps({"pebble": PEBBLE}))
-    request = "req -x509 -newkey rsa:2048 -nodes -keyout pebble.key -out pebble.pem -subj /CN=localhost"
-    extensions = "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE"
-    run("openssl", *request.split(), *extensions.split(), cwd=files)
+    (files / "pebble.json").write_text(PEBBLE)
+    ca.self_signed(files / "pebble.pem", files / "pebble.key", "DNS:localhost")
     build(ROOT, os.environ["PONTOON"], files)
     return files
 

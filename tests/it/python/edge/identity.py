@@ -10,7 +10,8 @@ import socket
 import time
 import unittest
 
-from login_support import Provider, User, encode
+from kit.oidc import base64url
+from login_support import Provider, User
 from support import APP, ENTRY_POINTS, JSON, Case, Server, application, declare, eventually
 
 SECRET = "0123456789abcdef" * 2
@@ -19,8 +20,8 @@ KEY = {"name": "ann", "sha256": hashlib.sha256(b"hush").hexdigest()}
 
 
 def token(**claims):
-    signed = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "HS256"}, {"sub": "ann", **claims}])
-    return f"{signed}.{encode(hmac.digest(SECRET.encode(), signed.encode(), 'sha256'))}"
+    signed = ".".join(base64url(json.dumps(part).encode()) for part in [{"alg": "HS256"}, {"sub": "ann", **claims}])
+    return f"{signed}.{base64url(hmac.digest(SECRET.encode(), signed.encode(), 'sha256'))}"
 
 
 def bearer(value):

@@ -2,22 +2,18 @@
 
 import base64
 import hashlib
-import json
 import os
 import time
 from urllib.parse import parse_qsl, quote_plus, urlencode, urlsplit
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from kit.oidc import base64url, discovery, jwt
 from support import JSON, Server, request
 
 CLIENT, SECRET = "wiki app", "s3cret/+&%"
 NAVIGATION = {"Accept": "text/html", "Sec-Fetch-Mode": "navigate"}
 LOGOUT = {"http://schemas.openid.net/event/backchannel-logout": {}}
-
-
-def encode(data):
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
 def new_key():
@@ -38,14 +34,13 @@ class Provider:
         return {"plugin": {"oidc": {**own, "logoutUrl": "/logout", **more}}}
 
     def sign(self, claims, key=None, alg="RS256"):
-        signed = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": alg, "kid": self.kid}, claims])
-        signature = (key or self.key).sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256())
-        return f"{signed}.{'' if alg == 'none' else encode(signature)}"
+        def signature(signed):
+            return b"" if alg == "none" else (key or self.key).sign(signed, padding.PKCS1v15(), hashes.SHA256())
+
+        return jwt(claims, signature, alg=alg, kid=self.kid)
 
     def token(self, **claims):
-        now = int(time.time())
-        every = {"iss": self.url, "aud": CLIENT, "iat": now, "exp": now + 3600, **claims}
-        return self.signer({name: value for name, value in every.items() if value is not None})
+        return self.signer({"iss": self.url, "aud": CLIENT, "exp": int(time.time()) + 3600, **claims})
 
     def authorize(self, url, user):
         """The callback's target."""
@@ -64,11 +59,9 @@ class Provider:
         if call.path == "/token":
             return self.redeem(call, form)
         numbers = self.key.public_key().public_numbers()
-        key = {"kty": "RSA", "kid": self.kid, "n": encode(numbers.n.to_bytes(256)), "e": "AQAB"}
-        names = ["authorization", "token", "userinfo", "end_session"]
-        endpoints = {f"{name}_endpoint": f"{self.url}/{name}" for name in names}
+        key = {"kty": "RSA", "kid": self.kid, "n": base64url(numbers.n.to_bytes(256)), "e": "AQAB"}
         documents = {
-            "/.well-known/openid-configuration": {"issuer": self.url, "jwks_uri": f"{self.url}/keys", **endpoints},
+            "/.well-known/openid-configuration": discovery(self.url, "userinfo", "end_session"),
             "/keys": {"keys": [key]},
             "/userinfo": self.user_info or {"sub": (call.headers["Authorization"] or "").partition("access-")[2][17:]},
             "/introspect": self.introspected.get(form.get("token"), {"active": False}),
@@ -80,7 +73,7 @@ class Provider:
         if call.headers["Authorization"] != f"Basic {base64.b64encode(pair).decode()}":
             return 401, {"error": "invalid_client"}, JSON
         grant = self.grants.pop(form.get("code") or form["refresh_token"], None)
-        challenge = encode(hashlib.sha256(form.get("code_verifier", "").encode()).digest())
+        challenge = base64url(hashlib.sha256(form.get("code_verifier", "").encode()).digest())
         is_own = grant and (grant["code_challenge"], grant["redirect_uri"]) == (challenge, form.get("redirect_uri"))
         if not grant or ("code" in form and not is_own):
             return 400, {"error": "invalid_grant"}, JSON
