@@ -1,4 +1,4 @@
-//! Memory stays flat over many changes of the configuration under load. `tests/bench/flat.py` measures it for longer.
+//! Memory stays flat over many changes of the configuration under load. `tests/bench/soak.py` looks for slower leaks.
 
 use std::fmt::Write as _;
 use std::fs;

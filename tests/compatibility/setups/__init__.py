@@ -1,1 +1,0 @@
-"""Compares Pontoon with Traefik on Compose set-ups. README.md has the method."""
