@@ -126,7 +126,7 @@ pub(crate) async fn carry_out(
 
 async fn act(context: &JobContext, resolver: &Resolver, action: &Action) -> Result<(), Failure> {
     let Action::Revoke { id, leaf, directory, reason } = action else {
-        // Challenge responses depend on the key, so no order may be under way.
+        // Challenge responses depend on the key, so no order may be in flight.
         let _no_orders = context.account_keys.write().await;
         return context.accounts.roll_keys(&context.book, resolver).await;
     };

@@ -1,4 +1,4 @@
-//! `inFlightReq`: limits the requests that one source has under way.
+//! `inFlightReq`: limits the requests that one source has in flight.
 //!
 //! Traefik v3: HTTP middlewares, `InFlightReq`.
 

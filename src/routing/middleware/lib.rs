@@ -175,7 +175,7 @@ impl BuildContext<'_> {
         }
     }
 
-    /// Limits on requests under way that hold over `scope`, for a middleware with these options.
+    /// Limits on in-flight requests that apply across `scope`, for a middleware with these options.
     fn flights(&self, scope: Scope, options: &impl Serialize, amount: u32) -> Arc<Flights> {
         match scope {
             Scope::Peer => self.limits.own_flights(amount),

@@ -30,8 +30,8 @@ pub struct ReplacePathRegex {
     pub regex: String,
     /// The replacement; can refer to groups as `$1`, `${1}` or `${name}`.
     pub replacement: String,
-    /// What goes to `X-Forwarded-Prefix`, in the notation of `replacement`; empty: nothing. The old path is then not told.
-    /// The provider of ingress-nginx's annotations sets it; there is nothing to set.
+    /// The value of `X-Forwarded-Prefix`, in the notation of `replacement`, or empty for no such header. If it is set, the original
+    /// path is not forwarded. Only the provider of ingress-nginx's annotations sets it.
     #[schemars(skip)]
     pub(crate) forwarded_prefix: Option<String>,
 }

@@ -67,7 +67,7 @@ impl Middleware for Limit {
     }
 }
 
-/// A body that breaks off at a time.
+/// A body that is aborted at a deadline.
 struct Timed {
     body: Body,
     end: Pin<Box<Sleep>>,

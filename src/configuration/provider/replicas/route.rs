@@ -1,4 +1,4 @@
-//! The requests that a router takes, by which replicas are told from unrelated containers.
+//! The requests that a router takes, which distinguish replicas from unrelated containers.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +89,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// The priority in force.
+/// The effective priority.
 pub(super) fn priority(router: &Json) -> i64 {
     let rule = Route::of(router).rule;
     let explicit = router.get("priority").and_then(Json::as_i64).filter(|it| *it != 0);
