@@ -1,17 +1,15 @@
 #!/usr/bin/env python3
 """Measures how soon clients find a live peer: floating addresses beside keepalived, and DNS through unbound.
 
-usage: tests/bench/presence.py PROGRAM [ROUNDS]
-
 Needs root, keepalived, unbound and dig. Each fault hits all processes of the holder's machine. keepalived has its
 default interval of 1 s, and moves an address of its own in front of the same proxies.
 """
 
 from __future__ import annotations
 
+import argparse
 import signal
 import statistics
-import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -78,10 +76,12 @@ def leave_answers(lab: Lab, peer: str) -> float:
 
 
 def main() -> None:
-    if len(sys.argv) not in {2, 3}:
-        sys.exit(__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=Path)
+    parser.add_argument("rounds", type=int, nargs="?", default=5, help="default: %(default)s")
+    options = parser.parse_args()
     isolate()
-    lab = Lab(str(Path(sys.argv[1]).resolve()), Path(tempfile.mkdtemp(dir="/run")), OPTIONS)
+    lab = Lab(str(options.program.resolve()), Path(tempfile.mkdtemp(dir="/run")), OPTIONS)
     (lab.directory / "keepalived.conf").write_text(KEEPALIVED)
     for peer in PEERS:
         start(lab, peer)
@@ -89,7 +89,7 @@ def main() -> None:
     lab.start_unbound()
     time.sleep(SETTLE_SECONDS)
     results: dict[str, list[float]] = defaultdict(list)
-    for number in range(int(sys.argv[2]) if sys.argv[2:] else 5):
+    for number in range(options.rounds):
         for fault in [*SIGNALS, "cut link"]:
             for name, address in [("Pontoon IPv4", IPV4), ("Pontoon IPv6", IPV6), ("keepalived", VRRP)]:
                 results[f"{fault}, {name}"].append(reconnect(lab, address, fault))
