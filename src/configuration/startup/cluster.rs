@@ -67,8 +67,8 @@ pub struct Cluster {
     /// Interval between the leader's heartbeats. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub heartbeat_interval: Duration,
-    /// Time without contact to a leader after which a follower starts an election, plus a random
-    /// delay of up to as much again. Setting it turns adaptation off; a value that is too short for
+    /// A follower without contact to a leader starts an election after 1.5 to 2 times this
+    /// duration, chosen at random. Setting it turns adaptation off; a value that is too short for
     /// the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three
     /// times the slowest round trip to a voter, plus five times the slowest disk sync, and at most
     /// 10.5 s.
