@@ -38,6 +38,9 @@ const WATCHES_MAX: usize = 64;
 
 /// Tells a local command that its change is lost when the process exits.
 pub const VOLATILE: &str = "pontoon-volatile";
+/// Asks that the token of a local command also decides what it may read. Otherwise only changes depend on the token, because
+/// `PONTOON_TOKEN` may be meant for another cluster.
+pub const AS_TOKEN: &str = "pontoon-as-token";
 
 /// Answers the calls. Clones share everything.
 #[derive(Clone)]
@@ -100,7 +103,7 @@ impl NativeApi {
         login: Option<&Identity>,
         is_owner: bool,
     ) -> Masker {
-        self.0.masker(if is_owner {
+        self.0.masker(if is_owner && !headers.contains_key(AS_TOKEN) {
             Some(tokens::Role::Admin)
         } else {
             self.0.role(headers, login)
@@ -187,7 +190,7 @@ impl NativeApi {
     /// False if the owner's token decides instead, so that its name, role and limits apply as on a port.
     fn acts_as_owner(&self, call: &Row, headers: &HeaderMap) -> Result<bool, Problem> {
         let only_reads = !call.callers.write() && call.callers.role() <= Some(tokens::Role::Read);
-        if only_reads || call.is_for_owner {
+        if call.is_for_owner || (only_reads && !headers.contains_key(AS_TOKEN)) {
             return Ok(true);
         }
         if call.callers.write() && self.0.parts.writable == Some(false) {

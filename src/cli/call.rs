@@ -9,6 +9,7 @@ use bytes::{Buf as _, Bytes};
 use http::header::{ACCEPT, AUTHORIZATION, ETAG, HOST};
 use http::{HeaderMap, Request, Uri};
 use http_body_util::BodyExt as _;
+use pontoon_api::calls::AS_TOKEN;
 use pontoon_config::encoding::lines_of;
 use pontoon_config::value::{self, FileOrContent};
 use pontoon_http::Body;
@@ -33,6 +34,8 @@ pub(super) struct Client {
     /// Replaces the host of `base`.
     pub(super) socket: Option<Socket>,
     pub(super) token: Option<String>,
+    /// The token is from a flag, and not from the environment.
+    pub(super) is_token_explicit: bool,
     /// A PEM file with CAs to trust in addition to the system's.
     pub(super) authorities: Option<PathBuf>,
     /// Longest wait for the next byte.
@@ -87,6 +90,7 @@ impl Client {
             route: Route::Direct,
             socket: None,
             token: None,
+            is_token_explicit: false,
             authorities: None,
             read_timeout,
         })
@@ -162,6 +166,9 @@ impl Client {
         }
         if let Some(socket) = &self.socket {
             request = request.header(KEY_FIELD, &socket.key);
+            if self.is_token_explicit {
+                request = request.header(AS_TOKEN, "true");
+            }
         }
         for (name, value) in &call.headers {
             ensure!(!value.contains(['\r', '\n']), "the value of {name} has several lines");

@@ -190,6 +190,7 @@ impl Api {
             route: Route::Environment,
             socket: None,
             token: self.token()?,
+            is_token_explicit: self.token.is_some() || self.token_file.is_some(),
             authorities: self.cacert.clone(),
             read_timeout: self.read_timeout.unwrap_or(READ_TIMEOUT),
         };
