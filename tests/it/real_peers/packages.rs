@@ -108,6 +108,7 @@ exec chroot "$2/root" sh -c '
     dpkg --purge pontoon > /removed 2>&1 || { cat /removed; exit 1; }
     rm -rf /etc/pontoon /var/lib/pontoon /var/log/pontoon
     dpkg -i /pontoon.deb > /installed 2>&1 || { cat /installed; exit 1; }
+    systemctl is-enabled --quiet pontoon
     dpkg -L pontoon | grep -q man1/pontoon.1.gz
     test -s /usr/share/bash-completion/completions/pontoon
     printf "%s" "$0" > /etc/pontoon/dynamic/routes.yml
@@ -122,7 +123,7 @@ exec chroot "$2/root" sh -c '
     stat -c "%U:%G %a" /etc/pontoon
     rm /etc/pontoon/dynamic/routes.yml
     dpkg --purge pontoon > /removed 2>&1 || cat /removed
-    find /etc/pontoon /usr/bin/pontoon /var/lib/pontoon /var/log/pontoon 2>/dev/null | grep . || echo nothing left
+    find /etc/pontoon /etc/systemd/system/*/pontoon.service /usr/bin/pontoon /var/lib/pontoon /var/log/pontoon 2>/dev/null | grep . || echo nothing left
 ' "$3"
 "#;
 
