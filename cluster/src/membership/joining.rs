@@ -438,7 +438,8 @@ impl Joiner {
         // A leader that is busy with another peer's admission gives the same response.
         format!(
             "the cluster of the peer at {address} is changing its members, or has no leader with a \
-             quorum. If this lasts, run `pontoon cluster status` on that peer"
+             quorum. If this lasts, run `pontoon cluster status` on that peer. Only if a majority \
+             is permanently lost, `pontoon cluster recover` turns it into a single-peer cluster"
         )
     }
 
