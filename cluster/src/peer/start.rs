@@ -362,10 +362,9 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     if let Some(level) = opened.predecessor_level {
         core.reports.change_predecessor(|it| it.level = Some(level));
     }
-    let handle = Handle::current();
     let serving = serve(Arc::clone(&core), incoming, refusals, stop.clone()).boxed();
     for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
-        handle.spawn(stop.clone().run_until_cancelled_owned(task));
+        Handle::current().spawn(stop.clone().run_until_cancelled_owned(task));
     }
     Ok(Inner {
         listener: Mutex::default(),
@@ -377,7 +376,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         relay_port: None,
         runtime: Mutex::default(),
         acceptor: Mutex::default(),
-        handle,
+        handle: Handle::current(),
         stop,
     })
 }
