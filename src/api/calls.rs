@@ -103,7 +103,7 @@ impl NativeApi {
         login: Option<&Identity>,
         is_owner: bool,
     ) -> Masker {
-        self.0.masker(if is_owner && !headers.contains_key(AS_TOKEN) {
+        self.0.masker(if is_owner && !self.0.reads_as_token(headers) {
             Some(tokens::Role::Admin)
         } else {
             self.0.role(headers, login)
@@ -145,7 +145,7 @@ impl NativeApi {
             reject_limited_token(&exchange)?;
         }
         let identified = control.spawn_blocking(move || {
-            if is_owner {
+            if is_owner && (call.is_for_owner || !inner.reads_as_token(&headers)) {
                 let author = format!("local user on {}", inner.parts.name);
                 return Ok((author, Caller::Owner, Some(tokens::Role::Admin), None));
             }
@@ -187,10 +187,10 @@ impl NativeApi {
         Ok(response)
     }
 
-    /// False if the owner's token decides instead, so that its name, role and limits apply as on a port.
+    /// False if a change or a backup comes with a token, whose name, role and limits then apply as on a port.
     fn acts_as_owner(&self, call: &Row, headers: &HeaderMap) -> Result<bool, Problem> {
         let only_reads = !call.callers.write() && call.callers.role() <= Some(tokens::Role::Read);
-        if call.is_for_owner || (only_reads && !headers.contains_key(AS_TOKEN)) {
+        if only_reads || call.is_for_owner {
             return Ok(true);
         }
         if call.callers.write() && self.0.parts.writable == Some(false) {
@@ -198,6 +198,13 @@ impl NativeApi {
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
         }
         Ok(!tokens::is_offered(headers))
+    }
+}
+
+impl ApiState {
+    /// Whether the owner sees only what its token can. A peer without tokens has no limits to apply. Blocks.
+    fn reads_as_token(&self, headers: &HeaderMap) -> bool {
+        headers.contains_key(AS_TOKEN) && self.all_tokens().is_some()
     }
 }
 
