@@ -38,9 +38,10 @@ const WATCHES_MAX: usize = 64;
 
 /// Tells a local command that its change is lost when the process exits.
 pub const VOLATILE: &str = "pontoon-volatile";
-/// Asks that the token of a local command also decides what it may read. Otherwise only changes depend on the token, because
-/// `PONTOON_TOKEN` may be meant for another cluster.
+/// Asks that the token of a local command also decides what it may read, if the API is open on [`USUAL_PORT`] too.
 pub const AS_TOKEN: &str = "pontoon-as-token";
+/// Where commands look for the API if they have no socket.
+const USUAL_PORT: u16 = 8080;
 
 /// Answers the calls. Clones share everything.
 #[derive(Clone)]
@@ -103,7 +104,7 @@ impl NativeApi {
         login: Option<&Identity>,
         is_owner: bool,
     ) -> Masker {
-        self.0.masker(if is_owner && !self.0.reads_as_token(headers) {
+        self.0.masker(if is_owner && !self.reads_as_token(headers) {
             Some(tokens::Role::Admin)
         } else {
             self.0.role(headers, login)
@@ -145,7 +146,7 @@ impl NativeApi {
             reject_limited_token(&exchange)?;
         }
         let identified = control.spawn_blocking(move || {
-            if is_owner && (call.is_for_owner || !inner.reads_as_token(&headers)) {
+            if is_owner {
                 let author = format!("local user on {}", inner.parts.name);
                 return Ok((author, Caller::Owner, Some(tokens::Role::Admin), None));
             }
@@ -187,10 +188,10 @@ impl NativeApi {
         Ok(response)
     }
 
-    /// False if a change or a backup comes with a token, whose name, role and limits then apply as on a port.
+    /// False if the owner's token decides instead, so that its name, role and limits apply as on a port.
     fn acts_as_owner(&self, call: &Row, headers: &HeaderMap) -> Result<bool, Problem> {
         let only_reads = !call.callers.write() && call.callers.role() <= Some(tokens::Role::Read);
-        if only_reads || call.is_for_owner {
+        if call.is_for_owner || (only_reads && !self.reads_as_token(headers)) {
             return Ok(true);
         }
         if call.callers.write() && self.0.parts.writable == Some(false) {
@@ -199,12 +200,15 @@ impl NativeApi {
         }
         Ok(!tokens::is_offered(headers))
     }
-}
 
-impl ApiState {
-    /// Whether the owner sees only what its token can. A peer without tokens has no limits to apply. Blocks.
+    /// Commands of 0.3.0 sent a token to the usual port if it had the API, and otherwise read everything on the socket.
+    /// Scripts may rely on either result.
     fn reads_as_token(&self, headers: &HeaderMap) -> bool {
-        headers.contains_key(AS_TOKEN) && self.all_tokens().is_some()
+        let startup = self.0.parts.features.context.startup.borrow();
+        let port = startup.entry_points.get("traefik").and_then(|it| it.port());
+        headers.contains_key(AS_TOKEN)
+            && startup.api.as_ref().is_some_and(|api| api.insecure)
+            && port == Some(USUAL_PORT)
     }
 }
 

@@ -318,7 +318,7 @@ impl ApiState {
     }
 
     /// Those of the file and of the cluster; `None` where neither they nor logins are in use. Blocks.
-    pub(super) fn all_tokens(&self) -> Option<Vec<Token>> {
+    fn all_tokens(&self) -> Option<Vec<Token>> {
         let replicated = self.replicated_tokens.all(&self.parts.store);
         (replicated.is_some() || self.tokens.is_some() || self.parts.login_roles.is_some()).then(
             || self.file_tokens().into_iter().chain(replicated.into_iter().flatten()).collect(),

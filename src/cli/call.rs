@@ -34,8 +34,8 @@ pub(super) struct Client {
     /// Replaces the host of `base`.
     pub(super) socket: Option<Socket>,
     pub(super) token: Option<String>,
-    /// The token is from a flag, and not from the environment.
-    pub(super) is_token_explicit: bool,
+    /// The token should also limit reads on the socket. `PONTOON_TOKEN` does not, as it may be meant for another cluster.
+    pub(super) reads_as_token: bool,
     /// A PEM file with CAs to trust in addition to the system's.
     pub(super) authorities: Option<PathBuf>,
     /// Longest wait for the next byte.
@@ -90,7 +90,7 @@ impl Client {
             route: Route::Direct,
             socket: None,
             token: None,
-            is_token_explicit: false,
+            reads_as_token: false,
             authorities: None,
             read_timeout,
         })
@@ -166,7 +166,7 @@ impl Client {
         }
         if let Some(socket) = &self.socket {
             request = request.header(KEY_FIELD, &socket.key);
-            if self.is_token_explicit {
+            if self.reads_as_token {
                 request = request.header(AS_TOKEN, "true");
             }
         }

@@ -190,7 +190,8 @@ impl Api {
             route: Route::Environment,
             socket: None,
             token: self.token()?,
-            is_token_explicit: self.token.is_some() || self.token_file.is_some(),
+            reads_as_token: self.pid.is_none()
+                && (self.token.is_some() || self.token_file.is_some()),
             authorities: self.cacert.clone(),
             read_timeout: self.read_timeout.unwrap_or(READ_TIMEOUT),
         };

@@ -195,35 +195,6 @@ async fn a_peer_without_api_answers_commands_on_its_machine() {
 }
 
 #[tokio::test]
-async fn a_token_from_a_flag_decides_what_the_socket_shows() {
-    let startup = format!("{STARTUP}cluster: {{dataDir: data}}");
-    let site = |name| {
-        let router = format!("{{rule: 'Host(`{name}.test`)', service: noop@internal}}");
-        format!("http: {{routers: {{{name}: {router}}}}}")
-    };
-    let running = Running::start_in(Running::prepare(&startup, &[])).await;
-    let (folder, pid) = (running.folder.path(), format!("--pid={}", running.pid()));
-    for name in ["blog", "shop"] {
-        std::fs::write(folder.join("site.yml"), site(name)).unwrap();
-        let applied = run(folder, &["apply", "site.yml", "--name", name, &pid], &[]).await;
-        assert!(applied.status.success(), "{}", text(&applied));
-    }
-    let create = ["token", "create", "team", "--set=shop", "--host=shop.test", &pid];
-    std::fs::write(folder.join("token"), run(folder, &create, &[]).await.stdout).unwrap();
-    for line in ["sets list", "config history"] {
-        let all = ask(&running, line).await;
-        assert!(all.contains("blog") && all.contains("shop"), "{line}: {all}");
-        let own = ask(&running, &format!("{line} --token-file token")).await;
-        assert!(!own.contains("blog") && own.contains("shop"), "{line}: {own}");
-        let rejected = ask(&running, &format!("{line} --token unknown")).await;
-        assert!(rejected.contains("401"), "{line}: {rejected}");
-    }
-    let foreign = [("PONTOON_TOKEN", "of-another-cluster")];
-    let all = text(&run(folder, &["sets", "list", &pid], &foreign).await);
-    assert!(all.contains("blog"), "{all}");
-}
-
-#[tokio::test]
 async fn changes_through_the_socket_check_their_token_and_say_what_they_did() {
     let startup = format!("{STARTUP}api: {{basePath: /edge, writable: true, tokenFile: tokens}}");
     let folder = Running::prepare(&startup, &[]);

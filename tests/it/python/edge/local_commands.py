@@ -136,6 +136,23 @@ class Machine(unittest.TestCase):
         self.assertEqual(json.loads(self.command(ROOT, "maintenance list --json"))[0]["by"], "admin")
         self.command(ROOT, "reload", PONTOON_TOKEN="unknown")
 
+    def test_a_token_flag_limits_reads_only_if_port_8080_has_the_api(self):
+        for name in ["blog", "team"]:
+            (self.root / f"{name}.yml").write_text(sites(name))
+        for port, insecure, limits in [(8080, True, True), (8080, False, False), (0, True, False)]:
+            peer = self.start(ROOT, port, cluster=DURABLE, api={"insecure": insecure})
+            for name in ["blog", "team"]:
+                self.command(ROOT, f"apply {name}.yml --name {name}")
+            token = self.command(ROOT, "token create team --set=team --host=team.test", stderr=subprocess.DEVNULL)
+            (self.root / "token").write_text(token)
+            for line in ["sets list", "config history"]:
+                shown = self.command(ROOT, f"{line} --token-file token", 0, "team")
+                self.assertEqual("blog" not in shown, limits, shown)
+                self.command(ROOT, f"{line} --token unknown", *((1, "401") if limits else (0, "blog")))
+                self.command(ROOT, f"{line} --token unknown --pid {peer.process.pid}", 0, "blog")
+                self.command(ROOT, line, 0, "blog", PONTOON_TOKEN="of-another-cluster")
+            peer.kill()
+
     def test_a_change_that_a_restart_would_undo_says_so(self):
         self.start(ROOT)
         for line in WRITES:
