@@ -54,7 +54,9 @@ impl Monitored {
         self.started
             .call_once(|| self.tasks.spawn_until_stopped(self.clone().run(cluster.clone())));
         match self.valid_until.load(Relaxed) {
-            BEHIND => Lag::Behind,
+            // Balancers send requests as soon as the peer is ready, which may be before the next tick.
+            BEHIND if cluster.unready().is_some() => Lag::Behind,
+            BEHIND => Lag::None,
             // At shutdown the ticks end before the last request does.
             until
                 if milliseconds(now - self.origin) < until
