@@ -28,6 +28,6 @@ def require(condition: object, otherwise: str) -> None:
         raise waits.Failure(otherwise)
 
 
-def wait(what: str, condition: Callable[[], T | None], seconds: float = DEADLINE_SECONDS) -> T:
+def wait(what: str, condition: Callable[[], T | None], seconds: float = DEADLINE_SECONDS, pause_max: float = 1) -> T:
     """Returns the first true result of `condition`."""
-    return waits.wait(what, condition, seconds, pause_max=1)
+    return waits.wait(what, condition, seconds, pause_max=pause_max)

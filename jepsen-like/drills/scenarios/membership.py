@@ -7,6 +7,7 @@ from ..common import require, wait
 from ..host import DATA, ETC, SECRET, Host
 from ..machine import PRIVATE
 from ..registry import drill
+from ..visitors import SESSIONS_UNAVAILABLE
 from ..world import World
 
 WITHOUT_TOKEN = "env -u PONTOON_TOKEN"
@@ -145,7 +146,11 @@ def removed_peer_returns(world: World, victim: Host) -> None:
     victim.wait_problem("pontoon cluster join")
     victim.wait_unready()
     world.wait_served("files", "password", "api", "http", at=[victim])
+    login = world.sites["login"]
+    wait("sessions are rejected", lambda: world.visitors.visit(victim, login) == SESSIONS_UNAVAILABLE)
     victim.run(f"{WITHOUT_TOKEN} pontoon cluster join")
+    wait(f"{victim.name} is ready", victim.is_ready, pause_max=0.01)
+    require(world.visitors.visit(victim, login) == login.content, "a ready peer rejects sessions")
 
 
 @drill("remove a dead peer")
