@@ -205,10 +205,9 @@ impl NativeApi {
     /// Scripts may rely on either result.
     fn reads_as_token(&self, headers: &HeaderMap) -> bool {
         let startup = self.0.parts.features.context.startup.borrow();
-        let port = startup.entry_points.get("traefik").and_then(|it| it.port());
         headers.contains_key(AS_TOKEN)
             && startup.api.as_ref().is_some_and(|api| api.insecure)
-            && port == Some(USUAL_PORT)
+            && startup.entry_points.get("traefik").is_some_and(|it| it.port() == Some(USUAL_PORT))
     }
 }
 
