@@ -129,7 +129,7 @@ spec:
               app: pontoon
       containers:
         - name: pontoon
-          image: "pontoon:0.4.0"
+          image: "pontoon:0.5.0"
           imagePullPolicy: IfNotPresent
           args:
             - --entryPoints.metrics.address=:9100
