@@ -23,8 +23,9 @@ A test whose input is missing is reported as skipped. These variables name the i
   PONTOON_TEST_GATEWAY_API   directory with the Gateway API conformance suite
   PONTOON_TEST_MODEL         GGUF model; by default tests/peers downloads one
   PONTOON_TEST_PREVIOUS      binary of the previous release; by default tests/previous builds it
-  PONTOON_TEST_OLDER         binary of the release before that, likewise
-  PONTOON_TEST_OLDEST        binary of the first release, likewise
+  PONTOON_TEST_0_3_0         binary of 0.3.0, likewise
+  PONTOON_TEST_OLDER         binary of 0.2.0, likewise
+  PONTOON_TEST_OLDEST        binary of 0.1.0, likewise
   PONTOON_TEST_RELEASES      directory with those binaries as COMMIT.xz, to spare their builds
 
 Linters and Python libraries are downloaded into ${XDG_CACHE_HOME:-~/.cache}/pontoon.

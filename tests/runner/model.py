@@ -16,7 +16,12 @@ REMAINING_STAGES = ["features", "simulation", "peers", "faults", "upgrade", "pre
 STAGES = DEFAULT_STAGES + REMAINING_STAGES
 CI_STAGES = [stage for stage in STAGES if stage not in ("features", "release")]
 # The commit of each earlier release, by the variable that names its binary.
-RELEASES = {"PONTOON_TEST_PREVIOUS": "b62b4d8", "PONTOON_TEST_OLDER": "90f36d9", "PONTOON_TEST_OLDEST": "6fac873"}
+RELEASES = {
+    "PONTOON_TEST_PREVIOUS": "013e397",
+    "PONTOON_TEST_0_3_0": "b62b4d8",
+    "PONTOON_TEST_OLDER": "90f36d9",
+    "PONTOON_TEST_OLDEST": "6fac873",
+}
 
 
 class SetupError(Exception):

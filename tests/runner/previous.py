@@ -30,12 +30,8 @@ COMMIT = RELEASES["PONTOON_TEST_PREVIOUS"]
 SOURCE = CACHE / f"previous/source-{COMMIT}"
 OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
-# Where released files are today. The first match counts.
-MOVES = {
-    "tests/it/real_peers/providers/server.py": "tests/kit/server.py",
-    "tests/it/real_peers/providers/sources.py": "tests/kit/sources.py",
-    "tests/it/real_peers/": "tests/it/python/",
-}
+# Where released files are today, as prefixes of their old and new paths. The first match counts.
+MOVES: dict[str, str] = {}
 LAUNCHER = {"harness.py", "support.py"}
 
 

@@ -4,9 +4,10 @@ import shutil
 import tempfile
 import unittest
 from pathlib import Path
+from unittest.mock import patch
 
 from .model import SetupError, Test
-from .previous import changed, files_of, outdated, stage_for, staged
+from .previous import MOVES, changed, files_of, outdated, stage_for, staged
 
 FILES = {
     "suite.py": "from support import start",
@@ -35,10 +36,11 @@ class Previous(unittest.TestCase):
 
     def test_moves_imports_and_needs_are_no_changes(self):
         released, current = (Path(self.enterContext(tempfile.TemporaryDirectory())) for _ in range(2))
+        self.enterContext(patch.dict(MOVES, {"old/providers/server.py": "kit/server.py", "old/": "it/python/"}))
         before = "import harness\nclass A:\n def test(self): assert 1"
         after = "from kit import harness\n@needs('a')\nclass A:\n @needs('b')\n def test(self): assert 1"
         for source, target in [("edge/a.py", "it/python/edge/a.py"), ("providers/server.py", "kit/server.py")]:
-            old, new = released / "tests/it/real_peers" / source, current / "tests" / target
+            old, new = released / "old" / source, current / target
             for path, text in [(old, before), (new, after)]:
                 path.parent.mkdir(parents=True)
                 path.write_text(text)
