@@ -14,7 +14,7 @@ from . import cluster
 from .client import CHAT, begin, call, said
 from .peer import Peer as Launcher
 from .ports import free_port, loopback_network
-from .waits import eventually
+from .waits import DEADLINE_SECONDS, PAUSE_MAX, eventually
 
 __all__ = ["CHAT", "PROGRAM", "Case", "Peer", "begin", "call", "eventually", "free_port", "plain", "said"]
 
@@ -37,9 +37,15 @@ class Peer(Launcher):
     def spawn(self) -> None:
         self.launch(self.program or PROGRAM, {**os.environ, **self.environment, "PONTOON_CORES": "2"})
 
-    def wait(self, seconds: float = 30, pause: float = 0.05) -> None:
-        super().wait(seconds, pause)
+    def wait(self, seconds: float = DEADLINE_SECONDS, pause_max: float = PAUSE_MAX) -> None:
+        super().wait(seconds, pause_max)
         self.web, self.api = self.addresses()["web"], self.addresses()["traefik"]
+
+    def state(self) -> object:
+        """Changes when the peer ends or starts, and when its startup file is written."""
+        written = self.startup_file.stat().st_mtime_ns if self.startup_file.exists() else None
+        process = getattr(self, "process", None)
+        return process, process and process.poll(), written
 
 
 class Case(unittest.TestCase):
@@ -90,6 +96,10 @@ class Case(unittest.TestCase):
     @classmethod
     def api(cls, method: str, path: str, body: object = None, peer: int = 0) -> SimpleNamespace:
         return call(cls.peers[peer].api, method, f"/api/{path}", body, {"Authorization": f"Bearer {cls.token}"})
+
+    def peer_states(self) -> list[object]:
+        """If a test changes these, the runner gives the next test new peers."""
+        return [peer.state() for peer in self.peers]
 
     def command(self, *words: str, peer: int = 0) -> str:
         command = [PROGRAM, *words, "--api", f"http://{self.peers[peer].api}"]

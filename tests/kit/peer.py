@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from . import processes
-from .waits import Failure, wait
+from .waits import DEADLINE_SECONDS, PAUSE_MAX, Failure, wait
 
 
 class Peer:
@@ -32,8 +32,8 @@ class Peer:
             raise Failure(f"the peer of {self.startup_file} has exited with {self.process.returncode}:\n{self.log()}")
         return self.ready_file.exists()
 
-    def wait(self, seconds: float = 30, pause: float = 0.05) -> None:
-        wait(f"the peer has not written {self.ready_file}", self.listens, seconds, pause)
+    def wait(self, seconds: float = DEADLINE_SECONDS, pause_max: float = PAUSE_MAX) -> None:
+        wait(f"the peer has not written {self.ready_file}", self.listens, seconds, pause_max)
 
     def addresses(self) -> dict[str, str]:
         """By entry point."""

@@ -4,8 +4,8 @@ A test that is edited along with the code cannot notice that the change breaks w
 runs the released version of each test that has changed and needs no build. The stage `release` runs the others that
 need only mocks, including those in Rust. Only the tests in tests/outdated.toml may fail.
 
-All suites share the launcher, and CI has no time for all of them. Where only the launcher differs, `previous` runs one
-test of each script, and `release` the rest.
+All suites share the kit and the launcher, and CI has no time for all of them. Where only those differ, `previous` runs
+one test of each script, and `release` the rest.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
 # Where released files are today, as prefixes of their old and new paths. The first match counts.
 MOVES: dict[str, str] = {}
-LAUNCHER = {"harness.py", "support.py"}
+# Stands for any file of tests/kit, whose names a suite may have too.
+KIT = "kit"
+LAUNCHER = {KIT, "case.py", "harness.py", "support.py"}
 
 
 def unpack() -> bool:
@@ -110,6 +112,13 @@ def changed(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT
     return {path.name for path in files if path.is_file() and differs(path)}
 
 
+def changes_of(files: set[Path], released: Path = SOURCE, current: Path = ROOT) -> set[str]:
+    """Like `changed`, but with KIT in place of the names of the kit's files."""
+    kit = {path for path in files if path.parent == released / "tests/kit"}
+    names = changed(files - kit, released, current)
+    return names | {KIT} if changed(kit, released, current) else names
+
+
 def stage_for(files: Iterable[Path], released: Path = SOURCE, current: Path = ROOT) -> str:
     return "previous" if changed(files, released, current) else "release"
 
@@ -147,7 +156,7 @@ def python_tests(binary: Path, may_fail: set[str]) -> Iterator[Test]:
             by_script.setdefault(Path(test.command[-2]), []).append(test)
     for script, listed in by_script.items():
         candidates = [*script.parent.iterdir(), *(script.parents[1] / "ai").iterdir(), *SOURCE.glob("tests/kit/*.py")]
-        yield from staged(listed, changed(files_of(script, candidates)), may_fail)
+        yield from staged(listed, changes_of(files_of(script, candidates)), may_fail)
 
 
 def fixtures(built: list[Test]) -> Test:

@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from .model import SetupError, Test
-from .previous import MOVES, changed, files_of, outdated, stage_for, staged
+from .previous import MOVES, changed, changes_of, files_of, outdated, stage_for, staged
 
 FILES = {
     "suite.py": "from support import start",
@@ -59,6 +59,17 @@ class Previous(unittest.TestCase):
         ]:
             expected = dict.fromkeys(in_ci.split(), "previous") | dict.fromkeys(later.split(), "release")
             self.assertEqual({it.name: it.stage for it in staged(tests, changes, {"outdated"})}, expected)
+
+    def test_a_changed_kit_counts_as_the_launcher_but_a_suite_of_the_same_name_does_not(self):
+        released, current = (Path(self.enterContext(tempfile.TemporaryDirectory())) for _ in range(2))
+        names = ["tests/kit/cluster.py", "tests/it/python/edge/cluster.py"]
+        for edited, stages in zip(names, [["previous", "release"], ["previous", "previous"]], strict=True):
+            for path in [root / name for root in (released, current) for name in names]:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_text("edited" if path == current / edited else "")
+            changes = changes_of({released / name for name in names}, released, current)
+            tests = staged([Test("it", "a", []), Test("it", "b", [])], changes, set())
+            self.assertEqual([test.stage for test in tests], stages)
 
     def test_a_wrong_result_must_be_in_the_upgrade_notes(self):
         entry, notes = "[[outdated]]\ntests = ['a']\n", "- Sessions\n  stay."

@@ -14,6 +14,7 @@ from typing import Any
 from kit import harness
 from kit.server import Json, Source
 from kit.sources import WEB_PORT, Ecs
+from kit.waits import Timeout
 
 DEADLINE_SECONDS = 90
 
@@ -80,10 +81,17 @@ class Case(unittest.TestCase):
         return [peer for peer in self.peers if peer.process.poll() is None]
 
     def until(self, look: Callable[[], object], expected: object = True) -> None:
-        deadline = time.monotonic() + DEADLINE_SECONDS
-        while (found := look()) != expected and time.monotonic() < deadline:
-            time.sleep(0.2)
-        self.assertEqual(found, expected, "\n".join(peer.log()[-4000:] for peer in self.peers))
+        found = None
+
+        def is_expected() -> bool:
+            nonlocal found
+            found = look()
+            return found == expected
+
+        try:
+            harness.eventually(is_expected, DEADLINE_SECONDS)
+        except Timeout:
+            self.assertEqual(found, expected, "\n".join(peer.log()[-4000:] for peer in self.peers))
 
     def stays(self, look: Callable[[], object], expected: object, seconds: float) -> None:
         end = time.monotonic() + seconds
