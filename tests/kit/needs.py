@@ -19,6 +19,8 @@ class Needs:
     unshare: str = ""
     # Directories that `tests/peers` has installed.
     libraries: tuple[str, ...] = ("sdks", "mmdb", "schemas")
+    # The test gets a process and peers of its own, because it needs fresh ones or leaves them unusable for others.
+    alone: bool = False
 
     def __call__(self, test: T) -> T:
         return test

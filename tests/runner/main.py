@@ -40,7 +40,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 from . import drills, linters, previous, python, rust, setup
-from .model import CI_STAGES, DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test
+from .model import CI_STAGES, DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test, by_process
 from .pool import CORES, TIMEOUT_SECONDS, Pool
 from .report import Report
 
@@ -64,7 +64,7 @@ def parse_options() -> argparse.Namespace:
     add("--list", action="store_true", help="build, and print the selected tests instead of running them")
     add("--no-skips", action="store_true", help="fail if a test is skipped")
     add("-j", "--jobs", type=positive, default=4 * CORES, help="most tests at a time (default: %(default)s)")
-    add("--timeout", type=positive, default=TIMEOUT_SECONDS, help="seconds for one test (default: %(default)s)")
+    add("--timeout", type=positive, default=TIMEOUT_SECONDS, help="seconds for a process (default: %(default)s)")
     return parser.parse_intermixed_args()
 
 
@@ -118,14 +118,14 @@ def run(options: argparse.Namespace, selection: Selection, workspace: rust.Works
     matched = set()
 
     def submit(tests: list[Test]) -> None:
-        for test in sorted(filter(selection.includes, tests), key=report.expected_seconds, reverse=True):
-            if not test.discover:
-                matched.add(test.stage)
-            if test.can_run():
-                pool.add(test)
-                report.total += 1
+        for group in sorted(by_process(filter(selection.includes, tests)), key=report.expected_seconds, reverse=True):
+            if not group[0].discover:
+                matched.add(group[0].stage)
+            if group[0].can_run():
+                pool.add(*group)
+                report.total += len(group)
             else:
-                report.skipped.append(test)
+                report.skipped += group
 
     submit(prepare(selection, workspace, report))
     for result in pool.run():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
@@ -56,6 +56,8 @@ class Test:
     may_fail: bool = False
     # For a build: returns the tests that it has made, given its output.
     discover: Callable[[str], list[Test]] | None = None
+    # Python tests with the same group run in one process. Their commands differ only in the method, which comes last.
+    group: str = ""
 
     @property
     def label(self) -> str:
@@ -80,6 +82,14 @@ class Selection:
             return False
         name = test.name.partition(" ")[2] if self.package else test.name
         return not self.filters or test.discover is not None or any(text in name for text in self.filters)
+
+
+def by_process(tests: Iterable[Test]) -> list[list[Test]]:
+    """The tests of each process, in their order."""
+    groups: dict[str, list[Test]] = {}
+    for test in tests:
+        groups.setdefault(test.group or test.label, []).append(test)
+    return list(groups.values())
 
 
 def stdout_of(*command: str, environment: dict[str, str] | None = None) -> str:

@@ -1,4 +1,4 @@
-"""Runs each test as a process of its own.
+"""Runs each test, or each group of Python tests, as a process of its own.
 
 Most tests wait, so one for each core would leave the machine idle, while a fixed larger number would starve the
 clusters whenever several tests compute. The pool starts tests beyond one for each core only while CPU time is left.
@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from . import shared_process
 from .model import Scheduling, Test
 
 CORES = len(os.sched_getaffinity(0))
@@ -32,6 +33,7 @@ STOLEN_SAMPLE_SECONDS = 20
 TIMEOUT_SECONDS = 20 * 60
 # A background test may get no CPU time until all others have ended.
 BACKGROUND_TIMEOUT_SECONDS = 120 * 60
+DID_NOT_RUN = "it did not run"
 
 
 @dataclass
@@ -42,6 +44,8 @@ class Result:
     output: str
     seconds: float
     cpu_seconds: float
+    # Other tests ran before it in the same process.
+    follows_others: bool = False
 
     @property
     def fails_run(self) -> bool:
@@ -92,15 +96,27 @@ class Load:
         return self.ticks[0] - before[0] > SPARE_SHARE * (self.ticks[1] - before[1])
 
 
-class Process:
-    """A running test. Its output goes to a file, because a pipe would stay open while a leaked daemon holds it."""
+def command_of(tests: list[Test]) -> list[str]:
+    if len(tests) == 1:
+        return tests[0].command
+    *interpreter, script, _ = tests[0].command
+    return [*interpreter, shared_process.__file__, script, *(test.command[-1] for test in tests)]
 
-    def __init__(self, test: Test, results: queue.Queue[Result], timeout: float) -> None:
-        self.test, self.started, self.timeout = test, time.monotonic(), timeout
+
+class Process:
+    """Running tests. Their output goes to a file, because a pipe would stay open while a leaked daemon holds it."""
+
+    def __init__(self, tests: list[Test], ended: queue.Queue[Process], timeout: float) -> None:
+        self.tests = tests
+        # The tests of a group agree in all but their names.
+        self.test = test = tests[0]
+        self.started = time.monotonic()
+        self.timeout = timeout
+        self.results: list[Result] = []
         self.log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - `wait` closes it
         priority = ["chrt", "--idle", "0"] if test.scheduling is Scheduling.BACKGROUND else []
         self.child = subprocess.Popen(
-            [*priority, *test.command],
+            [*priority, *command_of(tests)],
             cwd=test.directory,
             env={**os.environ, **test.environment},
             stdin=subprocess.DEVNULL,
@@ -108,7 +124,7 @@ class Process:
             stderr=subprocess.STDOUT,
             process_group=0,
         )
-        threading.Thread(target=lambda: results.put(self.wait()), daemon=True).start()
+        threading.Thread(target=self.wait, args=[ended], daemon=True).start()
 
     def is_overdue(self) -> bool:
         return time.monotonic() - self.started > self.timeout
@@ -118,30 +134,54 @@ class Process:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self.child.pid, signal.SIGKILL)
 
-    def wait(self) -> Result:
+    def wait(self, ended: queue.Queue[Process]) -> None:
         _, status, usage = os.wait4(self.child.pid, 0)
         self.child.returncode = code = os.waitstatus_to_exitcode(status)
         self.kill()
         with self.log:
             self.log.seek(0)
             output = self.log.read().decode(errors="replace")
+        failure = ""
         if code != 0:
             failure = "timed out" if self.is_overdue() else f"exit status {code}"
+        cpu_seconds = usage.ru_utime + usage.ru_stime
+        if len(self.tests) > 1:
+            self.results = self.group_results(failure, output, cpu_seconds)
         else:
-            failure = "" if re.search(self.test.evidence, output) else "it did not run"
-        return Result(self.test, failure, output, time.monotonic() - self.started, usage.ru_utime + usage.ru_stime)
+            if not failure and not re.search(self.test.evidence, output):
+                failure = DID_NOT_RUN
+            self.results = [Result(self.test, failure, output, time.monotonic() - self.started, cpu_seconds)]
+        ended.put(self)
+
+    def group_results(self, failure: str, output: str, cpu_seconds: float) -> list[Result]:
+        """A result for each test that has begun, or else for the first. A failure of the process is the last one's."""
+        # The first test includes the set-up of the class, and the last one its clean-up.
+        marks = list(re.finditer(rf"^{shared_process.BEGINS} \S+ (\S+)$", output, re.MULTILINE))[1 : len(self.tests)]
+        offsets = [0, *(mark.start() for mark in marks), len(output)]
+        times = [self.started, *(float(mark[1]) for mark in marks), time.monotonic()]
+        begun = self.tests[: len(marks) + 1]
+        results = []
+        for index, test in enumerate(begun):
+            own_output = output[offsets[index] : offsets[index + 1]]
+            own_failure = failure if test is begun[-1] else ""
+            if not own_failure and f"\n{shared_process.PASSED} {test.command[-1]} " not in own_output:
+                own_failure = DID_NOT_RUN
+            seconds = times[index + 1] - times[index]
+            results.append(Result(test, own_failure, own_output, seconds, cpu_seconds / len(begun), index > 0))
+        return results
 
 
 class Pool:
     def __init__(self, jobs: int, timeout: float = TIMEOUT_SECONDS) -> None:
         self.jobs, self.timeout = jobs, timeout
-        self.pending: dict[Scheduling, list[Test]] = {scheduling: [] for scheduling in Scheduling}
+        self.pending: dict[Scheduling, list[list[Test]]] = {scheduling: [] for scheduling in Scheduling}
         self.running: dict[str, Process] = {}
-        self.results: queue.Queue[Result] = queue.Queue()
+        self.ended: queue.Queue[Process] = queue.Queue()
         self.load, self.stolen, self.shared_max = Load(), StolenTime(), jobs
 
-    def add(self, test: Test) -> None:
-        self.pending[test.scheduling].append(test)
+    def add(self, *tests: Test) -> None:
+        """Adds one process: a single test, or tests of one group."""
+        self.pending[tests[0].scheduling].append(list(tests))
 
     def run(self) -> Iterator[Result]:
         """Yields results as tests end. More tests can be added meanwhile."""
@@ -154,9 +194,12 @@ class Pool:
                     if process.is_overdue():
                         process.kill()
                 with suppress(queue.Empty):
-                    result = self.results.get(timeout=SAMPLE_SECONDS)
-                    del self.running[result.test.label]
-                    yield result
+                    process = self.ended.get(timeout=SAMPLE_SECONDS)
+                    del self.running[process.test.label]
+                    # The tests that have not begun get a new process.
+                    if rest := process.tests[len(process.results) :]:
+                        self.pending[process.test.scheduling].insert(0, rest)
+                    yield from process.results
         finally:
             for process in self.running.values():
                 process.kill()
@@ -185,8 +228,8 @@ class Pool:
         timeout = BACKGROUND_TIMEOUT_SECONDS if scheduling is Scheduling.BACKGROUND else self.timeout
         while pending and self.has_room(scheduling):
             locked = {process.test.lock for process in self.running.values()} - {""}
-            index = next((index for index, test in enumerate(pending) if test.lock not in locked), None)
+            index = next((index for index, tests in enumerate(pending) if tests[0].lock not in locked), None)
             if index is None:
                 return
-            test = pending.pop(index)
-            self.running[test.label] = Process(test, self.results, timeout)
+            tests = pending.pop(index)
+            self.running[tests[0].label] = Process(tests, self.ended, timeout)

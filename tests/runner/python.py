@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ast
+import math
 import os
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeGuard
 
@@ -18,6 +20,8 @@ SUITES = ROOT / "tests/it/python"
 INSTALLED = CACHE / "peers"
 ONE_PASSED = r"\nRan 1 test in .*\n\nOK\n"
 ONLY_MOCKS = Needs(stage="it")
+# A larger class is split, so that it does not keep the run waiting at its end.
+GROUP_SIZE_MAX = 10
 
 
 def is_declaration(decorator: ast.expr) -> TypeGuard[ast.Call]:
@@ -67,6 +71,22 @@ def black_box_test(binary: Path, path: Path, method: str, name: str, needs: Need
     return Test(needs.stage, name, command, ROOT, environment, ONE_PASSED, needs.given)
 
 
+def script_tests(binary: Path, path: Path) -> Iterator[Test]:
+    """The tests of a class that have the same needs form groups, in the order in which `unittest` runs a class."""
+    sharing: dict[tuple[str, Needs], list[Test]] = {}
+    for method, name, needs in sorted(methods(path), key=lambda found: found[0]):
+        test = black_box_test(binary, path, method, name, needs)
+        # Third-party programs and namespaces keep what a test has done to them.
+        if needs.alone or needs.unshare or needs.stage != "it":
+            yield test
+        else:
+            sharing.setdefault((method.partition(".")[0], needs), []).append(test)
+    for members in sharing.values():
+        size = math.ceil(len(members) / math.ceil(len(members) / GROUP_SIZE_MAX))
+        for index, test in enumerate(members):
+            yield replace(test, group=members[index - index % size].name)
+
+
 def combinations(binary: Path) -> list[Test]:
     command, directory = [sys.executable, "-B", "-m", "combinations"], ROOT / "tests"
     environment = {"PYTHONPATH": str(INSTALLED / "sdks")}
@@ -81,7 +101,7 @@ def combinations(binary: Path) -> list[Test]:
 
 def tests(binary: Path) -> list[Test]:
     paths = sorted(SUITES.glob("*/*.py"))
-    found = [black_box_test(binary, path, *names) for path in paths for names in methods(path)]
+    found = [test for path in paths for test in script_tests(binary, path)]
     for path in sorted(Path(__file__).parent.glob("test_*.py")):
         for method, name, _ in methods(path):
             command = [sys.executable, "-B", "-m", "unittest", f"runner.{path.stem}.{method}"]

@@ -31,6 +31,19 @@ def cause(output: str) -> str:
     return output[-CAUSE_LENGTH:]
 
 
+def guessed_seconds(test: Test) -> float:
+    is_long = any(name in test.name for name in LONGEST)
+    return 600 if is_long else 10 if test.lock else 0 if test.stage == "unit" else 1
+
+
+def repetition(result: Result) -> str:
+    """The command that repeats a failed test."""
+    command = f"tests/run {result.test.label}  # {result.failure}"
+    if not result.follows_others:
+        return command
+    return f"{command}, after others of its class: tests/run {result.test.label.rpartition('::')[0]}::"
+
+
 class Report:
     def __init__(self, durations_file: Path) -> None:
         self.started, self.stolen = time.monotonic(), StolenTime()
@@ -43,10 +56,8 @@ class Report:
         with suppress(OSError, ValueError):
             self.durations = json.loads(durations_file.read_text())
 
-    def expected_seconds(self, test: Test) -> float:
-        is_long = any(name in test.name for name in LONGEST)
-        guess = 600 if is_long else 10 if test.lock else 0 if test.stage == "unit" else 1
-        return self.durations.get(test.label, guess)
+    def expected_seconds(self, tests: list[Test]) -> float:
+        return sum(self.durations.get(test.label, guessed_seconds(test)) for test in tests)
 
     def add(self, result: Result) -> None:
         self.results.append(result)
@@ -58,7 +69,7 @@ class Report:
             print(result.output, flush=True)
 
     def failures(self) -> list[str]:
-        failed = [f"tests/run {result.test.label}  # {result.failure}" for result in self.results if result.fails_run]
+        failed = [repetition(result) for result in self.results if result.fails_run]
         return failed + self.errors
 
     def summarize(self, selection: Selection) -> None:

@@ -1,11 +1,15 @@
 """The pool must never report a test as passed that has failed, hung or not run."""
 
+import re
+import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 from .model import Scheduling, Test
 from .pool import Pool
+from .python import ONE_PASSED
+from .report import repetition
 
 
 class PoolTests(unittest.TestCase):
@@ -29,3 +33,73 @@ class PoolTests(unittest.TestCase):
         scripts = ["mkdir held && sleep 0.1 && rmdir held"] * 3
         self.assertEqual(self.failures(scripts, lock="one"), [""] * 3)
         self.assertEqual(self.failures(scripts, scheduling=Scheduling.EXCLUSIVE), [""] * 3)
+
+
+SUITE = """
+import os, unittest
+class A(unittest.TestCase):
+    state = 0
+    def peer_states(self): return A.state
+    def setUp(self): print("process", os.getpid(), flush=True)
+    def test_passes(self): pass
+    def test_passes_too(self): pass
+    def test_disturbs(self): A.state += 1
+    def test_fails(self): self.fail("the reason")
+    def test_fails_in_part(self):
+        with self.subTest(): self.fail()
+    def test_fails_in_clean_up(self): self.addCleanup(self.fail)
+    def test_breaks_the_class(self): self.addClassCleanup(self.fail)
+    def test_skips(self): self.skipTest("")
+    def test_exits(self): os._exit(0)
+    def test_crashes(self): os.kill(os.getpid(), 9)
+class Broken(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls): raise OSError
+    def test_a(self): pass
+    def test_b(self): pass
+unittest.main()
+"""
+
+
+class Groups(unittest.TestCase):
+    def results(self, case, *names):
+        script = Path(self.enterContext(tempfile.TemporaryDirectory()), "suite.py")
+        script.write_text(SUITE)
+        commands = {name: [sys.executable, "-B", str(script), f"{case}.test_{name}"] for name in names}
+        pool = Pool(8)
+        pool.add(*(Test("it", f"{case}::{name}", commands[name], script.parent, evidence=ONE_PASSED) for name in names))
+        results = list(pool.run())
+        self.assertEqual([result.test.name for result in results], [f"{case}::{name}" for name in names])
+        return results
+
+    def processes(self, results):
+        return [re.search(r"process (\d+)", result.output)[1] for result in results]
+
+    def test_tests_share_a_process_until_one_fails_or_disturbs_its_peers(self):
+        for name, failure in [("fails", "exit status 1"), ("disturbs", "")]:
+            results = self.results("A", "passes", name, "passes_too")
+            first, second, third = self.processes(results)
+            self.assertEqual((first == second, second == third), (True, False))
+            self.assertEqual([result.failure for result in results], ["", failure, ""])
+
+    def test_each_kind_of_failure_is_that_of_its_own_test(self):
+        expected = {
+            "passes": "",
+            "skips": "it did not run",
+            "fails_in_part": "exit status 1",
+            "fails_in_clean_up": "exit status 1",
+            "exits": "it did not run",
+            "crashes": "exit status -9",
+            "passes_too": "",
+            "breaks_the_class": "exit status 1",
+        }
+        self.assertEqual([result.failure for result in self.results("A", *expected)], list(expected.values()))
+
+    def test_a_class_that_cannot_be_set_up_fails_each_test(self):
+        self.assertEqual([result.failure for result in self.results("Broken", "a", "b")], ["exit status 1"] * 2)
+
+    def test_a_failure_names_the_commands_that_repeat_it(self):
+        first, _, later = self.results("A", "fails", "passes", "fails_in_part")
+        self.assertIn("the reason", first.output)
+        self.assertEqual(repetition(first), "tests/run it A::fails  # exit status 1")
+        self.assertRegex(repetition(later), "^tests/run it A::fails_in_part  # .*: tests/run it A::$")

@@ -10,6 +10,7 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from harness import Case, ai, eventually
+from kit.needs import needs
 from provider import Provider
 
 AUDIO = bytes(range(256)) * 4000 + b"\r\n--\r\n"
@@ -137,6 +138,7 @@ class Files(Case):
             path.unlink()
             eventually(lambda: self.api("GET", "http/routers/all@file").status == 404)
 
+    @needs("an empty log", stage="it", alone=True)
     def test_vertex_gets_the_token_of_the_service_account(self):
         from strict import Strict
 

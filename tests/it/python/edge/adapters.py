@@ -49,6 +49,7 @@ class Adapters(Case):
         self.problem("Go source")
         self.assertIn("Go source", self.peers[0].log())
 
+    @needs("a peer without problems", stage="it", alone=True)
     def test_unknown_options_warn_and_secrets_are_hidden(self):
         name = self.use(
             *bouncer(
@@ -103,6 +104,7 @@ class Adapters(Case):
 
         eventually(lambda: sum(dropped(call) for call in server.calls if call.method == "POST") == 8)
 
+    @needs("a peer without problems", stage="it", alone=True)
     def test_crowdsec_stream_keeps_ranges_and_second_decisions_and_explains_an_outage(self):
         def decision(number, value):
             return {"id": number, "type": "ban", "scope": "Range", "value": value, "duration": "1h"}

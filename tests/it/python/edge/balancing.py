@@ -10,6 +10,7 @@ import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+from kit.needs import needs
 from support import JSON, Case, Server, eventually, request
 
 STRATEGIES = ["wrr", "p2c", "hrw", "leasttime"]
@@ -266,6 +267,7 @@ class Protection(Balancing):
                 origin.release.set()
             self.assertEqual({one.result().status for one in sent}, {200})
 
+    @needs("counters at zero", stage="it", alone=True)
     def test_the_wait_times_out_and_a_client_that_leaves_frees_its_slot(self):
         origin = Origin(held="/held")
         self.addCleanup(origin.release.set)

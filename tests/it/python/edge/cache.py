@@ -10,6 +10,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from cache_origin import FRESH, ORIGIN, calls, on, unique
+from kit.needs import needs
 from support import APP, ENTRY_POINTS, Case, declare, eventually, request
 
 CACHE = {"plugin": {"httpCache": {}}}
@@ -357,6 +358,7 @@ class Single(Case):
         self.assertEqual(len(calls(path)), 1)
         self.assertIn("fwd=request", self.status(path, headers={"Cache-Control": "max-age=0"}))
 
+    @needs("an empty cache", stage="it", alone=True)
     def test_size_stays_within_the_limit_and_shows_in_metrics(self):
         (name,) = self.route(cache(store={"memory": {"limit": "2Mi"}}), service=ORIGIN)
         path = unique(FRESH, os.urandom(60_000))

@@ -142,6 +142,7 @@ class Sites(Upgrades):
                 self.everywhere(404 if name == "a removed provider" else 200)
 
 
+@needs("a peer that each test kills", stage="it", alone=True)
 class Reload(Sites):
     def test_mistakes_are_refused(self):
         self.assert_refuses_mistakes("reload")
@@ -162,6 +163,7 @@ class Reload(Sites):
         self.assertIn("blog@cluster", self.change("reload", {"providers": {"file": None}}, 1))
 
 
+@needs("a peer that each test kills", stage="it", alone=True)
 class Upgrade(Sites):
     def test_mistakes_are_refused(self):
         self.assert_refuses_mistakes("upgrade")
@@ -213,6 +215,7 @@ class PreviousPeer(WithPreviousPeer, Reloads):
         self.assertEqual(self.statuses(), [200, 503, 503])
 
 
+@needs("a peer that each test kills", stage="it", alone=True)
 class Apply(Sites):
     def test_what_the_routers_of_others_need_is_not_deleted(self):
         for section, kind, named in [
@@ -266,6 +269,7 @@ class Apply(Sites):
             self.assertEqual("`UNSET` is not set" in output, status == 2 or not flag, value)
 
 
+@needs("a peer that each test kills", stage="it", alone=True)
 class Takeover(Upgrades):
     STARTUP = {**Upgrades.STARTUP, "accessLog": {"filePath": "access.log"}}
 

@@ -7,6 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from kit.needs import needs
 from mmdb_writer import MMDBWriter
 from netaddr import IPSet
 from support import APP, ENTRY_POINTS, Case, declare, eventually
@@ -48,6 +49,7 @@ class Installed(Case):
         (name,) = self.route({"plugin": {"local": {"allowedCountries": ["DE"]}}})
         self.assertIn("all requests pass", self.errors("middlewares", name))
 
+    @needs("a peer without problems", stage="it", alone=True)
     def test_guards_fail_closed_until_a_database_reaches_all_peers(self):
         rules = ['SecRule REMOTE_ADDR "@geoLookup" "id:1,phase:1,deny,chain"', 'SecRule GEO:COUNTRY_CODE "@streq FR"']
         firewall = {"plugin": {"coraza": {"crsEnabled": False, "mode": "block", "directives": rules}}}

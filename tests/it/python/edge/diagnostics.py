@@ -7,6 +7,7 @@ import unittest
 from pathlib import Path
 
 from kit import harness
+from kit.needs import needs
 from support import APP, Case, app, eventually, free_port
 
 CLOSED = f"127.0.0.1:{free_port()}"
@@ -77,6 +78,7 @@ class Running(Case):
         except AssertionError:
             self.assertEqual(verdicts(), expected)
 
+    @needs("an empty log", stage="it", alone=True)
     def test_an_error_page_does_not_hide_the_server_that_failed(self):
         page = {"errors": {"status": ["502"], "service": "pages", "query": "/status/404"}}
         dead = {"loadBalancer": {"servers": [{"url": f"http://{CLOSED}"}]}}

@@ -85,6 +85,7 @@ class Sites(Case):
 
 
 class Alone(Sites):
+    @needs("a peer without problems", stage="it", alone=True)
     def test_the_command_and_each_format_name_the_failing_site(self):
         self.publish()
         eventually(lambda: self.api("GET", "problems").json == [])
@@ -231,6 +232,7 @@ class Three(Sites):
             (sender,) = [peer for peer in self.running() if peer.home.name == body["peer"]] or [None]
             eventually(lambda sender=sender, body=body: not sender or body["id"] in sender.log())
 
+    @needs("an empty history of problems", stage="it", alone=True)
     def test_sparse_failures_are_announced_once_although_the_sender_and_leader_dies(self):
         self.publish()
         broken.add("shop.test")

@@ -107,6 +107,7 @@ class Gated(Case):
         return series and sum(series["errors"])
 
 
+@needs("open gates, and peers that are not drained", stage="it", alone=True)
 class Three(Gated):
     def test_quiet_peers_learn_of_changes_and_of_a_death(self):
         self.wait_until_quiet()

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 from certificates import self_signed
 from kit import harness
+from kit.needs import needs
 from support import ENTRY_POINTS, Case, Server, declare, eventually, request
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -96,7 +97,7 @@ def marker(path, mark):
     return f"{word}\n{KEY}" if re.search(r"\.key(File)?$|BouncerKey$", path) else f"{word}-0123456789abcdef"
 
 
-def needs(table, path):
+def required(table, path):
     found = ((re.match(pattern, path), more) for pattern, more in table.items())
     return {f"{match[0]}.{key}": value for match, more in found if match for key, value in more.items()}
 
@@ -115,13 +116,13 @@ def objects(schemas, suffix=""):
     """One object for each secret option of the dynamic configuration: its section, kind and options."""
     for path, mark in secrets(schemas["dynamic"]):
         section, kind = re.findall(r"\w+", path)[:2]
-        found = nested({**needs(NEEDS, path), path: marker(path, mark) + suffix})[section][kind]
+        found = nested({**required(NEEDS, path), path: marker(path, mark) + suffix})[section][kind]
         yield section, kind, found[0 if kind == "certificates" else "NAME"]
     for name, schema in {**schemas["plugins"], "undeclared": None}.items():
         module = ADAPTERS.get(name, name)
         for option, mark in secrets(schema) if schema else [("anything", "private")]:
             path = re.sub(r"(vectorizer|verifier)\.NAME", r"\1.openai", f"{module}.{option}")
-            flat = {**needs(PLUGIN_NEEDS, path), **needs(NEEDS, path), path: marker(path, mark) + suffix}
+            flat = {**required(PLUGIN_NEEDS, path), **required(NEEDS, path), path: marker(path, mark) + suffix}
             yield "http", "middlewares", {"plugin": {name: nested(flat)[module]}}
 
 
@@ -265,11 +266,11 @@ class Marks(WithRoles):
     def test_no_secret_of_the_startup_configuration_is_shown(self):
         runs, found = {}, {}
         for path, mark in secrets(self.api("GET", "schema").json["startup"]):
-            section = needs(SECTIONS, path)
+            section = required(SECTIONS, path)
             self.assertTrue(section, f"SECTIONS lacks {path}")
             # A URL may be rejected, and then the other secrets would never be used. Some sections exclude others.
             group = (mark == "url", bool(re.search(r"\b(grpc|distributedAcme|localPlugins|cluster)\.", path)))
-            runs[group] = {**section, **needs(NEEDS, path), **runs.get(group, {}), path: marker(path, mark)}
+            runs[group] = {**section, **required(NEEDS, path), **runs.get(group, {}), path: marker(path, mark)}
         common = {
             "entryPoints": ENTRY_POINTS,
             "api.insecure": True,
@@ -364,9 +365,11 @@ class Placeholders(WithRoles):
         self.assertEqual(guess("hush", self.token).json["changes"], [])
         self.stored(self.stored(ldap("new")))
 
+    @needs("an unused limit on guesses", stage="it", alone=True)
     def test_placeholders_of_the_previous_release_work_but_not_for_guessing(self):
         self.assert_limited(self.PATH, legacy)
 
+    @needs("an unused limit on guesses", stage="it", alone=True)
     def test_dry_runs_work_but_not_for_guessing(self):
         self.assert_limited(f"{self.PATH}?dryRun=true", str)
 

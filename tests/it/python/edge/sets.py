@@ -103,6 +103,7 @@ class Sets(Case):
         return wait
 
 
+@needs("a peer without sets or history", stage="it", alone=True)
 class Ownership(Sets):
     def test_files_are_read_as_by_the_file_provider(self):
         (self.root / "git/deep").mkdir(parents=True)
@@ -245,6 +246,7 @@ class Watches(Sets):
         self.pontoon(repeated.stdout.partition("To undo it: pontoon ")[2])
         self.assertEqual(self.served("guard"), [200])
 
+    @needs("a peer without rollbacks", stage="it", alone=True)
     def test_the_command_reports_the_evidence(self):
         cases = {
             "bad": ({"service": WRONG_PORT}, "1m --probe http://bad/", 1, "(?s)rolled back.*probe http://bad/ .*502"),

@@ -133,6 +133,7 @@ class Running(Case):
             self.assertIn(stored, self.api("GET", "config/http/middlewares/m").raw.decode())
             self.command("ban", "add", "203.0.113.7", "--duration", written)
 
+    @needs("a peer without bans", stage="it", alone=True)
     def test_lists_may_have_bare_crs_and_empty_rows(self):
         (self.root / "users").write_text(f"# staff\r{USER}\rbob:{{SHA}}x\r")
         self.route({"basicAuth": {"usersFile": str(self.root / "users")}})
