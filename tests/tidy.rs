@@ -45,7 +45,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("compile", &["provider", "acme", "startup"]),
     ("configuration", &["compile"]),
 ];
-const CONTROL: &[&str] = &["control", "backup", "sets", "api", "compile", "provider", "acme"];
+const CONTROL: &[&str] =
+    &["control", "backup", "sets", "api", "compile", "provider", "acme", "startup"];
 
 /// The features that build on another one.
 const FEATURE_DEPENDENCIES: [[&str; 2]; 2] = [["adapters", "bans"], ["auth", "ai"]];

@@ -204,7 +204,7 @@ impl NativeApi {
     /// Commands of 0.3.0 sent a token to the usual port if it had the API, and otherwise read everything on the socket.
     /// Scripts may rely on either result.
     fn reads_as_token(&self, headers: &HeaderMap) -> bool {
-        let startup = self.0.parts.features.context.startup.borrow();
+        let startup = self.0.parts.features.startup.borrow();
         headers.contains_key(AS_TOKEN)
             && startup.api.as_ref().is_some_and(|api| api.insecure)
             && startup.entry_points.get("traefik").is_some_and(|it| it.port() == Some(USUAL_PORT))

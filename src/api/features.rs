@@ -16,6 +16,8 @@ use super::parts::{ApiRequest, ApiState, interrupted};
 pub struct RunningFeatures {
     pub all: Vec<Arc<dyn Feature>>,
     pub context: Arc<Context>,
+    /// The whole startup configuration, of which the context has only a part.
+    pub startup: pontoon_startup::Current,
 }
 
 impl RunningFeatures {

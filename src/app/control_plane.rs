@@ -78,7 +78,7 @@ pub(super) async fn start(
             Backups::start(
                 cluster.clone(),
                 features.context.artifacts.clone(),
-                startup.clone(),
+                features.context.settings.clone(),
                 tasks,
             )
         }),

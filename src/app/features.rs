@@ -25,8 +25,9 @@ use pontoon_plugins::{BuiltIn, Plugins};
 use pontoon_presence::{Presence, Steering};
 use pontoon_relay::Relay;
 use pontoon_router::ModelReader;
-use pontoon_startup::{Current, Startup};
+use pontoon_startup::{Current, Settings, Startup};
 use pontoon_webhooks::Webhooks;
+use tokio::sync::watch;
 
 use super::presence::PublicNetwork;
 use super::{crowdsec, services};
@@ -40,6 +41,7 @@ const BUILT_IN: BuiltIn = BuiltIn {
 
 pub(super) struct Features {
     all: Vec<Arc<dyn Feature>>,
+    settings: watch::Sender<Arc<Settings>>,
     pub(super) registry: Arc<Registry>,
     pub(super) diagnosis: Diagnosis,
     pub(super) ai_services: Arc<dyn pontoon_service::ai::Builder>,
@@ -52,7 +54,9 @@ impl Features {
 
     /// Enough to check a configuration. `presence` runs already, because it has its own runtime and privileges.
     pub(super) fn new(startup: &Startup, presence: Option<Presence>) -> Self {
-        let (gateway, bans) = (Arc::new(Gateway::default()), Bans::new(&trusted_proxies(startup)));
+        let settings = Arc::new(startup.settings());
+        let gateway = Arc::new(Gateway::default());
+        let bans = Bans::new(&trusted_proxies(&settings));
         let diagnosis = Diagnosis::default();
         let logins = Arc::new(Logins::default());
         if let Some(presence) = &presence {
@@ -61,10 +65,10 @@ impl Features {
                 .require_quorum_while(move || logins.upgrade().is_some_and(|it| it.needs_quorum()));
         }
         let mut all: Vec<Arc<dyn Feature>> = vec![
-            Arc::new(Firewalls::new(startup)),
-            Databases::new(startup),
+            Arc::new(Firewalls::new(&settings)),
+            Databases::new(&settings),
             bans.clone(),
-            Caches::new(startup),
+            Caches::new(&settings),
             logins,
             Arc::new(Webhooks::new(Arc::new(diagnosis.clone()))),
             Arc::new(Auth(gateway.clone())),
@@ -73,9 +77,9 @@ impl Features {
         all.push(Arc::new(Steering(presence.clone())));
         all.extend(Relay::current().map(|relay| Arc::new(relay) as Arc<dyn Feature>));
         // A declared plugin comes first: it replaces a native one of the same name.
-        let adapters = Arc::new(Adapters::new(startup, bans, builders(&all)));
+        let adapters = Arc::new(Adapters::new(&settings, bans, builders(&all)));
         all.insert(0, adapters.clone());
-        all.insert(0, Arc::new(Plugins::new(startup, BUILT_IN)));
+        all.insert(0, Arc::new(Plugins::new(&settings, BUILT_IN)));
         Self {
             registry: Arc::new(Registry::new(builders(&all))),
             diagnosis,
@@ -85,19 +89,24 @@ impl Features {
                 Arc::new(PublicNetwork(presence)),
             ],
             all,
+            settings: watch::Sender::new(settings),
         }
     }
 
     pub(super) fn check(&self, startup: &Startup) -> Vec<String> {
-        self.all.iter().flat_map(|feature| feature.check(startup)).collect()
+        let settings = startup.settings();
+        self.all.iter().flat_map(|feature| feature.check(&settings)).collect()
     }
 
     pub(super) fn check_reload(&self, startup: &Startup) -> Vec<String> {
-        self.all.iter().flat_map(|feature| feature.check_reload(startup)).collect()
+        let settings = startup.settings();
+        self.all.iter().flat_map(|feature| feature.check_reload(&settings)).collect()
     }
 
     pub(super) fn reload(&self, startup: &Startup) {
-        self.all.iter().for_each(|feature| feature.reload(startup));
+        let settings = Arc::new(startup.settings());
+        self.all.iter().for_each(|feature| feature.reload(&settings));
+        self.settings.send_replace(settings);
     }
 
     pub(super) async fn start(
@@ -106,20 +115,20 @@ impl Features {
         store: &Store,
         tasks: &Group,
     ) -> Result<RunningFeatures> {
-        let startup = current.borrow().clone();
+        let settings = self.settings.borrow().clone();
         let context = Arc::new(Context {
-            startup: current.clone(),
+            settings: self.settings.subscribe(),
             name: services::own_name(store),
             replica: store.replica().clone(),
             lag: Monitored::new(store.replica(), tasks),
-            artifacts: Artifacts::new(&startup, store.replica().clone()),
+            artifacts: Artifacts::new(&settings, store.replica().clone()),
             registry: self.registry.clone(),
             tasks: tasks.clone(),
         });
-        let starts = self.all.iter().map(|feature| feature.clone().start(&startup, &context));
+        let starts = self.all.iter().map(|feature| feature.clone().start(&settings, &context));
         try_join_all(starts).await.map_err(anyhow::Error::from_boxed)?;
         context.artifacts.remove_unused().await;
-        Ok(RunningFeatures { all: self.all.clone(), context })
+        Ok(RunningFeatures { all: self.all.clone(), context, startup: current.clone() })
     }
 }
 

@@ -49,7 +49,7 @@ impl Source {
             source: self.clone(),
             path: path.clone(),
             peer: own_name(&plane.store),
-            running: plane.features.context.startup.clone(),
+            running: plane.features.startup.clone(),
             last: Mutex::default(),
         });
         tasks.spawn_until_stopped(plane.store.replica().until_released(watcher.clone().log()));

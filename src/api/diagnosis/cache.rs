@@ -32,7 +32,7 @@ pub(super) struct Cache {
 impl Cache {
     pub(super) fn refresh(&mut self, plane: &ControlPlane, compiled: &Arc<Compiled>) {
         let (inventory, time) = (plane.store.inventory(), now());
-        let startup = plane.features.context.startup.borrow().clone();
+        let startup = plane.features.startup.borrow().clone();
         let inputs =
             (Arc::downgrade(compiled), Arc::downgrade(&inventory), Arc::downgrade(&startup));
         let has_impaired_resolver = impaired(&inventory, time.cast_unsigned()).next().is_some();

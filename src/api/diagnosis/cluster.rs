@@ -76,7 +76,7 @@ impl Collector {
     pub(super) async fn run(self: Arc<Self>) {
         let mut unchanged = None::<watch::Receiver<()>>;
         loop {
-            let startup = self.inspector.plane.features.context.startup.borrow().clone();
+            let startup = self.inspector.plane.features.startup.borrow().clone();
             let interval =
                 waits::capped(if startup.metrics.is_some() { METRICS_INTERVAL } else { INTERVAL });
             // The first change after a quiet interval is fetched at once. Later ones wait, because each fetch may cause another.

@@ -11,8 +11,7 @@ pub(crate) const RESOLVER_HINT: &str =
     "Correct this, and restart the proxy. In a cluster, begin with the leader.";
 
 pub(super) fn inspect(plane: &ControlPlane, findings: &mut Findings) {
-    let (inventory, startup) =
-        (&*plane.store.inventory(), plane.features.context.startup.borrow().clone());
+    let (inventory, startup) = (&*plane.store.inventory(), plane.features.startup.borrow().clone());
     let now = clock::now().as_secs();
     for (resolver, status) in status::impaired(inventory, now) {
         let has_fallback = status.new_names_from == 0;

@@ -226,7 +226,7 @@ impl ApiState {
         compiled: &'a Compiled,
         problems: &'a ClusterProblems,
     ) -> Health<'a> {
-        let startup = self.parts.features.context.startup.borrow().clone();
+        let startup = self.parts.features.startup.borrow().clone();
         Health::new(compiled, self.parts.store.inventory(), startup, problems)
     }
 

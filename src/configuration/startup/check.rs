@@ -454,8 +454,7 @@ fn cluster(startup: &Startup, problems: &mut Vec<String>) {
     if cluster.data_dir.is_empty() {
         problems.push("cluster.dataDir: is required".to_owned());
     }
-    super::presence::check(cluster, problems);
-    cluster.check_operations(problems);
+    cluster.check_features(problems);
     let is_alone = cluster.is_alone();
     let has_own = is_alone || machine::path(cluster.own_secret()).is_file();
     let none = cluster.secret.is_empty() && cluster.secret_file.is_empty();

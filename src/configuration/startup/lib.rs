@@ -4,15 +4,10 @@
 
 mod arguments;
 mod check;
-mod cluster;
-mod dns_records;
-mod fitness;
 pub mod flags;
 mod load;
 pub mod not_built;
-mod notifications;
 mod options;
-mod presence;
 mod providers;
 mod reload;
 mod settle;
@@ -31,20 +26,19 @@ use serde::{Deserialize, Serialize};
 pub use arguments::is_switch;
 pub use check::{ignored_names, is_startup, misplaced, unknown};
 
-pub use cluster::{Backups, Cluster};
-pub use dns_records::{DnsRecord, RecordData, StaticRecord};
-pub use fitness::Fitness;
-pub use presence::{Dns, FloatingAddress};
+pub use pontoon_settings::{
+    Backups, Cluster, Dns, DnsRecord, Experimental, Fitness, FloatingAddress, GeoIp, HttpCache,
+    Hub, Notifications, Plugin, PluginSettings, RecordData, Settings, StaticRecord, Waf, Webhook,
+    WebhookFormat,
+};
 
 pub use load::{Inputs, LoadError, Loaded, Origin, Selected, directories, load, load_document};
 
 pub use not_built::not_built;
 
-pub use notifications::{Notifications, Webhook, WebhookFormat};
-
 pub use options::{
-    Api, ApiLogin, Bodies, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plan,
-    Plugin, PluginSettings, ServersTransport, Spiffe, TcpServersTransport, Waf,
+    Api, ApiLogin, Bodies, Core, Global, Ocsp, Ping, Plan, ServersTransport, Spiffe,
+    TcpServersTransport,
 };
 
 pub use providers::{PRECEDENCE, Providers};
@@ -129,6 +123,25 @@ pub struct Startup {
 }
 
 impl Startup {
+    /// The part that features read.
+    pub fn settings(&self) -> Settings {
+        let trusted_proxies = self.entry_points.values().flat_map(|entry_point| {
+            let of_protocol =
+                entry_point.proxy_protocol.iter().flat_map(|options| &options.trusted_ips);
+            entry_point.forwarded_headers.trusted_ips.iter().chain(of_protocol)
+        });
+        Settings {
+            cluster: self.cluster.clone(),
+            experimental: self.experimental.clone(),
+            geo_ip: self.geo_ip.clone(),
+            http_cache: self.http_cache.clone(),
+            hub: self.hub.clone(),
+            notifications: self.notifications.clone(),
+            waf: self.waf.clone(),
+            trusted_proxies: trusted_proxies.cloned().collect(),
+        }
+    }
+
     /// Applies Traefik's implicit settings: a default entry point, the internal entry point if it is needed, and the current URLs
     /// of Let's Encrypt for obsolete ones. Also applies the defaults that differ in a cluster.
     fn complete(&mut self) {

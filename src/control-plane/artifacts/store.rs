@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::hex;
 use pontoon_cluster::Replica;
 use pontoon_peers::{Codec, Topic};
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use pontoon_upstream::outbound::{Client, Route};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -143,7 +143,7 @@ pub struct Artifacts {
 }
 
 impl Artifacts {
-    pub fn new(startup: &Startup, replica: Replica) -> Arc<Self> {
+    pub fn new(settings: &Settings, replica: Replica) -> Arc<Self> {
         let memory = Arc::new(Memory::default());
         if let Some(cluster) = replica.cluster() {
             let shared = memory.clone();
@@ -156,13 +156,13 @@ impl Artifacts {
                 (from? == name).then(|| shared.piece(&digest, offset))?
             });
         }
-        let plugins = startup
+        let plugins = settings
             .experimental
             .iter()
             .flat_map(|all| all.plugins.values().chain(all.local_plugins.values()));
         Arc::new(Self {
             memory,
-            directory: startup
+            directory: settings
                 .cluster
                 .as_ref()
                 .map(|cluster| directory(Path::new(&cluster.data_dir))),

@@ -53,12 +53,12 @@ impl Backups {
     pub fn start(
         cluster: Cluster,
         artifacts: Arc<Artifacts>,
-        startup: pontoon_startup::Current,
+        settings: pontoon_settings::Current,
         tasks: &Group,
     ) -> Arc<Self> {
         let backups = Arc::new(Self { cluster, artifacts, schedule_failure: Mutex::default() });
         tasks.spawn_until_stopped(
-            backups.cluster.replica().until_released(schedule::follow(backups.clone(), startup)),
+            backups.cluster.replica().until_released(schedule::follow(backups.clone(), settings)),
         );
         backups
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use pontoon_base::{clock, date};
 use pontoon_cluster::Standing;
 use pontoon_cluster::backup::Snapshot;
-use pontoon_startup::Backups as Options;
+use pontoon_settings::Backups as Options;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};
@@ -24,11 +24,12 @@ use crate::{Backups, Error};
 const SHORT_DELAY: Duration = Duration::from_mins(1);
 
 /// Runs the schedule of `cluster.backups`, and starts it again when that changes.
-pub(crate) async fn follow(backups: Arc<Backups>, mut startup: pontoon_startup::Current) {
-    let options_of = |startup: &pontoon_startup::Startup| startup.cluster.as_ref()?.backups.clone();
+pub(crate) async fn follow(backups: Arc<Backups>, mut settings: pontoon_settings::Current) {
+    let options_of =
+        |settings: &pontoon_settings::Settings| settings.cluster.as_ref()?.backups.clone();
     loop {
-        let options = options_of(&startup.borrow_and_update());
-        let changed = async { startup.wait_for(|now| options_of(now) != options).await.is_ok() };
+        let options = options_of(&settings.borrow_and_update());
+        let changed = async { settings.wait_for(|now| options_of(now) != options).await.is_ok() };
         tokio::select! {
             () = run(backups.clone(), options.clone().unwrap_or_default()), if options.is_some() => return,
             true = changed => *backups.schedule_failure.lock() = None,

@@ -14,7 +14,7 @@ use pontoon_middleware::plugin::{Builder, Registry};
 use pontoon_observe::family::Family;
 use pontoon_peers::MissingPeers;
 use pontoon_peers::lag::Monitored;
-use pontoon_startup::{Current, Startup};
+use pontoon_settings::{Current, Settings};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,26 +34,26 @@ pub trait Feature: Send + Sync {
     }
 
     /// Errors in its startup configuration that show without a network. It may block.
-    fn check(&self, _startup: &Startup) -> Vec<String> {
+    fn check(&self, _settings: &Settings) -> Vec<String> {
         Vec::new()
     }
 
     /// Loads what the first plan needs, serves its topics and spawns its tasks. Features start concurrently.
     async fn start(
         self: Arc<Self>,
-        _startup: &Startup,
+        _settings: &Settings,
         _context: &Context,
     ) -> Result<(), StartError> {
         Ok(())
     }
 
     /// Errors for which a reload is refused. It may block, and changes nothing.
-    fn check_reload(&self, _startup: &Startup) -> Vec<String> {
+    fn check_reload(&self, _settings: &Settings) -> Vec<String> {
         Vec::new()
     }
 
     /// Applies a reloaded startup configuration.
-    fn reload(&self, _startup: &Startup) {}
+    fn reload(&self, _settings: &Settings) {}
 
     /// Its API endpoints.
     fn routes(self: Arc<Self>) -> Vec<api::Route> {
@@ -97,7 +97,7 @@ pub trait Feature: Send + Sync {
 pub struct Context {
     /// The name of this peer.
     pub name: String,
-    pub startup: Current,
+    pub settings: Current,
     pub replica: Replica,
     pub lag: Arc<Monitored>,
     pub artifacts: Arc<Artifacts>,

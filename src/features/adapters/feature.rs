@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_async_methods::async_methods;
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_middleware::plugin::Builder;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::Adapters;
 
@@ -16,7 +16,7 @@ impl Feature for Adapters {
         Some(self)
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         if !self.declared.is_empty() {
             self.streams.start(&context.replica, &context.tasks).await;
         }

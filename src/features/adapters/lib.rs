@@ -41,7 +41,7 @@ use pontoon_bans::Bans;
 use pontoon_middleware::guard::Access::{self, Identified, Open, Restricted};
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
-use pontoon_startup::{Plugin, Startup};
+use pontoon_settings::{Plugin, Settings};
 use schemars::Schema;
 use serde_json::Value;
 
@@ -120,13 +120,13 @@ fn find(plugin: &Plugin) -> Option<(Access, Adapter)> {
 /// What the adapters do, although the declared versions did not yet.
 ///
 /// These are not notes of a middleware, because Pangolin's comes from a provider that `pontoon check` does not call.
-pub fn version_notes(startup: &Startup) -> Vec<String> {
+pub fn version_notes(settings: &Settings) -> Vec<String> {
     const CHANGES: [(&str, [u32; 3], &str); 2] = [
         ("fosrl/badger", [1, 2, 0], "upstreams get `Remote-User` and related headers"),
         ("fosrl/badger", [1, 4, 0], "Pangolin's session cookie does not reach upstreams"),
     ];
     let mut notes = Vec::new();
-    for (name, plugin) in startup.experimental.iter().flat_map(|all| &all.plugins) {
+    for (name, plugin) in settings.experimental.iter().flat_map(|all| &all.plugins) {
         for (module, since, change) in CHANGES {
             if plain(&plugin.module_name) == module
                 && release(&plugin.version).is_some_and(|declared| declared < since)
@@ -171,8 +171,8 @@ pub struct Adapters {
 }
 
 impl Adapters {
-    pub fn new(startup: &Startup, bans: Arc<Bans>, native: Vec<Arc<dyn Builder>>) -> Self {
-        let all = startup
+    pub fn new(settings: &Settings, bans: Arc<Bans>, native: Vec<Arc<dyn Builder>>) -> Self {
+        let all = settings
             .experimental
             .iter()
             .flat_map(|all| all.plugins.iter().chain(&all.local_plugins));

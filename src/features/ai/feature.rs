@@ -7,7 +7,7 @@ use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Diagnostic, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
 use pontoon_observe::family::Family;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::gateway::Gateway;
 use crate::middleware::Middlewares;
@@ -21,15 +21,15 @@ impl Feature for Gateway {
 
     async fn start(
         self: Arc<Self>,
-        startup: &Startup,
+        settings: &Settings,
         context: &Context,
     ) -> Result<(), StartError> {
-        peers::start(&self, startup, &context.replica, &context.tasks);
+        peers::start(&self, settings, &context.replica, &context.tasks);
         Ok(())
     }
 
-    fn reload(&self, startup: &Startup) {
-        peers::set_limits(startup);
+    fn reload(&self, settings: &Settings) {
+        peers::set_limits(settings);
     }
 
     fn routes(self: Arc<Self>) -> Vec<Route> {

@@ -9,7 +9,7 @@ use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Entry, Map, Replica};
 use pontoon_limits::quota::{self, WallClock};
 use pontoon_peers::{Gathered, Topic};
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
@@ -28,8 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Applies `hub`.
-pub(crate) fn set_limits(startup: &Startup) {
-    let hub = startup.hub.clone().unwrap_or_default();
+pub(crate) fn set_limits(settings: &Settings) {
+    let hub = settings.hub.clone().unwrap_or_default();
     for (limit, options) in
         [(&body::AI_BYTES_MAX, hub.aigateway), (&body::MCP_BYTES_MAX, hub.mcpgateway)]
     {
@@ -44,8 +44,8 @@ pub(crate) fn set_limits(startup: &Startup) {
 }
 
 /// Takes keys and budgets from the store, and goes on in `tasks`.
-pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, replica: &Replica, tasks: &Group) {
-    set_limits(startup);
+pub(crate) fn start(gateway: &Arc<Gateway>, settings: &Settings, replica: &Replica, tasks: &Group) {
+    set_limits(settings);
     *gateway.key_source.lock() = Some(KeySource { replica: replica.clone(), entries: Map::new() });
     refresh_keys(gateway);
     tasks.spawn_until_stopped(follow_keys(gateway.clone(), replica.clone()));

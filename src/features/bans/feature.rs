@@ -6,7 +6,7 @@ use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Diagnostic, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::{Bans, Middlewares, api, exempt, trusted_proxies};
 
@@ -16,13 +16,13 @@ impl Feature for Bans {
         Some(Arc::new(Middlewares(self)))
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         self.start_sharing(&context.replica, &context.tasks).await;
         Ok(())
     }
 
-    fn reload(&self, startup: &Startup) {
-        self.proxies.store(Arc::new(exempt(&trusted_proxies(startup))));
+    fn reload(&self, settings: &Settings) {
+        self.proxies.store(Arc::new(exempt(&trusted_proxies(settings))));
         for senders in self.all_senders() {
             senders.forget();
         }

@@ -30,7 +30,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pontoon_cluster::records::Kind;
 use pontoon_http::networks::{self, Networks};
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use tokio::sync::Notify;
 
 use self::index::Index;
@@ -104,11 +104,6 @@ fn exempt(proxies: &Networks) -> Networks {
 }
 
 /// Of all entry points. An invalid entry stops the start elsewhere.
-pub fn trusted_proxies(startup: &Startup) -> Networks {
-    let listed = startup.entry_points.values().flat_map(|entry_point| {
-        let of_protocol =
-            entry_point.proxy_protocol.iter().flat_map(|options| &options.trusted_ips);
-        entry_point.forwarded_headers.trusted_ips.iter().chain(of_protocol)
-    });
-    listed.filter_map(|entry| networks::network(entry).ok()).collect()
+pub fn trusted_proxies(settings: &Settings) -> Networks {
+    settings.trusted_proxies.iter().filter_map(|entry| networks::network(entry).ok()).collect()
 }

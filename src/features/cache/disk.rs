@@ -17,7 +17,7 @@ use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, log_throttle};
 use pontoon_cluster::Replica;
 use pontoon_peers::lag::Monitored;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::spawn_blocking;
@@ -175,8 +175,8 @@ pub(crate) struct Disk {
 }
 
 /// What is wrong with the startup option `httpCache`.
-pub(crate) fn problem(startup: &Startup) -> Option<String> {
-    let options = startup.http_cache.as_ref()?;
+pub(crate) fn problem(settings: &Settings) -> Option<String> {
+    let options = settings.http_cache.as_ref()?;
     let real =
         |path: &str| fs::canonicalize(path).or_else(|_missing| std::path::absolute(path)).ok();
     if options.directory.is_empty() {
@@ -188,14 +188,14 @@ pub(crate) fn problem(startup: &Startup) -> Option<String> {
             options.disk_limit
         ));
     }
-    real(&options.directory)?.starts_with(real(&startup.cluster.as_ref()?.data_dir)?).then(|| {
+    real(&options.directory)?.starts_with(real(&settings.cluster.as_ref()?.data_dir)?).then(|| {
         "httpCache.directory is within cluster.dataDir, where a full cache would stop the cluster: choose another directory".to_owned()
     })
 }
 
 impl Disk {
-    pub(crate) fn new(startup: &Startup) -> Option<Arc<Self>> {
-        let options = startup.http_cache.as_ref().filter(|_| problem(startup).is_none())?;
+    pub(crate) fn new(settings: &Settings) -> Option<Arc<Self>> {
+        let options = settings.http_cache.as_ref().filter(|_| problem(settings).is_none())?;
         Some(Arc::new(Self {
             directory: options.directory.clone().into(),
             bytes_max: options.disk_limit.0,

@@ -9,7 +9,7 @@ use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subjec
 use pontoon_middleware::plugin::Builder;
 use pontoon_observe::family::Family;
 use pontoon_peers::MissingPeers;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -35,21 +35,21 @@ impl Feature for Caches {
         Some(Arc::new(Middlewares(self)))
     }
 
-    fn check(&self, startup: &Startup) -> Vec<String> {
-        disk::problem(startup).into_iter().collect()
+    fn check(&self, settings: &Settings) -> Vec<String> {
+        disk::problem(settings).into_iter().collect()
     }
 
     /// Nothing runs in the background until a middleware is built.
     async fn start(
         self: Arc<Self>,
-        startup: &Startup,
+        settings: &Settings,
         context: &Context,
     ) -> Result<(), StartError> {
         self.node.get_or_init(|| context.lag.clone());
         if let Some(cluster) = context.replica.cluster() {
             self.serve_peers(cluster);
         }
-        if let Some(problem) = disk::problem(startup) {
+        if let Some(problem) = disk::problem(settings) {
             error!("{problem}: the cache uses only memory");
         }
         Ok(())

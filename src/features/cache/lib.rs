@@ -51,7 +51,6 @@ use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
 use pontoon_peers::lag::Monitored;
-use pontoon_startup::Startup;
 use schemars::{Schema, schema_for};
 use serde_json::Value;
 
@@ -75,13 +74,13 @@ pub struct Caches {
 }
 
 impl Caches {
-    pub fn new(startup: &Startup) -> Arc<Self> {
+    pub fn new(settings: &pontoon_settings::Settings) -> Arc<Self> {
         let (stores, peers) = Default::default();
         Arc::new(Self {
             stores,
             peers,
             backlog: purge_backlog::Backlog::default(),
-            disk: Disk::new(startup),
+            disk: Disk::new(settings),
             node: OnceLock::new(),
             started: Once::new(),
         })

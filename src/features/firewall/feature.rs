@@ -7,7 +7,7 @@ use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::{Firewalls, api, rule_set};
 
@@ -17,14 +17,14 @@ impl Feature for Firewalls {
         Some(self)
     }
 
-    fn check(&self, _: &Startup) -> Vec<String> {
+    fn check(&self, _: &Settings) -> Vec<String> {
         match &**self.rule_set.load() {
             Err(error) if self.has_local_rules => vec![error.clone()],
             _ => Vec::new(),
         }
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         if let Some(cluster) = context.replica.cluster() {
             api::serve_peers(&self, cluster);
         }

@@ -28,7 +28,7 @@ use pontoon_middleware::guard::{Access, AddressUse};
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use pontoon_waf::{Library, Mode, Rules};
 use schemars::JsonSchema;
 use schemars::{Schema, schema_for};
@@ -99,8 +99,8 @@ pub struct Firewalls {
 
 impl Firewalls {
     /// Compiles the rule set of `waf.rules`: it blocks.
-    pub fn new(startup: &Startup) -> Self {
-        let local = rule_set::read_local(startup)
+    pub fn new(settings: &Settings) -> Self {
+        let local = rule_set::read_local(settings)
             .map(|read| read.map_err(|error| format!("waf.rules: {error}")));
         let none = "set `waf.rules` to its directory, or run `pontoon waf install`";
         Self {

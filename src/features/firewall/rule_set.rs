@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pontoon_artifacts::{Digest, Error, archive};
 use pontoon_middleware::plugin::Registry;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use pontoon_waf::Library;
 use tracing::{error, info};
 
 use crate::{Firewalls, RuleSet};
 
 /// Reads `waf.rules`, if that is set. It blocks.
-pub(crate) fn read_local(startup: &Startup) -> Option<Result<RuleSet, pontoon_waf::Error>> {
-    let directory = startup.waf.as_ref().map(|waf| &waf.rules).filter(|path| !path.is_empty())?;
+pub(crate) fn read_local(settings: &Settings) -> Option<Result<RuleSet, pontoon_waf::Error>> {
+    let directory = settings.waf.as_ref().map(|waf| &waf.rules).filter(|path| !path.is_empty())?;
     Some(
         Library::read(&pontoon_config::machine::path(directory))
             .and_then(|library| RuleSet::new(library, directory.clone())),

@@ -6,20 +6,20 @@ use std::time::Duration;
 use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::{Database, Databases, Part, api};
 
 #[async_methods]
 impl Feature for Databases {
-    fn check(&self, _: &Startup) -> Vec<String> {
+    fn check(&self, _: &Settings) -> Vec<String> {
         self.errors()
             .iter()
             .map(|(path, error)| format!("geoIP.databases: {path}: {error}"))
             .collect()
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         if self.are_local {
             self.watch(&context.registry, &context.tasks);
             return Ok(());

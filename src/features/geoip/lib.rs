@@ -18,7 +18,7 @@ use pontoon_artifacts::{self as artifacts, Digest, Error, Slot, archive};
 use pontoon_base::task::Group;
 use pontoon_http::geo::{self, Country};
 use pontoon_middleware::plugin::Registry;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::Serialize;
@@ -126,8 +126,8 @@ fn invalid(cause: impl std::fmt::Display) -> Error {
     ))
 }
 
-fn paths(startup: &Startup) -> impl Iterator<Item = PathBuf> {
-    startup.geo_ip.iter().flat_map(|options| &options.databases).map(PathBuf::from)
+fn paths(settings: &Settings) -> impl Iterator<Item = PathBuf> {
+    settings.geo_ip.iter().flat_map(|options| &options.databases).map(PathBuf::from)
 }
 
 /// A file of `geoIP.databases`.
@@ -159,9 +159,9 @@ struct DatabaseInfo {
 }
 
 impl Databases {
-    pub fn new(startup: &Startup) -> Arc<Self> {
+    pub fn new(settings: &Settings) -> Arc<Self> {
         let local: Vec<_> =
-            paths(startup).map(|path| Local { path, tried: None, database: None }).collect();
+            paths(settings).map(|path| Local { path, tried: None, database: None }).collect();
         let databases = Self {
             are_local: !local.is_empty(),
             local: Mutex::new(local),

@@ -7,7 +7,7 @@ use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::Builder;
 use pontoon_observe::family::Family;
-use pontoon_startup::Startup;
+use pontoon_settings::Settings;
 
 use crate::{Logins, Middlewares, api};
 
@@ -17,7 +17,7 @@ impl Feature for Logins {
         Some(Arc::new(Middlewares(self)))
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         self.node.get_or_init(|| context.lag.clone());
         Ok(())
     }

@@ -132,7 +132,7 @@ mod tests {
     use pontoon_http::SharedHandler;
     use pontoon_middleware::{Lookup, Options};
     use pontoon_replica::limits::Limits;
-    use pontoon_startup::PluginSettings;
+    use pontoon_settings::PluginSettings;
 
     use super::*;
     use crate::wasm::compile;

@@ -16,7 +16,7 @@ use pontoon_async_methods::async_methods;
 use pontoon_feature::api::Route;
 use pontoon_feature::{Context, Feature, StartError};
 use pontoon_middleware::plugin::{Builder, Registry};
-use pontoon_startup::{Plugin, Startup};
+use pontoon_settings::{Plugin, Settings};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info};
 
@@ -44,8 +44,8 @@ pub struct Plugins {
 
 impl Plugins {
     /// Knows the names of all plugins, and loads none.
-    pub fn new(startup: &Startup, built_in: BuiltIn) -> Self {
-        let (declared, guests) = (package::declared(startup, built_in), Arc::<Guests>::default());
+    pub fn new(settings: &Settings, built_in: BuiltIn) -> Self {
+        let (declared, guests) = (package::declared(settings, built_in), Arc::<Guests>::default());
         for plugin in &declared {
             guests.set(&plugin.name, Stage::Declared, plugin.options.settings.on_failure);
         }
@@ -59,11 +59,11 @@ impl Feature for Plugins {
         Some(self.guests.clone())
     }
 
-    fn check(&self, startup: &Startup) -> Vec<String> {
+    fn check(&self, settings: &Settings) -> Vec<String> {
         let check = |plugin: &Declared| match plugin.location()? {
             Location::Folder(folder) => plugin.compile_folder(&folder).map(drop),
             Location::Artifact(source) => {
-                let is_only_source = source.url.is_none() && startup.cluster.is_none();
+                let is_only_source = source.url.is_none() && settings.cluster.is_none();
                 let Some(path) = source
                     .path
                     .filter(|path| pontoon_config::machine::path(path).exists() || is_only_source)
@@ -81,7 +81,7 @@ impl Feature for Plugins {
 
     async fn start(
         self: Arc<Self>,
-        startup: &Startup,
+        settings: &Settings,
         context: &Context,
     ) -> Result<(), StartError> {
         if let Some(cluster) = context.replica.cluster() {
@@ -93,7 +93,7 @@ impl Feature for Plugins {
             registry: context.registry.clone(),
         };
         let results = join_all(self.declared.iter().map(|plugin| loader.load(plugin))).await;
-        let aborts = startup.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);
+        let aborts = settings.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);
         for (plugin, result) in self.declared.iter().zip(results) {
             match result {
                 Err(source) if aborts => {

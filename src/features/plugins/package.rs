@@ -10,7 +10,7 @@ use pontoon_artifacts::{self as artifacts, Digest, Source, archive};
 use pontoon_config::decode::{self, Root};
 use pontoon_config::node::{Document, Format};
 use pontoon_config::value::text_of;
-use pontoon_startup::{Plugin, Startup};
+use pontoon_settings::{Plugin, Settings};
 use serde::Deserialize;
 
 use super::guests::Guest;
@@ -38,8 +38,8 @@ pub(super) enum Location {
 }
 
 /// All plugins of a startup configuration but those that are built in.
-pub(super) fn declared(startup: &Startup, built_in: BuiltIn) -> Vec<Declared> {
-    let Some(all) = &startup.experimental else { return Vec::new() };
+pub(super) fn declared(settings: &Settings, built_in: BuiltIn) -> Vec<Declared> {
+    let Some(all) = &settings.experimental else { return Vec::new() };
     let remote = all.plugins.iter().map(|entry| (entry, false));
     let both = remote.chain(all.local_plugins.iter().map(|entry| (entry, true)));
     both.filter(|((name, plugin), _)| !(built_in.replaces)(name, plugin))

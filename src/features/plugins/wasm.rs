@@ -9,7 +9,7 @@ use pontoon_http::held::{Lease, Purpose};
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
 use pontoon_middleware::plugin::{OnFailure, answer_with_id, new_id};
 use pontoon_middleware::{Middleware, Next, status_response, upstream_body_error};
-use pontoon_startup::PluginSettings;
+use pontoon_settings::PluginSettings;
 use pontoon_wasm::{Failure, Limits, LoadError, Module, Mount, Pool, Settings, Verdict};
 use tracing::error;
 

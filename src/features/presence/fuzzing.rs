@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_startup::Dns;
+use pontoon_settings::Dns;
 
 use crate::dns::answers::Answers;
 use crate::dns::zone::{Transport, Zone};

@@ -23,7 +23,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
-use pontoon_startup as startup;
+use pontoon_settings as settings;
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -75,7 +75,7 @@ pub enum Error {
 
 /// What [`Presence::start`] needs.
 pub struct Inputs<'a> {
-    pub options: &'a startup::Cluster,
+    pub options: &'a settings::Cluster,
     pub cluster: Cluster,
     /// Whether this peer may receive traffic.
     pub is_ready: Box<dyn Fn() -> bool + Send + Sync>,

@@ -7,7 +7,7 @@ use http::StatusCode;
 use pontoon_base::{clock, date};
 use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response};
 use pontoon_feature::problems::{ProblemObject, ReportedProblem};
-use pontoon_startup::Webhook;
+use pontoon_settings::Webhook;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -34,7 +34,7 @@ async fn test(_: Arc<Webhooks>, call: Call) -> Outcome {
             "this endpoint accepts `name`, not `{other}`; nothing was sent"
         )));
     }
-    let mut all = call.context.startup.borrow().notifications.clone().unwrap_or_default().webhooks;
+    let mut all = call.context.settings.borrow().notifications.clone().unwrap_or_default().webhooks;
     if all.is_empty() {
         return Err(Problem::not_found(
             "this peer has no webhook: add `notifications.webhooks`, and run `pontoon reload`",

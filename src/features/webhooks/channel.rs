@@ -12,7 +12,7 @@ use pontoon_cluster::Cluster;
 use pontoon_feature::problems::ReportedProblem;
 use pontoon_feature::{Diagnostic, Severity, Subject};
 use pontoon_peers::Topic;
-use pontoon_startup::{Notifications, Webhook};
+use pontoon_settings::{Notifications, Webhook};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -181,7 +181,7 @@ impl Channel {
 impl Worker {
     async fn run(mut self) {
         loop {
-            let options = self.peer.startup.borrow().notifications.clone().unwrap_or_default();
+            let options = self.peer.settings.borrow().notifications.clone().unwrap_or_default();
             if let Some(webhook) = options.webhooks.get(&self.channel.name) {
                 self.validate(webhook).await;
                 self.round(&options, webhook).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_feature::problems::{ClusterProblems, ReportedProblem};
-use pontoon_startup::Notifications;
+use pontoon_settings::Notifications;
 
 use crate::ledger::Ledger;
 

@@ -22,7 +22,7 @@ use pontoon_cluster::Replica;
 use pontoon_feature::api::Route;
 use pontoon_feature::problems::ProblemSource;
 use pontoon_feature::{Context, Diagnostic, Feature, StartError};
-use pontoon_startup::{Current, Startup};
+use pontoon_settings::{Current, Settings};
 use sha2::{Digest as _, Sha256};
 
 use channel::{Channel, EXCHANGE};
@@ -38,7 +38,7 @@ pub struct Webhooks {
 struct Peer {
     name: String,
     replica: Replica,
-    startup: Current,
+    settings: Current,
     source: Arc<dyn ProblemSource>,
 }
 
@@ -50,8 +50,13 @@ impl Webhooks {
     /// Keeps one channel running for each configured webhook.
     async fn follow(self: Arc<Self>, mut peer: Peer, tasks: Group) {
         loop {
-            let configured =
-                peer.startup.borrow_and_update().notifications.clone().unwrap_or_default().webhooks;
+            let configured = peer
+                .settings
+                .borrow_and_update()
+                .notifications
+                .clone()
+                .unwrap_or_default()
+                .webhooks;
             self.channels.lock().retain(|name, channel| {
                 if !configured.contains_key(name) {
                     channel.removed.cancel();
@@ -68,7 +73,7 @@ impl Webhooks {
                     peer.replica.until_released(Box::pin(channel.run(peer.clone()))),
                 );
             }
-            if peer.startup.changed().await.is_err() {
+            if peer.settings.changed().await.is_err() {
                 return;
             }
         }
@@ -77,19 +82,19 @@ impl Webhooks {
 
 #[async_methods]
 impl Feature for Webhooks {
-    fn check(&self, startup: &Startup) -> Vec<String> {
-        let all = startup.notifications.iter().flat_map(|it| &it.webhooks);
+    fn check(&self, settings: &Settings) -> Vec<String> {
+        let all = settings.notifications.iter().flat_map(|it| &it.webhooks);
         all.filter_map(|(name, options)| {
             Some(format!("notifications.webhooks.{name}: {}", Receiver::new(options).err()?))
         })
         .collect()
     }
 
-    fn check_reload(&self, startup: &Startup) -> Vec<String> {
-        self.check(startup)
+    fn check_reload(&self, settings: &Settings) -> Vec<String> {
+        self.check(settings)
     }
 
-    async fn start(self: Arc<Self>, _: &Startup, context: &Context) -> Result<(), StartError> {
+    async fn start(self: Arc<Self>, _: &Settings, context: &Context) -> Result<(), StartError> {
         if let Some(cluster) = context.replica.cluster() {
             EXCHANGE.serve_with(cluster, &self, |webhooks, _, request| {
                 let channel = webhooks.channels.lock().get(&request.webhook).cloned()?;
@@ -99,7 +104,7 @@ impl Feature for Webhooks {
         let peer = Peer {
             name: context.name.clone(),
             replica: context.replica.clone(),
-            startup: context.startup.clone(),
+            settings: context.settings.clone(),
             source: self.source.clone(),
         };
         context.tasks.spawn_until_stopped(self.follow(peer, context.tasks.clone()));

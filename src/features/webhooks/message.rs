@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use http::{HeaderMap, HeaderValue};
 use pontoon_feature::Severity;
 use pontoon_feature::problems::ReportedProblem;
-use pontoon_startup::WebhookFormat;
+use pontoon_settings::WebhookFormat;
 use serde::Serialize;
 use serde_json::json;
 

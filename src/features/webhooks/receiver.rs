@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use pontoon_base::waits;
 use pontoon_config::encoding::read_text;
-use pontoon_startup::Webhook;
+use pontoon_settings::Webhook;
 use pontoon_upstream::outbound::Client;
 use pontoon_upstream::{BuildError, FetchError};
 

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 
 use http_body::Frame;
 use pontoon_http::BodyError;
-use pontoon_startup::Startup;
 
 use super::*;
 use crate::options::{Options, Settings};
@@ -34,7 +33,11 @@ impl http_body::Body for Chunks {
 async fn run(fill: &Fill, chunks: Chunks) -> Result<u64, Unstored> {
     let mut settings = Settings::named("cache", &Options::default()).unwrap();
     settings.body_bytes_max = 1 << 20;
-    let store = Arc::new(Store::new("cache", settings, Caches::new(&Startup::default())));
+    let store = Arc::new(Store::new(
+        "cache",
+        settings,
+        Caches::new(&pontoon_settings::Settings::default()),
+    ));
     let (storage, mut kept) = (Storage::new(&store, fill, false).unwrap(), None);
     fill.run(Body::stream(chunks), storage, |whole| kept = Some(whole)).await;
     kept.unwrap().map(|whole| whole.size())

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
 use pontoon_entrypoint::datagrams::Datagrams;
-use pontoon_startup::Dns;
+use pontoon_settings::Dns;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use hickory_proto::rr::rdata::{CAA, CNAME, MX, SRV, TXT};
 use hickory_proto::rr::{Name, RData, RecordType};
-use pontoon_startup::{Dns, RecordData};
+use pontoon_settings::{Dns, RecordData};
 
 use crate::Error;
 

@@ -12,7 +12,7 @@ use hickory_proto::op::{
 use hickory_proto::rr::rdata::{NS, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable as _;
-use pontoon_startup::Dns;
+use pontoon_settings::Dns;
 use rand::seq::SliceRandom as _;
 
 use super::TxtSource;

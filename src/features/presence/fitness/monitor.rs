@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_entrypoint::probe::{Acceptors, Responder};
-use pontoon_startup as startup;
+use pontoon_settings as settings;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -34,7 +34,7 @@ const ADMINISTRATION: &str = "traefik";
 
 pub(crate) struct Monitor {
     shared: Arc<Shared>,
-    options: startup::Fitness,
+    options: settings::Fitness,
     settings: Settings,
     cluster: Cluster,
     upstreams: Box<dyn Upstreams>,
@@ -46,7 +46,7 @@ impl Monitor {
     /// Call it before the entry points accept, or they would take the first probes for clients.
     pub(crate) fn new(
         shared: Arc<Shared>,
-        configured: &startup::Cluster,
+        configured: &settings::Cluster,
         cluster: Cluster,
         upstreams: Box<dyn Upstreams>,
     ) -> Self {

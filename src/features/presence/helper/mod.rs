@@ -19,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use caps::{CapSet, Capability};
-use pontoon_startup as startup;
+use pontoon_settings as settings;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -46,8 +46,8 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    pub(crate) fn all(options: &startup::Cluster) -> Vec<Self> {
-        let address = |options: &startup::FloatingAddress| {
+    pub(crate) fn all(options: &settings::Cluster) -> Vec<Self> {
+        let address = |options: &settings::FloatingAddress| {
             Some(Self {
                 ip: options.ip()?,
                 interface: options.interface.clone(),
@@ -124,7 +124,7 @@ impl Helper {
     /// Starts the helper if there are floating addresses, and gives up its capabilities in this process.
     ///
     /// Capabilities belong to threads, so this must be called before a second thread starts.
-    pub fn spawn(options: &startup::Cluster) -> Result<Option<Self>, Error> {
+    pub fn spawn(options: &settings::Cluster) -> Result<Option<Self>, Error> {
         let addresses = Address::all(options);
         if addresses.is_empty() {
             return Ok(None);
@@ -149,7 +149,7 @@ impl Helper {
     /// Replaces [`Helper::spawn`] in an upgrade: this process lacks the capabilities, so it continues with the helper from
     /// its predecessor's [`crate::Service::helper_socket`].
     pub fn adopt(
-        options: &startup::Cluster,
+        options: &settings::Cluster,
         inherited: Option<(OwnedFd, String)>,
     ) -> Result<Option<Self>, Error> {
         let (socket, description) = inherited.unzip();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pontoon_startup::DnsRecord;
+use pontoon_settings::DnsRecord;
 use proptest::prelude::*;
 
 use super::*;

@@ -114,8 +114,14 @@ pub struct Backups {
 }
 
 impl Cluster {
+    /// Checks the options that do not concern how peers find each other.
+    pub fn check_features(&self, problems: &mut Vec<String>) {
+        crate::presence::check(self, problems);
+        self.check_operations(problems);
+    }
+
     /// Checks the options for backups and upgrades.
-    pub(crate) fn check_operations(&self, problems: &mut Vec<String>) {
+    fn check_operations(&self, problems: &mut Vec<String>) {
         let backups = |is_wrong: fn(&Backups) -> bool| self.backups.as_ref().is_some_and(is_wrong);
         let checks = [
             (
