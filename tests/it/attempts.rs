@@ -14,7 +14,8 @@ use self::farm::Action::{Close, GoAway, Refuse, Respond};
 use self::farm::Protocol::Http1;
 use self::farm::{Action, Farm, Protocol};
 use crate::support::h1::Reader;
-use crate::support::running::{Answer, Running, eventually, free_address, send};
+use crate::support::running::{Answer, PATIENCE, Running, eventually, free_address, poll, send};
+use crate::support::waits::Wait;
 
 const STARTUP: &str = "
 entryPoints:
@@ -192,7 +193,7 @@ async fn only_repeats_that_fail_use_up_the_budget() {
     }
     let reaches =
         async |count| (proxy.outcome("GET /app", &[Close; 9]).await.1 == count).then_some(());
-    eventually("a request without a repeat", || reaches(1)).await;
+    poll(Wait::frequent(PATIENCE), "a request without a repeat", || reaches(1)).await;
     proxy.running.logged("automatic retries are paused").await;
     eventually("a repeat", || reaches(2)).await;
 }

@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cluster::peers::{ALL, Peers};
 use crate::support::h1::{Reader, Stream};
-use crate::support::running::{Running, echo, eventually, get};
+use crate::support::running::{Running, SOONER_THAN_DEFAULTS, echo, eventually, get, within};
 use crate::support::shown::until_shown;
 
 /// An engine that has what it is told, and keeps what it is asked.
@@ -540,7 +540,7 @@ async fn tasks_of_a_swarm_are_looked_at_again() {
     engine.has("/tasks", both("starting"));
     let looks = engine.asked("/tasks").len();
     // The default interval of 15 s cannot deliver that many before the deadline.
-    eventually("three polls", || async {
+    within(SOONER_THAN_DEFAULTS, "three polls", || async {
         (engine.asked("/tasks").len() > looks + 2).then_some(())
     })
     .await;

@@ -8,7 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::support::backend::Backend;
-use crate::support::running::{PATIENCE, Running, echo, eventually, free_address, get, raw};
+use crate::support::running::{PATIENCE, Running, echo, eventually, free_address, get, poll, raw};
+use crate::support::waits::Wait;
 
 const STARTUP: &str = "
 entryPoints:
@@ -168,7 +169,7 @@ async fn what_fails_most_requests_is_a_problem_until_it_recovers() {
         running.output().matches(r#"reason="connection_refused""#).count() < 5,
         "it is throttled"
     );
-    eventually("the recovery", || async {
+    poll(Wait::frequent(PATIENCE), "the recovery", || async {
         get(web, "/good").await.unwrap();
         (!problem_titles(&running).await.iter().any(|it| it.contains("good@file"))).then_some(())
     })

@@ -18,7 +18,7 @@ use crate::support::h1::Reader;
 use crate::support::h2::{self, DATA, END_STREAM, Peer, frame};
 use crate::support::http3::{Client, Trust};
 use crate::support::running::{
-    CERTIFICATE, PATIENCE, Running, eventually, free_address, get, send,
+    CERTIFICATE, Running, SOONER_THAN_DEFAULTS, eventually, free_address, get, send,
 };
 
 /// Entry points for everything.
@@ -147,7 +147,8 @@ async fn a_server_that_refuses_or_is_silent_costs_no_request() {
         for _ in 0..4 {
             let request = Request::post("https://localhost/").body(()).unwrap();
             let sending = client.send(request, Bytes::from("abc"), None);
-            let (answer, _) = timeout(PATIENCE, sending).await.expect("a response").unwrap();
+            let (answer, _) =
+                timeout(SOONER_THAN_DEFAULTS, sending).await.expect("a response").unwrap();
             assert_eq!(answer.status, 200);
         }
         let log = eventually("all lines of the log", || async {

@@ -8,7 +8,9 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use crate::support::h1::Reader;
-use crate::support::running::{PATIENCE, Running, echo, eventually, get};
+use crate::support::running::{
+    PATIENCE, Running, SOONER_THAN_DEFAULTS, echo, eventually, get, within,
+};
 
 const STARTUP: &str = "
 entryPoints:
@@ -92,7 +94,10 @@ async fn probes_follow_wait_and_repeat_as_they_are_told() {
     assert!(stayed.lock().unwrap().iter().all(|(start, _)| start == "GET /start HTTP/1.1"));
     // Neither the default timeout of 5 s nor the interval of 1 s allows that many before the deadline.
     eventually("ten timeouts", || async { (slow_backend.count() > 9).then_some(()) }).await;
-    eventually("thirty probes", || async { (ill_backend.count() > 29).then_some(()) }).await;
+    within(SOONER_THAN_DEFAULTS, "thirty probes", || async {
+        (ill_backend.count() > 29).then_some(())
+    })
+    .await;
     ill_backend.set_health(200);
     until(&running, "http/services/ill@file", "UP").await;
 }
@@ -205,7 +210,10 @@ tcp:
     };
     tokio::time::timeout(PATIENCE, timeouts).await.expect("ten timeouts");
     eventually("often a probe", || async { (well_backend.count() > 9).then_some(()) }).await;
-    eventually("thirty probes", || async { (ill_backend.count() > 29).then_some(()) }).await;
+    within(SOONER_THAN_DEFAULTS, "thirty probes", || async {
+        (ill_backend.count() > 29).then_some(())
+    })
+    .await;
     until(&running, "tcp/services/ill@file", "DOWN").await;
     drop(silent);
 }

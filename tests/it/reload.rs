@@ -16,6 +16,7 @@ use crate::support::h1::Reader;
 use crate::support::running::{
     CERTIFICATE, Running, STARTUP, ask, echo, eventually, everything_to, get, write_certificate,
 };
+use crate::support::waits::Wait;
 
 /// A router and a service named `name`, for the path `/NAME`; the rule is longer than that for everything.
 fn part(name: &str, address: &str) -> String {
@@ -179,8 +180,8 @@ async fn without_watch_an_edit_counts_after_a_hangup() {
         Running::start(&startup, &[("app.yml", &everything_to(&format!("http://{first}")))]).await;
     fs::write(running.path("dynamic/app.yml"), everything_to(&format!("http://{second}"))).unwrap();
     // Where files are watched, an edit counts within a few hundredths of a second.
-    let edited = Instant::now();
-    while edited.elapsed() < Duration::from_millis(400) {
+    let mut wait = Wait::new(Duration::from_millis(400));
+    while wait.pause().await {
         let answer = get(running.address("web"), "/").await.unwrap();
         assert_eq!(answer.header("x-backend").as_deref(), Some("one"));
     }

@@ -18,7 +18,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::support::full::Full;
 use crate::support::h1::Reader;
-use crate::support::running::{PATIENCE, Running, echo, eventually, everything_to, get};
+use crate::support::running::{
+    PATIENCE, Running, SOONER_THAN_DEFAULTS, echo, eventually, everything_to, get,
+};
 
 /// Entry points for HTTP and for TCP, with `more` of the startup configuration.
 fn startup(more: &str) -> String {
@@ -179,7 +181,7 @@ async fn connect_from(running: &Running, source: &str) -> TcpStream {
 async fn heard(running: &Running, source: &str) -> Vec<u8> {
     let mut stream = connect_from(running, source).await;
     let mut all = Vec::new();
-    drop(timeout(PATIENCE, stream.read_to_end(&mut all)).await.expect("an end"));
+    drop(timeout(SOONER_THAN_DEFAULTS, stream.read_to_end(&mut all)).await.expect("an end"));
     all
 }
 
@@ -541,7 +543,7 @@ async fn a_silent_http2_server_is_pinged_and_given_up() {
     let running = start(Running::prepare(&startup(""), &[("app.yml", &document)]), "/ready").await;
     let started = Instant::now();
     // With the default ping timeout of 15 s, the response would come after the deadline.
-    let answer = timeout(PATIENCE, get(running.address("web"), "/silent")).await;
+    let answer = timeout(SOONER_THAN_DEFAULTS, get(running.address("web"), "/silent")).await;
     let answer = answer.expect("the server is given up").unwrap();
     assert!(answer.status >= 500, "{}", answer.status);
     assert!(started.elapsed() >= Duration::from_millis(500), "{:?}", started.elapsed());

@@ -7,7 +7,10 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-use crate::support::running::{PATIENCE, Running, echo, eventually, free_address, get, within};
+use crate::support::running::{
+    PATIENCE, Running, echo, eventually, free_address, get, poll, within,
+};
+use crate::support::waits::Wait;
 
 const STARTUP: &str = "
 entryPoints:
@@ -278,7 +281,7 @@ async fn a_refusing_server_costs_no_datagram_and_is_reported() {
         let ((server, address), dead) = (socket(), free_address());
         let dynamic = if is_weighted { weighted(&dead, &address) } else { to(&[&dead, &address]) };
         let running = start(&dynamic).await;
-        within(4 * PATIENCE, "the problem", || async {
+        within(2 * PATIENCE, "the problem", || async {
             let socket = client(running.address("dns")).await;
             socket.send(b"once").await.unwrap();
             assert_eq!(receive(&server).await.0, b"once");
@@ -302,7 +305,7 @@ async fn a_session_leaves_a_server_that_stops_or_is_removed() {
     socket.send(b"b").await.unwrap();
     assert_eq!(receive(&two).await.0, b"b");
     fs::write(running.path("dynamic/app.yml"), to(&[&third])).unwrap();
-    eventually("the third server", || async {
+    poll(Wait::frequent(PATIENCE), "the third server", || async {
         socket.send(b"c").await.unwrap();
         // Replies delay the move, but do not prevent it.
         if let Ok((_, session)) = two.try_recv_from(&mut [0; 8]) {

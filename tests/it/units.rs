@@ -14,6 +14,7 @@ use crate::support::process::{Process, signal};
 use crate::support::running::{
     CERTIFICATE, PATIENCE, Running, echo, eventually, everything_to, get,
 };
+use crate::support::waits::Wait;
 
 const STARTUP: &str = "
 log: {level: WARN}
@@ -171,9 +172,12 @@ providers: {file: {directory: dynamic}}
     let _second = start();
     let mut client = late.await.unwrap().unwrap();
     // It may come before the routes.
-    let mut status = 404;
-    while status == 404 {
-        status = client.get("https://localhost/").await.unwrap().status;
-    }
+    let mut wait = Wait::new(PATIENCE);
+    let status = loop {
+        let status = client.get("https://localhost/").await.unwrap().status;
+        if status != 404 || !wait.pause().await {
+            break status;
+        }
+    };
     assert_eq!(status, 200);
 }

@@ -5,6 +5,9 @@
 mod members;
 mod records;
 mod succession;
+#[path = "../../../tests/it/support/waits.rs"]
+#[expect(dead_code, reason = "only the black-box tests need frequent probes")]
+mod waits;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +23,9 @@ use pontoon_cluster::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
+
+use self::waits::Wait;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 const LIMIT: Duration = Duration::from_secs(30);
@@ -124,16 +129,15 @@ async fn restore(cluster: &Cluster, backup: &[u8], force: bool) -> Result<Applie
 
 /// Starts a peer; one that was just dropped may still be letting go of its port and files.
 async fn started(options: Options) -> Cluster {
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     loop {
         match timeout(LIMIT, Cluster::start(options.clone())).await.expect("it starts in time") {
             Ok(cluster) => return cluster,
             Err(error @ (Error::Listen { .. } | Error::Store(_))) => {
-                assert!(Instant::now() < deadline, "{error}");
+                assert!(wait.pause().await, "{error}");
             }
             Err(error) => panic!("{error}"),
         }
-        sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -157,11 +161,11 @@ fn value(cluster: &Cluster, key: &str) -> Option<String> {
 }
 
 async fn stored(cluster: &Cluster, key: &str, text: &str) -> Revision {
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     loop {
         match cluster.propose(set(key, text, Expected::Any)).await {
             Ok(applied) => return applied.revision,
-            Err(ProposeError::NoQuorum { .. }) if Instant::now() < deadline => {}
+            Err(error @ ProposeError::NoQuorum { .. }) => assert!(wait.pause().await, "{error}"),
             Err(error) => panic!("{error}"),
         }
     }
@@ -344,12 +348,11 @@ async fn a_large_write_reaches_a_peer_behind_a_slow_line() {
 
     // One that had to go to a leader there began anew every few seconds, until its time was over.
     let lead = || pontoon_cluster::MemberChange::Transfer(Some("three".into()));
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     // The leader learns from the next report that the peer has caught up.
     while let Err(error) = clusters[2].change(lead(), false).await {
         let behind = error.to_string().contains("has fallen behind");
-        assert!(behind && Instant::now() < deadline, "{error}");
-        sleep(Duration::from_millis(100)).await;
+        assert!(behind && wait.pause().await, "{error}");
     }
     stored(&clusters[0], "larger", &"0123456789abcdef".repeat(2 << 16)).await;
     for cluster in clusters {
@@ -509,11 +512,10 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     let is_far_ahead = revision.0 > one.replica().documents().revision.0 + 100;
     assert!(one.replica().has_skipped(revision) || is_far_ahead, "{revision} is used again");
     let three = patient("three").await;
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     while !three.status().peers.iter().any(|peer| peer.name == "three" && peer.trouble.is_some()) {
         assert_eq!(value(&three, "after"), None, "it has mixed both histories");
-        assert!(Instant::now() < deadline, "it does not notice");
-        sleep(Duration::from_millis(20)).await;
+        assert!(wait.pause().await, "it does not notice");
     }
     assert_eq!((value(&three, "lost").as_deref(), value(&three, "after")), (Some("write"), None));
     for cluster in [one, two, three] {
@@ -565,13 +567,12 @@ async fn questions_reach_the_leader_and_one_without_quorum_is_silent() {
     }
     let second = Duration::from_secs(1);
     let asked = async |cluster: &Cluster| {
-        let deadline = Instant::now() + LIMIT;
+        let mut wait = Wait::new(LIMIT);
         loop {
             match cluster.send_to_leader("greeting", b"hello".to_vec(), second).await {
                 Ok(answer) => return answer,
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+                Err(error) => assert!(wait.pause().await, "{error}"),
             }
-            sleep(Duration::from_millis(10)).await;
         }
     };
     let leader = leader(&clusters[0]).await;
@@ -603,10 +604,9 @@ async fn questions_reach_the_leader_and_one_without_quorum_is_silent() {
     for cluster in clusters {
         cluster.shutdown().await;
     }
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     while last.send_to_leader("greeting", Vec::new(), second).await.is_ok() {
-        assert!(Instant::now() < deadline, "a leader without quorum goes on answering");
-        sleep(Duration::from_millis(10)).await;
+        assert!(wait.pause().await, "a leader without quorum goes on answering");
     }
     last.shutdown().await;
 }

@@ -6,7 +6,7 @@ use super::*;
 
 /// Waits until a peer sees exactly these voters and a leader.
 async fn voters(cluster: &Cluster, names: &[&str]) {
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     let mut names = names.to_vec();
     names.sort_unstable();
     loop {
@@ -19,8 +19,7 @@ async fn voters(cluster: &Cluster, names: &[&str]) {
         if found == names && all.len() == status.peers.len() && status.leader.is_some() {
             return;
         }
-        assert!(Instant::now() < deadline, "{found:?} instead of {names:?}: {status:?}");
-        sleep(Duration::from_millis(20)).await;
+        assert!(wait.pause().await, "{found:?} instead of {names:?}: {status:?}");
     }
 }
 
@@ -36,10 +35,10 @@ async fn removed(cluster: &Cluster) {
 /// Has a removed peer come back. It had gone on standing for election, and each leader that took it in found a higher term
 /// than its own: the cluster lost one after the other.
 async fn rejoined(cluster: &Cluster) {
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     while let Err(error) = cluster.join(Vec::new()).await {
         assert!(matches!(error, ChangeError::Refused(_)), "{error}");
-        assert!(Instant::now() < deadline, "{error}");
+        assert!(wait.pause().await, "{error}");
     }
 }
 
@@ -196,10 +195,9 @@ async fn a_peer_at_a_wrong_address_is_told_so_and_a_leader_alone_does_not_lead()
         cluster.shutdown().await;
     }
     let leads = leads.pop().unwrap();
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     while leads.status().leader.is_some() {
-        assert!(Instant::now() < deadline, "{:?}", leads.status());
-        sleep(Duration::from_millis(20)).await;
+        assert!(wait.pause().await, "{:?}", leads.status());
     }
     leads.shutdown().await;
 }
@@ -216,14 +214,13 @@ async fn all_peers_may_move_to_other_addresses_at_once() {
     peers.addresses.clone_from(&moved.addresses);
     let clusters = peers.start_all().await;
     stored(&clusters[0], "a", "b").await;
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     loop {
         let status = clusters[1].status();
         if status.peers.iter().all(|peer| peer.address == peers.addresses[&peer.name]) {
             break;
         }
-        assert!(Instant::now() < deadline, "{status:?}");
-        sleep(Duration::from_millis(20)).await;
+        assert!(wait.pause().await, "{status:?}");
     }
     for cluster in clusters {
         cluster.shutdown().await;
@@ -247,14 +244,12 @@ async fn the_last_survivor_goes_on_alone_and_the_others_join_anew() {
     for cluster in clusters {
         cluster.shutdown().await;
     }
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     let survivor = loop {
         match open() {
             Ok(survivor) => break survivor,
             // On a busy machine it may still be letting go of its files.
-            Err(RecoveryError::Running(_)) if Instant::now() < deadline => {
-                sleep(Duration::from_millis(20)).await;
-            }
+            Err(error @ RecoveryError::Running(_)) => assert!(wait.pause().await, "{error}"),
             Err(error) => panic!("{error}"),
         }
     };

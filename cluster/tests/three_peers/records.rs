@@ -2,24 +2,23 @@
 
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_cluster::{Cluster, ProposeError, Reply, RestoreError, Revision, WriteRecords};
-use tokio::time::{Duration, sleep, timeout};
+use tokio::time::timeout;
 
-use super::{LIMIT, Peers, backup_of, reaches, restore};
+use super::{LIMIT, Peers, Wait, backup_of, reaches, restore};
 
 /// Retries until the level has risen and there is a leader.
 async fn write(cluster: &Cluster, writes: Vec<Write>) -> Revision {
     let command = WriteRecords { writes, fence: None };
-    let stored = async {
-        loop {
-            match cluster.propose(command.clone().into()).await {
-                Ok(applied) => return applied,
-                Err(ProposeError::Level { .. } | ProposeError::NoQuorum { .. }) => {}
-                Err(error) => panic!("{error}"),
+    let mut wait = Wait::new(LIMIT);
+    let applied = loop {
+        match cluster.propose(command.clone().into()).await {
+            Ok(applied) => break applied,
+            Err(error @ (ProposeError::Level { .. } | ProposeError::NoQuorum { .. })) => {
+                assert!(wait.pause().await, "{error}");
             }
-            sleep(Duration::from_millis(50)).await;
+            Err(error) => panic!("{error}"),
         }
     };
-    let applied = timeout(LIMIT, stored).await.unwrap();
     assert!(matches!(applied.reply, Reply::Stored { .. }), "{applied:?}");
     applied.revision
 }

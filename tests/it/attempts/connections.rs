@@ -12,7 +12,7 @@ use super::farm::{Farm, Protocol};
 use super::{Proxy, STARTUP};
 use crate::support::h1::Reader;
 use crate::support::h2::{self, DATA, Peer, frame};
-use crate::support::running::{PATIENCE, eventually, get, send};
+use crate::support::running::{PATIENCE, SOONER_THAN_DEFAULTS, eventually, get, send};
 
 /// Runs `check` with one server of each kind of HTTP/2.
 async fn with_http2(check: impl AsyncFn(&Proxy)) {
@@ -40,7 +40,8 @@ async fn a_silent_http2_connection_gets_no_more_requests() {
 async fn a_request_on_a_dead_http2_connection_is_repeated() {
     with_http2(async |proxy| {
         proxy.warm_up().await;
-        let outcome = timeout(PATIENCE, proxy.outcome("GET /app", &[DropPackets])).await;
+        let outcome =
+            timeout(SOONER_THAN_DEFAULTS, proxy.outcome("GET /app", &[DropPackets])).await;
         assert_eq!(outcome.unwrap(), (200, 2, 1));
     })
     .await;

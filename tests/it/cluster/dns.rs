@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout};
 
 use super::news::wait_ready;
 use super::peers::{ALL, Peers};
-use crate::support::running::{PATIENCE, Running, eventually};
+use crate::support::running::{PATIENCE, Running, eventually, poll};
+use crate::support::waits::Wait;
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -120,7 +121,10 @@ async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
     for server in &servers {
         wait_answer(*server, &all[1..]).await;
     }
-    eventually("a closed port", || async { TcpStream::connect(peers.web(0)).await.err() }).await;
+    poll(Wait::frequent(PATIENCE), "a closed port", || async {
+        TcpStream::connect(peers.web(0)).await.err()
+    })
+    .await;
     assert!(stopped.elapsed() >= TTL, "the port closed while answers were cached");
 
     peers.kill(&[1]).await;

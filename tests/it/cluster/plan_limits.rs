@@ -8,7 +8,10 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::peers::{exchange, token};
-use crate::support::running::{Answer, Running, STARTUP, eventually, free_address, get, within};
+use crate::support::running::{
+    Answer, Running, STARTUP, eventually, free_address, get, poll, within,
+};
+use crate::support::waits::Wait;
 
 /// For compiling large expressions in a debug build, and for a retry.
 const LONG: Duration = Duration::from_mins(3);
@@ -58,7 +61,7 @@ cluster:
     /// Acts as a memory limit that the next large compilation reaches.
     async fn run_out_of_memory(self) -> Self {
         let limit = self.running.memory() + (12 << 20);
-        within(LONG, "the limit", || async {
+        poll(Wait::frequent(LONG), "the limit", || async {
             (self.running.memory() > limit && self.is_marked()).then_some(())
         })
         .await;
@@ -227,7 +230,8 @@ async fn a_write_that_killed_a_peer_is_undone_through_the_api() {
     // The response is not read: on a busy machine, the validation outlasts the client's timeout.
     let mut connection = TcpStream::connect(peer.running.address("traefik")).await.unwrap();
     connection.write_all(request.as_bytes()).await.unwrap();
-    within(LONG, "the compilation", || async { peer.is_marked().then_some(()) }).await;
+    poll(Wait::frequent(LONG), "the compilation", || async { peer.is_marked().then_some(()) })
+        .await;
     let peer = peer.crash().await;
     peer.running.logged(STALE).await;
     assert_eq!(peer.status("web", "/first").await, 200);
@@ -286,7 +290,7 @@ async fn the_last_good_plan_outlasts_the_history() {
     assert!(!saved.exists());
     // These requests wait for a plan that does not come, so they are abandoned.
     let changes = std::cell::Cell::new(0);
-    within(LONG, "the copy", || async {
+    poll(Wait::frequent(LONG), "the copy", || async {
         let routes = routes(&format!("/{}", changes.replace(changes.get() + 1)), 0);
         drop(
             tokio::time::timeout(

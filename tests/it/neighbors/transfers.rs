@@ -16,6 +16,7 @@ use super::{LIMIT, proxy};
 use crate::support::h1::{Head, Reader};
 use crate::support::h2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Peer, frame};
 use crate::support::running::{PATIENCE, Running, STARTUP, everything_to, get, raw};
+use crate::support::waits::Wait;
 
 /// An HTTP/1.1 upstream that runs `script` for each request other than `/`, which it answers itself.
 async fn scripted<F>(
@@ -107,8 +108,9 @@ async fn a_slow_client_gets_the_end_of_its_response_at_shutdown() {
         let mut running = Running::start(&startup, &[("app.yml", &everything_to(&url))]).await;
         let mut client = narrow_client(running.address("web")).await;
         client.write_all(&request).await.unwrap();
+        let mut wait = Wait::new(PATIENCE);
         while client.peek(&mut [0; 1000]).await.unwrap() < 1000 {
-            sleep(Duration::from_millis(10)).await;
+            assert!(wait.pause().await, "the response does not begin");
         }
         running.signal("TERM");
         let all = read_late(&mut client, &noise).await;

@@ -73,6 +73,6 @@ async fn certificates_come_from_caddy_too() {
     for name in ["one.test", "two.test"] {
         let what = format!("{name}: {}\n{}", running.output(), said());
         // Generating RSA keys takes several seconds of CPU time.
-        within(4 * PATIENCE, &what, || shown(running.address("secure"), name, &root)).await;
+        within(2 * PATIENCE, &what, || shown(running.address("secure"), name, &root)).await;
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::docker::Engine;
 use super::{output, output_within, program};
-use crate::support::running::{Running, eventually, free_address, get};
+use crate::support::running::{PATIENCE, Running, eventually, free_address, get};
+use crate::support::waits::Wait;
 
 fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name)
@@ -112,10 +113,9 @@ cluster:
         used.iter().find(|name| !shown.contains(name.as_str())).cloned()
     };
     // The metrics of problems appear with the first periodic diagnosis.
-    let limit = tokio::time::Instant::now() + Duration::from_secs(30);
+    let mut wait = Wait::new(PATIENCE);
     while let Some(name) = missing().await {
-        assert!(tokio::time::Instant::now() < limit, "there is no metric {name}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(wait.pause().await, "there is no metric {name}");
     }
 
     // A file that cannot be read is told in the log only, and there is an alert for what is.
@@ -197,14 +197,15 @@ async fn three_peers_in_containers_serve_a_sample_and_lose_one() {
         asked.status.success().then_some(())
     };
     for port in [8001, 8002, 8003] {
-        let limit = Duration::from_mins(1);
-        let answered = tokio::time::timeout(limit, async {
-            while served(port).await.is_none() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        });
-        let answers = answered.await.is_ok();
-        assert!(answers, "port {port} does not answer: {}", compose(&["logs", "--no-color"]).await);
+        let mut wait = Wait::new(Duration::from_mins(1));
+        while served(port).await.is_none() {
+            let has_time = wait.pause().await;
+            assert!(
+                has_time,
+                "port {port} does not answer: {}",
+                compose(&["logs", "--no-color"]).await
+            );
+        }
     }
     compose(&["kill", "edge1"]).await;
     for _ in 0..20 {

@@ -9,11 +9,11 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use tokio::process::{Child, Command};
-use tokio::time::Instant;
 
 use super::{output, output_within, program};
 use crate::cluster::peers::{ALL, Peers};
-use crate::support::running::{Running, eventually, get};
+use crate::support::running::{PATIENCE, Running, eventually, get};
+use crate::support::waits::Wait;
 
 /// Puts an engine's network together: `$1` is its number, which is free if this succeeds.
 const NETWORK: &str = r"
@@ -306,17 +306,15 @@ async fn every_peer_routes_soon_after_docker_run() {
         let first = |peer: usize| {
             let (peers, path) = (&peers, &path);
             async move {
+                let mut wait = Wait::frequent(PATIENCE);
                 while peers.proxied(peer, path).await != 200 {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    assert!(wait.pause().await, "not routed: {}", peers.log(peer));
                 }
                 SystemTime::now()
             }
         };
-        let limit = Instant::now() + crate::support::running::PATIENCE;
-        let all = async { tokio::join!(engine.run(&name, &[]), first(0), first(1), first(2)) };
-        let ((), one, two, three) = tokio::time::timeout_at(limit, all)
-            .await
-            .unwrap_or_else(|_| panic!("not routed: {}", peers.log(0)));
+        let ((), one, two, three) =
+            tokio::join!(engine.run(&name, &[]), first(0), first(1), first(2));
         let started = engine.docker(&["inspect", "-f", "{{.State.StartedAt}}", &name]).await;
         let started = output(program("date", "coreutils").args(["+%s%N", "-d", &started])).await;
         let started = Duration::from_nanos(started.trim().parse().unwrap());

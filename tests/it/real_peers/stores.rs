@@ -523,14 +523,8 @@ impl ZooKeeper {
             // What it is told before is lost; on a busy machine it takes its time.
             let log = self.folder.path().join("client.out");
             let connected = || std::fs::read_to_string(&log).unwrap().contains("SyncConnected");
-            let mut tick = tokio::time::interval(Duration::from_millis(50));
-            tokio::time::timeout(8 * PATIENCE, async {
-                while !connected() {
-                    tick.tick().await;
-                }
-            })
-            .await
-            .expect("the client connects");
+            within(4 * PATIENCE, "the client's connection", || async { connected().then_some(()) })
+                .await;
         }
         let (_, input) = client.as_mut().unwrap();
         input.write_all(format!("{command}\n").as_bytes()).await.unwrap();

@@ -13,6 +13,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::running::{PATIENCE, eventually};
+use super::waits::Wait;
 
 /// A browser with one page; it ends when this is dropped.
 pub(crate) struct Page {
@@ -151,15 +152,13 @@ impl Page {
 
     /// Waits until an expression is worth something, and says what.
     pub(crate) async fn until(&mut self, expression: &str) -> Value {
-        let deadline = tokio::time::Instant::now() + self.patience;
-        let mut tick = tokio::time::interval(Duration::from_millis(20));
+        let mut wait = Wait::new(self.patience);
         loop {
-            tick.tick().await;
             let found = self.evaluate(expression).await.unwrap_or_default();
             if !matches!(found, Value::Null | Value::Bool(false)) {
                 return found;
             }
-            if tokio::time::Instant::now() > deadline {
+            if !wait.pause().await {
                 let shown = self.look("document.body.innerText").await;
                 panic!("not in time: {expression}\n{}", shown.as_str().unwrap_or_default());
             }

@@ -154,7 +154,7 @@ impl Client {
 
     /// Sends a request, which must get a stateless reset.
     pub(crate) async fn expect_reset(&mut self) {
-        let result = tokio::time::timeout(2 * PATIENCE, self.get("https://localhost/")).await;
+        let result = tokio::time::timeout(PATIENCE, self.get("https://localhost/")).await;
         let error = format!("{:?}", result.expect("a reset in time").unwrap_err());
         assert!(error.contains("Reset"), "{error}");
     }

@@ -14,3 +14,4 @@ pub(crate) mod process;
 pub(crate) mod recorder;
 pub(crate) mod running;
 pub(crate) mod shown;
+pub(crate) mod waits;

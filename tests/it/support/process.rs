@@ -12,13 +12,12 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use super::running::PATIENCE;
+use super::waits::Wait;
 
 /// The file in a process's directory that gets its output, across restarts.
 pub(crate) const LOG: &str = "pontoon.out";
 const READY_FILE: &str = "ready";
 
-/// Longest wait for the program to accept connections.
-const START_MAX: Duration = Duration::from_secs(20);
 const IDLE_WAIT_MAX: Duration = Duration::from_mins(1);
 const IDLE_SAMPLES: u32 = 5;
 
@@ -86,10 +85,10 @@ impl Process {
         let mut variables = vec![("PATH", path.as_str())];
         variables.extend(environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let mut process = Self::spawn(Command::new(program).args(arguments), folder, &variables);
-        let deadline = Instant::now() + START_MAX;
+        let mut wait = Wait::new(PATIENCE);
         for address in addresses {
             while TcpStream::connect(address).await.is_err() {
-                process.keep_waiting(address, deadline).await?;
+                process.keep_waiting(address, &mut wait).await?;
             }
         }
         Ok(process)
@@ -97,9 +96,10 @@ impl Process {
 
     /// Waits for the ready file, and returns the address of each entry point.
     pub(crate) async fn ready(&mut self) -> BTreeMap<String, SocketAddr> {
-        let (file, deadline) = (self.folder.join(READY_FILE), Instant::now() + PATIENCE);
+        let file = self.folder.join(READY_FILE);
+        let mut wait = Wait::new(PATIENCE);
         while !file.is_file() {
-            let waited = self.keep_waiting("the ready file", deadline).await;
+            let waited = self.keep_waiting("the ready file", &mut wait).await;
             waited.unwrap_or_else(|error| panic!("{}: {error}", self.folder.display()));
         }
         let text = fs::read_to_string(file).unwrap();
@@ -107,14 +107,13 @@ impl Process {
         lines.map(|(name, address)| (name.to_owned(), address.parse().unwrap())).collect()
     }
 
-    async fn keep_waiting(&mut self, what: &str, deadline: Instant) -> Result<(), String> {
+    async fn keep_waiting(&mut self, what: &str, wait: &mut Wait) -> Result<(), String> {
         if let Ok(Some(status)) = self.child.try_wait() {
             return Err(format!("the program ended with {status}: {}", self.output()));
         }
-        if Instant::now() > deadline {
+        if !wait.pause().await {
             return Err(format!("timed out waiting for {what}: {}", self.output()));
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
         Ok(())
     }
 

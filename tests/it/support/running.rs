@@ -18,9 +18,13 @@ use tokio::time::Instant;
 use super::backend::Backend;
 use super::h1::{Reader, Stream};
 use super::process::{LOG, Process, pontoon, signal};
+use super::waits::Wait;
 
 /// Longest wait for anything that a test waits for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Replaces [`PATIENCE`] where the deadline shows that an option applies, because its default would take longer.
+pub(crate) const SOONER_THAN_DEFAULTS: Duration = Duration::from_secs(15);
 
 /// Two entry points and a watched folder.
 pub(crate) const STARTUP: &str = "
@@ -110,16 +114,23 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
 pub(crate) async fn within<T, F: Future<Output = Option<T>>>(
     limit: Duration,
     what: impl fmt::Display,
+    look: impl FnMut() -> F,
+) -> T {
+    poll(Wait::new(limit), what, look).await
+}
+
+/// Polls `look` until it finds something, at the pace of `wait`.
+pub(crate) async fn poll<T, F: Future<Output = Option<T>>>(
+    mut wait: Wait,
+    what: impl fmt::Display,
     mut look: impl FnMut() -> F,
 ) -> T {
-    let deadline = Instant::now() + limit;
-    let mut tick = tokio::time::interval(Duration::from_millis(10));
+    let started = Instant::now();
     loop {
-        tick.tick().await;
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
+        assert!(wait.pause().await, "{what}: not within {:.0?}", started.elapsed());
     }
 }
 

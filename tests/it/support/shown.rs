@@ -1,11 +1,9 @@
 //! What the program has made of its sources, as its API shows it.
 
-use std::sync::Mutex;
-
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::running::{PATIENCE, Running, get};
+use super::waits::Wait;
 
 /// Rules of routers by name, and URLs of the servers of services, as the API shows them.
 async fn shown(running: &Running) -> Value {
@@ -29,17 +27,12 @@ async fn shown(running: &Running) -> Value {
 
 /// Waits until that is `expected`.
 pub(crate) async fn until_shown(running: &Running, expected: &Value) {
-    let last = Mutex::new(Value::Null);
-    let looking = async {
-        loop {
-            let found = shown(running).await;
-            if found == *expected {
-                return;
-            }
-            *last.lock().unwrap() = found;
-            tokio::task::yield_now().await;
+    let mut wait = Wait::new(PATIENCE);
+    loop {
+        let found = shown(running).await;
+        if found == *expected {
+            return;
         }
-    };
-    let seen = timeout(PATIENCE, looking).await;
-    assert!(seen.is_ok(), "{} instead of {expected}: {}", last.lock().unwrap(), running.output());
+        assert!(wait.pause().await, "{found} instead of {expected}: {}", running.output());
+    }
 }

@@ -15,7 +15,7 @@ use rustls::server::WebPkiClientVerifier;
 
 use super::{dynamic, startup};
 use crate::support::collector::{Agent, Collector, Message};
-use crate::support::running::{Running, echo, eventually, get};
+use crate::support::running::{Running, SOONER_THAN_DEFAULTS, echo, get, within};
 
 /// `statsD` and `datadog` with address, pushInterval, prefix and the labels of routers.
 #[tokio::test]
@@ -59,7 +59,7 @@ metrics:
 /// Sends requests until three more pushes have arrived. The default interval of 10 s cannot deliver them before the deadline.
 async fn is_pushed_often(running: &Running, pushes: impl Fn() -> usize) {
     let before = pushes();
-    eventually("three pushes", || async {
+    within(SOONER_THAN_DEFAULTS, "three pushes", || async {
         get(running.address("web"), "/").await.unwrap();
         (pushes() >= before + 3).then_some(())
     })

@@ -16,6 +16,7 @@ use crate::real_peers::acme::shown;
 use crate::real_peers::pebble::{Pebble, Wishes};
 use crate::support::http3::{self, Trust};
 use crate::support::running::eventually;
+use crate::support::waits::Wait;
 
 /// An `ask` endpoint that allows names starting with `shop`, and the request targets that it has seen.
 async fn ask_endpoint() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
@@ -98,8 +99,9 @@ async fn names_requested_at_all_peers_are_issued_once_by_a_fallback_while_the_le
     let visits =
         join_all(names.iter().map(|name| join_all(secure.iter().map(|one| visit(*one, name)))));
     let crash = async {
-        while second.issued() < NAMES / 4 && Instant::now() < deadline {
-            sleep(Duration::from_millis(20)).await;
+        let mut wait = Wait::frequent(Duration::from_mins(3));
+        while second.issued() < NAMES / 4 {
+            assert!(wait.pause().await, "only {} certificates are issued", second.issued());
         }
         peers.kill(&[leader]).await;
         assert!(second.issued() < NAMES, "the leader is killed midway");
