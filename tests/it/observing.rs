@@ -240,12 +240,14 @@ async fn the_access_log_tells_servers_bodies_from_those_of_clients() {
 /// WebSocket, whose line comes at its end. It ended with the head of the response, and the rest was `Overhead`, ours.
 #[tokio::test]
 async fn the_time_of_servers_is_not_taken_for_ours() {
-    let (_backend, running) = observed("accessLog: {filePath: access.log, format: json}", "").await;
+    let (backend, running) = observed("accessLog: {filePath: access.log, format: json}", "").await;
     let web = running.address("web");
     assert_eq!(status(&running, "web", "/__chunks/3/100/body").await, 200);
     let mut impatient = TcpStream::connect(web).await.unwrap();
-    let request = b"GET /__delay/5000/left HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let request = b"GET /__delay/60000/left HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let mark = backend.count();
     impatient.write_all(request).await.unwrap();
+    eventually("the request", || async { (backend.count() > mark).then_some(()) }).await;
     let stream = TcpStream::connect(web).await.unwrap();
     let (socket, _) =
         tokio_tungstenite::client_async(format!("ws://{web}/chat"), stream).await.unwrap();
@@ -548,7 +550,7 @@ async fn ping_answers_with_the_status_that_was_chosen_while_it_ends() {
     let (_backend, address) = echo("app", "http").await;
     let startup = STARTUP.replace(
         "web: {address: '127.0.0.1:0'}",
-        "web: {address: '127.0.0.1:0', transport: {lifeCycle: {requestAcceptGraceTimeout: 1s}}}",
+        "web: {address: '127.0.0.1:0', transport: {lifeCycle: {requestAcceptGraceTimeout: 5s}}}",
     ) + "ping: {entryPoint: web, terminatingStatusCode: 429}\n";
     let app = everything_to(&format!("http://{address}"));
     let mut running = Running::start(&startup, &[("app.yml", &app)]).await;

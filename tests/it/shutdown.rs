@@ -138,7 +138,7 @@ async fn ping_says_so_while_requests_are_still_accepted() {
     let (_backend, address) = echo("app", "http").await;
     let startup = STARTUP.replace(
         "web: {address: '127.0.0.1:0'}",
-        "web: {address: '127.0.0.1:0', transport: {lifeCycle: {requestAcceptGraceTimeout: 1s}}}",
+        "web: {address: '127.0.0.1:0', transport: {lifeCycle: {requestAcceptGraceTimeout: 5s}}}",
     ) + "ping: {entryPoint: web}\n";
     let app = everything_to(&format!("http://{address}"));
     let mut running = Running::start(&startup, &[("app.yml", &app)]).await;

@@ -5,7 +5,6 @@
 //! it or of what stands around it.
 
 use std::fs;
-use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,7 +15,9 @@ use crate::support::backend::Backend;
 use crate::support::h1::Reader;
 use crate::support::h2::{DATA, END_STREAM, Ending, Peer, frame, get as h2_get, post};
 use crate::support::recorder::{OK, Recorder};
-use crate::support::running::{Answer, Running, STARTUP, ask, echo, eventually, get, send};
+use crate::support::running::{
+    Answer, PATIENCE, Running, STARTUP, ask, echo, eventually, get, send,
+};
 
 /// Lines of the sections of a dynamic configuration.
 #[derive(Debug, Clone, Default)]
@@ -400,6 +401,6 @@ async fn requests_under_way() {
     gone.routers = "other: {entryPoints: [web], rule: 'Path(`/other`)', service: app}".to_owned();
     scene.change(&gone).await;
     assert_eq!(scene.get("/").await.status, 404);
-    let head = tokio::time::timeout(Duration::from_secs(10), slow.head()).await.unwrap();
+    let head = tokio::time::timeout(PATIENCE, slow.head()).await.unwrap();
     assert!(head.unwrap().unwrap().start.contains(" 200 "));
 }

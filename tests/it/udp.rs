@@ -80,7 +80,13 @@ async fn a_session_survives_a_change_and_ends_when_it_is_silent() {
         say(&fresh, "b").await.filter(|heard| heard == "two: b")
     })
     .await;
-    assert_eq!(say(&log, "c").await.as_deref(), Some("one: c"), "its session goes on");
+    log.send(b"c").await.unwrap();
+    // On a busy machine, late replies to the first datagrams precede this one.
+    let reply = eventually("the reply", || async {
+        Some(receive(&log).await.0).filter(|reply| reply != b"one: a")
+    })
+    .await;
+    assert_eq!(reply, b"one: c", "its session goes on");
     eventually("the end of the short session", || async {
         sleep(Duration::from_millis(400)).await;
         say(&dns, "d").await.filter(|heard| heard == "two: d")

@@ -204,7 +204,7 @@ async fn forms_writes_through_any_peer_and_survives_leader_and_restart() {
     let newest = clusters[2].replica().documents().revision;
     assert!(clusters[0].linearizable().await.unwrap() >= newest);
     assert!(value(&clusters[0], "http/routers/r2").is_some());
-    let all = clusters[1].wait_all(newest, Duration::from_secs(5)).await;
+    let all = clusters[1].wait_all(newest, LIMIT).await;
     assert_eq!(all.len(), 3);
     assert!(all.iter().all(|(_, applied)| *applied), "{all:?}");
 
@@ -585,7 +585,7 @@ async fn questions_reach_the_leader_and_one_without_quorum_is_silent() {
     let itself = |question: &PeerCall<'_>| Some([question.bytes, b"!"].concat());
     clusters[1].handle_peer_calls("self", Arc::new(itself));
     clusters[2].handle_peer_calls("self", Arc::new(itself));
-    let mut told = clusters[0].call_others("self", b"who".to_vec(), second).await;
+    let mut told = clusters[0].call_others("self", b"who".to_vec(), LIMIT).await;
     told.sort();
     let mut expected = [1, 2].map(|place| (clusters[place].status().name, b"who!".to_vec()));
     expected.sort();
