@@ -24,11 +24,13 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import fixture_level_5
+import fixture_level_6
 import mocks
 from fixture_peer import (
     CA_PORT,
     CLOCK_OFFSET_SECONDS,
     CROWDSEC,
+    ENGINE_PORTS,
     FILES_PORT,
     HOST,
     OIDC,
@@ -39,12 +41,12 @@ from fixture_peer import (
     run,
     wait,
 )
-from fixture_servers import RefusingCa
+from fixture_servers import Engine, RefusingCa
 from kit.ca import openssl
 from kit.oidc import callback
 
 # `level::OWN` and the length of `Kind::ALL` in the release's cluster/state.
-LEVEL = 5
+LEVEL = 6
 RECORD_KINDS = 12
 CHAT = json.dumps({"model": "a", "max_tokens": 1, "messages": [{"role": "user", "content": "a"}]})
 QUOTA = {"totalTokenLimit": {"limit": 1000, "period": "720h"}, "sourceCriterion": {"global": True}}
@@ -172,6 +174,7 @@ def write_data(binary: str, stack: ExitStack) -> None:
     for port in [*SERVER_PORTS, FILES_PORT]:
         mocks.Server((HOST, port), Path(".."), CLOCK_OFFSET_SECONDS)
     ca = RefusingCa((HOST, CA_PORT), Path("refusing-ca.pem"), Path("../refusing-ca.key"))
+    engines = [Engine((HOST, port)) for port in ENGINE_PORTS.values()]
     write_files(binary)
     peers = [stack.enter_context(closing(Peer(binary, number))) for number in (1, 2, 3)]
     peer = peers[0]
@@ -179,8 +182,9 @@ def write_data(binary: str, stack: ExitStack) -> None:
     if peer.api("cluster")["leader"] != "edge-1":
         peer.command("cluster transfer edge-1")
     configure(peer)
-    expected = fixture_level_5.write(peer) | use(peer) | {"served": import_certificate(peer)}
-    # Budgets and usage are stored every 5 s, and the API does not show when.
+    expected = fixture_level_5.write(peer, engines) | use(peer) | {"served": import_certificate(peer)}
+    fixture_level_6.write(peers, engines)
+    # Budgets, usage and rate limits are stored every 5 s, and the API does not show when.
     time.sleep(11)
     # The third peer misses what follows.
     peers[2].process.terminate()

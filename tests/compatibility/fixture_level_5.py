@@ -8,17 +8,16 @@ from contextlib import closing
 from pathlib import Path
 
 import mocks
-from fixture_peer import CLOSED_PORT, ENGINE_PORT, HOST, ROUTES_PORT, SERVER_PORTS, Peer, router, wait
-from fixture_servers import Source
-from kit import docker
+from fixture_peer import CLOSED_PORT, HOST, ROUTES_PORT, SERVER_PORTS, Peer, router, wait
+from fixture_servers import Engine, Source
 
 
-def write(peer: Peer) -> dict[str, object]:
+def write(peer: Peer, engines: list[Engine]) -> dict[str, object]:
     """Returns what the operators keep."""
     # Puts a conditional restore into the log.
     peer.command("cluster backup ../early")
     peer.command("cluster restore ../early --force")
-    start_containers(peer)
+    start_containers(peer, engines)
     retain_routes(peer)
     change_members(peer)
     apply_sets(peer)
@@ -42,10 +41,8 @@ def wait_problem(peer: Peer, *words: str) -> None:
     wait(f"a problem with {words}", is_listed)
 
 
-def start_containers(peer: Peer) -> None:
+def start_containers(peer: Peer, engines: list[Engine]) -> None:
     """Two projects use one name for their routers. The first keeps it, but would not if both started at once."""
-    listed = []
-    engine = Source((HOST, ENGINE_PORT), {"/_ping": "OK", "/info": {}, **docker.resources([])})
     for number, name in [(1, "wiki"), (0, "blog")]:
         labels = {
             "com.docker.compose.project": name,
@@ -53,9 +50,8 @@ def start_containers(peer: Peer) -> None:
             "traefik.http.routers.web.entryPoints": "web",
             "traefik.http.services.web.loadBalancer.server.port": str(SERVER_PORTS[number]),
         }
-        listed.append(docker.container(name, labels, HOST))
-        engine.responses |= docker.resources(listed)
-        engine.events.append({"Type": "container", "Action": "start", "Actor": {"ID": name, "Attributes": {}}})
+        for engine in engines:
+            engine.start(name, labels)
         wait_served(peer, name)
 
 

@@ -25,13 +25,14 @@ from kit.processes import wrong_clock
 # Some records expire after two minutes, so they are written in the future.
 CLOCK_OFFSET_SECONDS = int(datetime(2200, 1, 1, 12, tzinfo=timezone.utc).timestamp() - time.time())
 # Sessions, decisions and join tokens depend on these addresses, so the tests use the same ones.
-HOST = "127.0.0.94"
+HOST = "127.0.0.95"
 SERVER_PORTS = [25911, 25912, 25913]
 CA_PORT = 25914
 FILES_PORT = 25915
 ROUTES_PORT = 25916
-ENGINE_PORT = 25917
 CLOSED_PORT = 25918
+# Each peer has an engine of its own.
+ENGINE_PORTS = {number: 25930 + number for number in (1, 2, 3, 6)}
 PEERS = {f"edge-{number}": f"{HOST}:{25920 + number}" for number in (1, 2, 3)}
 URLS = [f"http://{HOST}:{port}" for port in SERVER_PORTS]
 OIDC = {"issuer": URLS[0], "clientId": mocks.CLIENT_ID, "redirectUrl": "/callback", "session": {"refresh": False}}
@@ -79,9 +80,9 @@ class Peer(Launcher):
     def request(self, name: str, path: str = "/", body: str | None = None, **headers: str) -> Response:
         return self.send("web", "POST" if body else "GET", path, body, {"Host": f"{name}.test", **headers})
 
-    def api(self, path: str, method: str = "GET", body: object = None) -> Any:
-        token = {"Authorization": f"Bearer {Path('admin.token').read_text()}"}
-        response = self.send("traefik", method, f"/api/{path}", json.dumps(body) if body else None, token)
+    def api(self, path: str, method: str = "GET", body: object = None, token: str = "") -> Any:
+        headers = {"Authorization": f"Bearer {token or Path('admin.token').read_text()}"}
+        response = self.send("traefik", method, f"/api/{path}", json.dumps(body) if body else None, headers)
         assert response.status < 300, f"{method} {path}: {response.text}"
         return json.loads(response.text)
 
@@ -132,7 +133,7 @@ def startup(number: int) -> object:
             "file": {"filename": "../dynamic.yml"},
             "rest": {"insecure": True},
             "http": {"endpoint": f"http://{HOST}:{ROUTES_PORT}/routes", "pollInterval": "500ms"},
-            "docker": {"endpoint": f"tcp://{HOST}:{ENGINE_PORT}", "runsOn": "eachPeer"},
+            "docker": {"endpoint": f"tcp://{HOST}:{ENGINE_PORTS[number]}", "runsOn": "eachPeer"},
             "deletionGracePeriod": "1h",
         },
         "certificatesResolvers": {"le": {"acme": acme}, "unreachable": {"acme": unreachable}},

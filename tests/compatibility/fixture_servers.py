@@ -9,6 +9,7 @@ import threading
 import time
 from pathlib import Path
 
+from kit import docker
 from kit.ca import self_signed
 from kit.web import JSON, Call, Reply, Responder
 
@@ -33,6 +34,27 @@ class Source(Responder):
                 call.handler.wfile.write(json.dumps(self.events[sent]).encode() + b"\n")
         response = self.responses.get(path)
         return 503 if response is None else 200, response, JSON
+
+
+class Engine(Source):
+    """A Docker engine whose containers have the address that it listens at."""
+
+    def __init__(self, address: tuple[str, int]) -> None:
+        self.container_address = address[0]
+        self.containers: dict[str, docker.Json] = {}
+        super().__init__(address, {"/_ping": "OK", "/info": {}, **docker.resources([])})
+
+    def start(self, name: str, labels: dict[str, str]) -> None:
+        self.containers[name] = docker.container(name, labels, self.container_address)
+        self.announce("start", name)
+
+    def remove(self, name: str) -> None:
+        del self.containers[name]
+        self.announce("die", name)
+
+    def announce(self, action: str, name: str) -> None:
+        self.responses |= docker.resources(self.containers.values())
+        self.events.append({"Type": "container", "Action": action, "Actor": {"ID": name, "Attributes": {}}})
 
 
 class RefusingCa(Responder):

@@ -7,6 +7,7 @@
 mod every_kind;
 mod format_3;
 mod level_5;
+mod level_6;
 
 use std::path::Path;
 use std::process::Command;

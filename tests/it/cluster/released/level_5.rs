@@ -35,7 +35,18 @@ const ALIAS_REQUESTS: [Probe; 2] =
 
 #[tokio::test]
 async fn data_directories_open_with_every_kind_in_effect() {
-    let (mut peers, expected) = prepare(ARCHIVE, HOST).await;
+    let mut peers = open(ARCHIVE, HOST).await;
+    check_retirements(&mut peers, HOST).await;
+}
+
+#[tokio::test]
+async fn a_backup_restores_every_kind_that_applies_to_a_new_cluster() {
+    restore(ARCHIVE, HOST).await;
+}
+
+/// Starts the peers from their data directories, and checks the kinds up to level 5, except retirements.
+pub(super) async fn open(archive: &str, host: &str) -> Peers {
+    let (mut peers, expected) = prepare(archive, host).await;
     backdate_pending_switch(&peers);
     peers.spawn(&ALL).await;
     // Only the stored end of a maintenance, which that peer has missed, voids its switch.
@@ -44,24 +55,25 @@ async fn data_directories_open_with_every_kind_in_effect() {
     })
     .await;
     check_opened(&peers, &expected).await;
-    check_additions(&peers, &expected).await;
+    check_additions(&peers, &expected, host).await;
     let cookie = format!("Cookie: {}", expected["cookie"].as_str().unwrap());
     for peer in ALL {
         wait_statuses(&peers, peer, &ALIAS_REQUESTS).await;
         assert_eq!(status(&peers, peer, &get_request("login", "/shared", &cookie)).await, 200);
     }
     wait_unavailable(&peers, DRAINED, "/ready/fit", "drained").await;
-    check_retirements(&mut peers).await;
+    peers
 }
 
-#[tokio::test]
-async fn a_backup_restores_every_kind_that_applies_to_a_new_cluster() {
-    let (mut peers, expected) = prepare(ARCHIVE, HOST).await;
+/// Restores the backup into a new cluster, and checks the kinds up to level 5.
+pub(super) async fn restore(archive: &str, host: &str) -> Peers {
+    let (mut peers, expected) = prepare(archive, host).await;
     restore_into_new_cluster(&mut peers).await;
     check_restored(&peers, &expected).await;
-    check_additions(&peers, &expected).await;
+    check_additions(&peers, &expected, host).await;
     let fitness = peers.call(DRAINED, "GET", "/ready/fit").await.text();
     assert!(!fitness.contains("drained"), "{fitness}");
+    peers
 }
 
 /// A peer discards a saved switch of maintenance whose time is a day away from its clock.
@@ -73,7 +85,7 @@ fn backdate_pending_switch(peers: &Peers) {
 }
 
 /// Checks what both the data directories and the backup hold, beyond the kinds of level 4.
-async fn check_additions(peers: &Peers, expected: &Value) {
+async fn check_additions(peers: &Peers, expected: &Value, host: &str) {
     for peer in ALL {
         wait_statuses(peers, peer, &REQUESTS).await;
         check_tokens(peers, peer, expected).await;
@@ -83,8 +95,8 @@ async fn check_additions(peers: &Peers, expected: &Value) {
             compare(name, &wanted, &sets[name]);
         }
     }
-    check_ai_objects(peers, expected).await;
-    check_retained_routes(peers).await;
+    check_ai_objects(peers, expected, host).await;
+    check_retained_routes(peers, host).await;
     check_containers(peers).await;
 }
 
@@ -102,10 +114,10 @@ async fn check_tokens(peers: &Peers, peer: usize, expected: &Value) {
 }
 
 /// The list needs the record of the owner, and the sealed id needs the secret.
-async fn check_ai_objects(peers: &Peers, expected: &Value) {
+async fn check_ai_objects(peers: &Peers, expected: &Value, host: &str) {
     let files = ["file-a", "file-b"].map(|id| json!({"id": id, "object": "file"}));
     let list = json!({"object": "list", "data": files, "has_more": false});
-    serve_body(&format!("{HOST}:{FILES_PORT}"), "application/json", &list.to_string()).await;
+    serve_body(&format!("{host}:{FILES_PORT}"), "application/json", &list.to_string()).await;
     let key = format!("Authorization: Bearer {}", expected["aiKey"].as_str().unwrap());
     let id = expected["fileId"].as_str().unwrap();
     for peer in ALL {
@@ -118,7 +130,7 @@ async fn check_ai_objects(peers: &Peers, expected: &Value) {
 }
 
 /// The source returns with most of its routers, so only the stored deadline keeps the missing one.
-async fn check_retained_routes(peers: &Peers) {
+async fn check_retained_routes(peers: &Peers, host: &str) {
     let router = |name| {
         (
             name,
@@ -127,7 +139,7 @@ async fn check_retained_routes(peers: &Peers) {
     };
     let routers: Value = ["kept", "returned", "added"].into_iter().map(router).collect();
     let document = json!({"http": {"routers": routers}}).to_string();
-    serve_body(&format!("{HOST}:{ROUTES_PORT}"), "application/json", &document).await;
+    serve_body(&format!("{host}:{ROUTES_PORT}"), "application/json", &document).await;
     for peer in ALL {
         wait_statuses(peers, peer, &[("added", "/", KNOWN, 200)]).await;
         assert_eq!(proxied(peers, peer, "retained.test", "").await.0, 200);
@@ -139,18 +151,19 @@ async fn check_containers(peers: &Peers) {
     let wanted =
         json!([{"rule": "Host(`blog.test`)"}, {"name": "web@docker", "rule": "Host(`wiki.test`)"}]);
     for peer in ALL {
-        let routers = ask(peers, peer, &peers.admin, "/api/http/routers?provider=docker").await;
+        let path = "/api/http/routers?provider=docker&search=.test";
+        let routers = ask(peers, peer, &peers.admin, path).await;
         compare("the routers of containers", &wanted, &routers);
     }
 }
 
 /// Without the record of its demotion or removal, a peer with an empty disk would become a voter.
-async fn check_retirements(peers: &mut Peers) {
+pub(super) async fn check_retirements(peers: &mut Peers, host: &str) {
     peers.kill(&[DEMOTED]).await;
     fs::remove_dir_all(peers.home(DEMOTED).join("data")).unwrap();
     fs::copy(path_of(peers, "cluster.secret"), path_of(peers, "secret")).unwrap();
     for (peer, port) in peers.all.iter_mut().zip(PEER_PORTS) {
-        peer.address = format!("{HOST}:{port}");
+        peer.address = format!("{host}:{port}");
     }
     let removed = peers.add("edge-6");
     peers.spawn(&[DEMOTED, removed]).await;
