@@ -14,6 +14,39 @@ jobs:
     with:
       stages: --all
 
+  drills:
+    strategy:
+      fail-fast: false
+      matrix:
+        victim: [founder, leader, follower]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade drills build the previous release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: .ci/container tests/nightly drills "$VICTIM"
+        env:
+          VICTIM: ${{ matrix.victim }}
+          PACKAGES: busybox-static docker.io e2fsprogs faketime iproute2 nftables pebble redis-server strace
+
+  seeds:
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [properties, simulation]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/container tests/nightly "$JOB"
+        env:
+          JOB: ${{ matrix.job }}
+
   faults:
     runs-on: ubuntu-24.04
     timeout-minutes: 240

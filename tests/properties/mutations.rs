@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::{Config, RngSeed, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner, contextualize_config};
 
 /// The only escape is `\xHH`.
 fn unescape(line: &str) -> Vec<u8> {
@@ -22,8 +22,10 @@ fn check(property: fn(&[u8]), samples: &str) {
         property(sample);
     }
     // Searching is the fuzzer's job: with a fixed seed, only a change of the code fails a build.
+    // `PROPTEST_RNG_SEED` overrides it for the nightly run.
     let config =
         Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() };
+    let config = contextualize_config(config);
     let edits = prop::collection::vec((any::<[Index; 2]>(), 0..4_usize, 0..8_usize), 1..3);
     let result = TestRunner::new(config).run(&(select(samples), edits), |(sample, edits)| {
         let mut bytes = sample.clone();
