@@ -13,6 +13,7 @@ use tokio::process::Command;
 use self::farm::Action::{Close, GoAway, Refuse, Respond};
 use self::farm::Protocol::Http1;
 use self::farm::{Action, Farm, Protocol};
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{Answer, PATIENCE, Running, eventually, free_address, poll, send};
 use crate::support::waits::Wait;
@@ -312,7 +313,7 @@ async fn the_access_log_and_tail_show_the_attempts() {
         let entry = eventually("the request", recent).await;
         assert_eq!(entry["attempts"][1], json!({"address": servers[1], "outcome": "503"}));
         assert_eq!(entry["retries"], 2);
-        let mut tail = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut tail = Command::new(binary::path());
         tail.args(["tail", "--no-follow", &format!("--api=http://{}", running.address("traefik"))]);
         let printed = String::from_utf8(tail.output().await.unwrap().stdout).unwrap();
         assert!(printed.contains(&text), "{printed}");

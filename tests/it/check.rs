@@ -8,6 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use crate::support::binary;
 use crate::support::process::run_in;
 use crate::support::running::{CERTIFICATE, Running, STARTUP, everything_to};
 
@@ -46,7 +47,7 @@ fn a_dns_provider_on_a_system_without_authorities_is_an_error() {
     let (folder, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let startup = "certificatesResolvers: {le: {acme: {dnsChallenge: {provider: hetzner}}}}\n";
     std::fs::write(folder.path().join("pontoon.yml"), startup).unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let output = Command::new(binary::path())
         .args(["check", "pontoon.yml"])
         .env("SSL_CERT_FILE", "/dev/null")
         .env("SSL_CERT_DIR", empty.path())
@@ -194,7 +195,7 @@ fn check_alone(files: &[(&str, &str)], arguments: &[&str]) -> (Option<i32>, Stri
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
-    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let output = Command::new(binary::path())
         .arg("check")
         .args(arguments)
         .args(files.iter().map(|(name, _)| name))
@@ -415,7 +416,7 @@ fn explain_tells_of_no_internal_router_unless_asked() {
     std::fs::write(folder.path().join("app.yml"), SHOP.replace(", tls: {certResolver: le}", ""))
         .unwrap();
     let explain = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut command = Command::new(binary::path());
         command.args(["explain", "--config", "pontoon.yml"]).args(arguments);
         let output = command.current_dir(folder.path()).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -432,7 +433,7 @@ fn explain_tells_of_no_internal_router_unless_asked() {
 fn explain_file(text: &str, arguments: &[&str]) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("pontoon.yml"), text).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+    let mut command = Command::new(binary::path());
     command.args(["explain", "--config", "pontoon.yml"]).args(arguments);
     let output = command.current_dir(folder.path()).output().unwrap();
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -458,10 +459,7 @@ fn explain_matches_the_model_that_it_is_given() {
 /// Exit code and report for `text` on standard input.
 fn check_piped(text: &str) -> (Option<i32>, Value) {
     let line = r#"printf %s "$1" | "$0" check --json -"#;
-    let output = Command::new("sh")
-        .args(["-c", line, env!("CARGO_BIN_EXE_pontoon"), text])
-        .output()
-        .unwrap();
+    let output = Command::new("sh").args(["-c", line, binary::path(), text]).output().unwrap();
     (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
 }
 

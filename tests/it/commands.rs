@@ -6,11 +6,12 @@ use std::process::Output;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::support::binary;
 use crate::support::running::{PATIENCE, Running, STARTUP, everything_to, free_address};
 
 /// Runs the program in `folder` to its end.
 pub(crate) async fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+    let mut command = Command::new(binary::path());
     command.args(arguments).env_clear().env("HOME", folder).current_dir(folder);
     let running = command.envs(environment.iter().copied()).kill_on_drop(true).output();
     timeout(PATIENCE, running).await.expect("it ends").unwrap()
@@ -58,7 +59,7 @@ async fn a_key_that_nobody_knows_ends_the_start() {
 
 /// Runs the program with the arguments in `line` at a terminal of its own.
 async fn run_at_terminal(folder: &Path, line: &str) -> Output {
-    let line = format!("{} {line}", env!("CARGO_BIN_EXE_pontoon"));
+    let line = format!("{} {line}", binary::path());
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).env_clear().env("HOME", folder);
     command.env("PONTOON_READY_FILE", folder.join("ready"));
@@ -135,10 +136,8 @@ async fn a_peer_that_cannot_be_asked_is_told_with_the_remedy() {
 #[tokio::test]
 async fn check_has_colours_at_a_terminal_unless_none_are_wanted() {
     let folder = tempfile::tempdir().unwrap();
-    let line = format!(
-        "check a.yml; NO_COLOR=1 {0} check b.yml; {0} check c.yml | cat",
-        env!("CARGO_BIN_EXE_pontoon")
-    );
+    let line =
+        format!("check a.yml; NO_COLOR=1 {0} check b.yml; {0} check c.yml | cat", binary::path());
     let said = text(&run_at_terminal(folder.path(), &line).await);
     let findings = said.lines().filter(|line| line.contains(".yml"));
     assert_eq!(

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::process::{ChildStdout, Command};
 
 use crate::cluster::peers::exchange;
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{eventually, get};
 
@@ -17,7 +18,7 @@ const HOST: &str = "demo.localhost";
 const PATIENCE: Duration = Duration::from_secs(90);
 
 fn demo(folder: &tempfile::TempDir) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+    let mut command = Command::new(binary::path());
     command
         .arg("demo")
         .env("TMPDIR", folder.path())
@@ -171,7 +172,7 @@ async fn nothing_is_left_of_a_demo_that_was_killed() {
 async fn keys_kill_the_leader_and_no_request_fails() {
     let folder = tempfile::tempdir().unwrap();
     let mut child = Command::new("script")
-        .args(["-qec", concat!(env!("CARGO_BIN_EXE_pontoon"), " demo"), "/dev/null"])
+        .args(["-qec", &format!("{} demo", binary::path()), "/dev/null"])
         .env("TMPDIR", folder.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

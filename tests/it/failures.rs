@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::support::backend::Backend;
+use crate::support::binary;
 use crate::support::running::{PATIENCE, Running, echo, eventually, free_address, get, poll, raw};
 use crate::support::waits::Wait;
 
@@ -83,7 +84,7 @@ struct Tail {
 
 /// Returns once `pontoon tail` watches.
 async fn tail(running: &Running, filter: &str) -> Tail {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let mut process = Command::new(binary::path())
         .args(["tail", "-n0", filter, &format!("--api=http://{}", running.address("traefik"))])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

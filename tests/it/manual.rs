@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_pontoon");
+use crate::support::binary;
 
 fn check(arguments: &[&str]) {
     run("manual", arguments);
@@ -16,14 +16,14 @@ fn run(script: &str, arguments: &[&str]) {
 
 #[test]
 fn every_configuration_example_is_valid() {
-    check(&["examples", BINARY]);
+    check(&["examples", binary::path()]);
 }
 
 #[test]
 fn the_reference_is_complete_and_current() {
     run(
         "reference",
-        &[if std::env::var_os("UPDATE").is_some() { "write" } else { "check" }, BINARY],
+        &[if std::env::var_os("UPDATE").is_some() { "write" } else { "check" }, binary::path()],
     );
 }
 
@@ -39,10 +39,10 @@ fn every_relative_link_resolves() {
 
 /// These tests need curl and openssl.
 mod real_peers {
-    use super::{BINARY, check};
+    use super::{binary, check};
 
     #[test]
     fn the_tutorial_works_as_written() {
-        check(&["tutorial", BINARY]);
+        check(&["tutorial", binary::path()]);
     }
 }

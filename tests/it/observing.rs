@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::support::backend::Backend;
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{
     Answer, Running, STARTUP, echo, eventually, everything_to, get, send,
@@ -520,7 +521,7 @@ async fn colours_on_a_terminal_can_be_turned_off() {
         // `script` gives it a terminal.
         let mut child = Command::new("script")
             .args(["--quiet", "--return", "--flush", "--command"])
-            .arg(format!("{} --configFile=pontoon.yml", env!("CARGO_BIN_EXE_pontoon")))
+            .arg(format!("{} --configFile=pontoon.yml", binary::path()))
             .arg(folder.path().join("typescript"))
             .env("PONTOON_READY_FILE", &ready)
             .current_dir(folder.path())

@@ -8,11 +8,12 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{PATIENCE, Running, echo, send};
 
 fn pontoon(folder: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+    let mut command = Command::new(binary::path());
     command.args(arguments).env_clear().env("HOME", folder).current_dir(folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use tokio::net::TcpStream;
 
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{Answer, Running, echo, eventually, get, send};
 
@@ -74,7 +75,7 @@ async fn sessions_are_known_by_what_clients_send_and_servers_can_be_drained() {
         held.push(server);
         servers.push(address);
     }
-    let told = std::process::Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let told = std::process::Command::new(binary::path())
         .args(["token", "ops", "--role", "write"])
         .output()
         .unwrap();

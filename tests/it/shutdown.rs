@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::Barrier;
 
+use crate::support::binary;
 use crate::support::h1::Reader;
 use crate::support::running::{
     PATIENCE, Running, STARTUP, ask, echo, eventually, everything_to, get,
@@ -118,7 +119,7 @@ entryPoints: {web: {address: '127.0.0.1:0'}}
 providers: {docker: {endpoint: 'tcp://127.0.0.1:9'}}
 ";
     let folder = Running::prepare(startup, &[]);
-    let mut child = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let mut child = Command::new(binary::path())
         .arg("--configFile=pontoon.yml")
         .current_dir(folder.path())
         .stdout(Stdio::piped())

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Command;
 
+use crate::support::binary;
 use crate::support::http3::{Client, Trust};
 use crate::support::process::{Process, signal};
 use crate::support::running::{
@@ -42,7 +43,7 @@ pub(crate) fn with_sockets(folder: &Path, sockets: &[(&str, i32)]) -> Command {
         "LISTEN_PID=$$ LISTEN_FDS={} LISTEN_FDNAMES={} exec {} --configFile=pontoon.yml",
         sockets.len(),
         names.join(":"),
-        env!("CARGO_BIN_EXE_pontoon"),
+        binary::path(),
     );
     let mut command = Command::new("/bin/bash");
     command.args(["-c", &script]).current_dir(folder).kill_on_drop(true);

@@ -11,9 +11,13 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pontoon"
-DEFAULT_STAGES = ["lint", "unit", "it"]
-REMAINING_STAGES = ["features", "simulation", "peers", "faults", "upgrade", "previous", "release"]
-STAGES = DEFAULT_STAGES + REMAINING_STAGES
+STAGES = ["lint", "unit", "it", "features", "simulation", "peers", "faults", "upgrade", "previous", "release"]
+DEFAULT_STAGES = ["unit", "it"]
+REMAINING_STAGES = [stage for stage in STAGES if stage not in DEFAULT_STAGES]
+# The stages that start the binary.
+BLACK_BOX_STAGES = ["it", "peers", "faults", "upgrade", "previous", "release"]
+# What `--binary` runs unless stages are named.
+BINARY_STAGES = ["it", "peers", "faults", "upgrade"]
 CI_STAGES = [stage for stage in STAGES if stage not in ("features", "release")]
 # The commit of each earlier release, by the variable that names its binary.
 RELEASES = {

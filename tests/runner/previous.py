@@ -11,8 +11,7 @@ one test of each script, and `release` the rest.
 from __future__ import annotations
 
 import ast
-import importlib
-import importlib.util
+import json
 import subprocess
 import sys
 import tempfile
@@ -35,6 +34,14 @@ MOVES: dict[str, str] = {}
 # Stands for any file of tests/kit, whose names a suite may have too.
 KIT = "kit"
 LAUNCHER = {KIT, "case.py", "harness.py", "support.py"}
+# Prints the tests that a runner finds.
+LISTING = """
+import json, pathlib, sys
+from runner.python import tests
+listed = tests(pathlib.Path(sys.argv[1]))
+rows = [[it.stage, it.name, it.command, str(it.directory), it.environment, it.evidence, it.needs] for it in listed]
+print(json.dumps(rows))
+"""
 
 
 def unpack() -> bool:
@@ -136,12 +143,10 @@ def staged(tests: list[Test], changes: set[str], may_fail: set[str]) -> list[Tes
 
 def released_python_tests(binary: Path) -> list[Test]:
     """As the release's own runner lists them, with the libraries and namespaces that it gave them."""
-    spec = importlib.util.spec_from_file_location("released_runner", SOURCE / "tests/runner/__init__.py")
-    if not spec:
-        raise SetupError(f"{SOURCE} is damaged: delete it")
-    sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-    listed = importlib.import_module("released_runner.python").tests(binary)
-    return [Test(it.stage, it.name, it.command, it.directory, it.environment, it.evidence, it.needs) for it in listed]
+    # In a process of its own, that runner imports the released `kit` instead of today's.
+    listing = [sys.executable, "-B", "-P", "-c", LISTING, str(binary)]
+    listed = json.loads(stdout_of(*listing, environment={"PYTHONPATH": str(SOURCE / "tests")}))
+    return [Test(stage, name, command, Path(directory), *rest) for stage, name, command, directory, *rest in listed]
 
 
 def python_tests(binary: Path, may_fail: set[str]) -> Iterator[Test]:
@@ -173,8 +178,9 @@ def promises(binary: Path) -> Test:
     return Test("previous", "promises", command, SOURCE, evidence=r"\nmetric .* kept")
 
 
-def rust_tests() -> Iterator[Test]:
-    output = stdout_of(*rust.BUILD, "--workspace", "--test=previous", environment={"PREVIOUS_SOURCE": str(SOURCE)})
+def rust_tests(binary: Path) -> Iterator[Test]:
+    environment = {"PREVIOUS_SOURCE": str(SOURCE), "TESTED_BINARY": str(binary)}
+    output = stdout_of(*rust.BUILD, "--workspace", "--test=previous", environment=environment)
     artifact = {**rust.executables(output)[0], "manifest_path": SOURCE / "Cargo.toml"}
     return (replace(test, stage="release") for test in rust.tests_in(artifact, "pontoon") if test.stage == "it")
 
@@ -200,7 +206,7 @@ def tests(selection: Selection, binary: Path, built: list[Test]) -> list[Test]:
     listed = outdated(OUTDATED.read_text(), (ROOT / "docs/guides/UPGRADING.md").read_text())
     found = [*python_tests(binary, listed), fixtures(built), promises(binary)]
     if "release" in stages:
-        found += rust_tests()
+        found += rust_tests(binary)
         if unknown := listed - {test.name for test in found}:
             raise SetupError(f"{OUTDATED} lists `{min(unknown)}`, but no such test of the previous release is run")
     return [replace(test, name=PREFIX + test.name, may_fail=test.name in listed) for test in found]

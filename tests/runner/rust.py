@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import shutil
+import tempfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +17,8 @@ from .model import ROOT, Scheduling, Selection, SetupError, Test, stdout_of
 # A cargo workspace of its own.
 SIMULATION = ROOT / "tests/simulation"
 BUILD = ["cargo", "test", "--no-run", "--message-format=json-render-diagnostics"]
+# Tells the tests that `--binary` has named a binary, and where it is.
+BINARY_VARIABLE = "PONTOON_TEST_BINARY"
 ONE_PASSED = r"test result: ok\. 1 passed"
 # Tests with one of these in their name run one at a time, because each starts many or large programs.
 LOCKS = ["real_peers::dashboard::"]
@@ -25,12 +31,20 @@ BEFORE_RELEASE = (
     "cluster::sessions::no_session_moves_that_need_not",
     "flat::changes_under_load_",
     "real_peers::chart::values_of_traefiks_chart_",
+    "real_peers::deploy::one_peer_in_a_container_",
     "real_peers::deploy::three_peers_in_containers_",
     "real_peers::docker::a_rolling_update_of_a_swarm_",
     "real_peers::gateway_api::",
     "real_peers::packages::",
     "real_peers::traefik::",
 )
+
+
+def lint_while_building() -> None:
+    """Applies to every cargo command of the run, because one without Clippy would compile the workspace again."""
+    if not shutil.which("clippy-driver"):
+        raise SetupError("Clippy is missing: run `rustup component add clippy`")
+    os.environ["RUSTC_WORKSPACE_WRAPPER"] = "clippy-driver"
 
 
 class Workspace:
@@ -40,8 +54,28 @@ class Workspace:
         self.target = Path(metadata["target_directory"])
         self.binary = self.target / "debug/pontoon"
 
+    @contextmanager
+    def testing(self, binary: Path | None) -> Iterator[None]:
+        """Makes all tests use `binary`, or else the one that cargo builds, whatever the caller's variables name."""
+        for variable in (BINARY_VARIABLE, "PONTOON_BIN"):
+            os.environ.pop(variable, None)
+        if not binary:
+            yield
+            return
+        # Tests rely on the name `pontoon`, and on a file that other users can run and that no build replaces.
+        self.target.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix="tested-", dir=self.target) as directory:
+            self.binary = Path(shutil.copy(binary, Path(directory, "pontoon")))
+            for path in (self.binary, self.binary.parent):
+                path.chmod(0o755)
+            os.environ[BINARY_VARIABLE] = str(self.binary)
+            yield
+
     def target_arguments(self, selection: Selection) -> list[str]:
         """Selects only the needed targets, but packages so that features resolve as in a full build."""
+        if "lint" in selection.stages:
+            # `tests/lint clippy` repeats this build, and gets its warnings from cargo's cache.
+            return ["--workspace", "--all-targets"]
         if not selection.package:
             return ["--workspace", *(["--test=it"] if {"unit", "faults"}.isdisjoint(selection.stages) else [])]
         targets = self.packages[selection.package]["targets"]
@@ -54,7 +88,8 @@ class Workspace:
         names = {package["manifest_path"]: name for name, package in self.packages.items()}
         for artifact in executables(stdout_of(*BUILD, *self.target_arguments(selection))):
             package = names[artifact["manifest_path"]]
-            if selection.package in ("", package):
+            # `--all-targets` also builds the benchmarks, which would run instead of listing tests.
+            if selection.package in ("", package) and artifact["target"]["test"]:
                 yield from tests_in(artifact, package)
         targets = (target for package in self.packages.values() for target in package["targets"])
         if not selection.package and any(target["doctest"] for target in targets):
@@ -101,6 +136,8 @@ def tests_in(artifact: Any, package: str) -> Iterator[Test]:
     executable, target = artifact["executable"], artifact["target"]
     directory = Path(artifact["manifest_path"]).parent
     environment = {"CARGO_MANIFEST_DIR": str(directory)}
+    if package == "pontoon-jepsen" and BINARY_VARIABLE in os.environ:
+        environment["PONTOON_BIN"] = os.environ[BINARY_VARIABLE]
     if "proc-macro" in target["kind"]:
         # Their tests link the standard library dynamically.
         environment["LD_LIBRARY_PATH"] = stdout_of("rustc", "--print=target-libdir").strip()
@@ -132,4 +169,8 @@ def simulation() -> Test:
         ]
 
     background = Scheduling.BACKGROUND
-    return Test("simulation", "build", BUILD, SIMULATION, scheduling=background, lock="cargo", discover=discover)
+    # Its lints have a check of their own, because it cannot inherit those of the root workspace.
+    environment = {"RUSTC_WORKSPACE_WRAPPER": ""}
+    return Test(
+        "simulation", "build", BUILD, SIMULATION, environment, scheduling=background, lock="cargo", discover=discover
+    )

@@ -7,9 +7,10 @@ import os
 import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
-from .model import CACHE, RELEASES, SetupError, stdout_of
+from .model import CACHE, RELEASES, SetupError, Test, stdout_of
 
 INPUTS = ["PONTOON_TEST_CRS", "PONTOON_TEST_GATEWAY_API", "PONTOON_TEST_MODEL", "PONTOON_TEST_RELEASES", *RELEASES]
 # The exit status of tests/previous in a shallow clone.
@@ -154,3 +155,10 @@ def provide_inputs(stage: str) -> None:
             if result.returncode not in (0, NO_HISTORY):
                 raise SetupError(f"`tests/previous {commit}` failed")
             os.environ[variable] = result.stdout.strip()
+
+
+def with_its_release(test: Test) -> Test:
+    """A test that is given one particular release sees it as the previous one, so only its `@needs` has to name it."""
+    if test.needs not in RELEASES or not test.can_run():
+        return test
+    return replace(test, environment={**test.environment, "PONTOON_TEST_PREVIOUS": os.environ[test.needs]})

@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 use walkdir::WalkDir;
 
+use crate::support::binary;
 use crate::support::running::{Running, STARTUP};
 
 struct Report(Value);
@@ -22,7 +23,7 @@ impl Report {
         }
         let count = || WalkDir::new(&directory).into_iter().count();
         let before = count();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut command = Command::new(binary::path());
         command
             .arg("check")
             .args(arguments)

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use tokio::process::Command;
 
 use super::peers::{ALL, Peers, peer_addresses, run, text};
+use crate::support::binary;
 use crate::support::running::eventually;
 
 async fn token(peers: &Peers, options: &[&str]) -> String {
@@ -44,7 +45,7 @@ async fn a_machine_joins_with_a_token_although_its_issuer_is_down() {
         assert_eq!(mode & 0o077, 0, "{name}");
     }
     peers.spawn(&[0]).await;
-    let _joined = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let _joined = Command::new(binary::path())
         .arg(format!("--configFile={}/pontoon.yml", directory.display()))
         .stdout(Stdio::null())
         .kill_on_drop(true)

@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json as value};
 
 use super::peers::{ALL, Call, Peers, exchange, json, router, text};
+use crate::support::binary;
 use crate::support::running::{Answer, eventually};
 
 /// Routers of a document that takes a while to compile.
@@ -76,8 +77,7 @@ async fn a_restarted_peer_is_ready_when_it_has_what_is_newest() {
 async fn a_peer_without_room_says_so_and_catches_up_when_there_is_some() {
     let mut peers = Peers::prepare("metrics: {prometheus: {}}").await;
     let program = peers.folder.path().join("program");
-    let lines =
-        format!("#!/bin/sh\ntrap '' XFSZ\nexec '{}' \"$@\"\n", env!("CARGO_BIN_EXE_pontoon"));
+    let lines = format!("#!/bin/sh\ntrap '' XFSZ\nexec '{}' \"$@\"\n", binary::path());
     std::fs::write(&program, lines).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
     peers.all[2].program = program;

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::acme::{routers, shown, startup};
 use super::pebble::{Pebble, Wishes, port};
 use super::{output, program};
+use crate::support::binary;
 use crate::support::running::{Running, eventually, free_address};
 
 /// The environment of a program for which it is `later`.
@@ -86,7 +87,7 @@ async fn a_certificate_is_renewed_when_somebody_asks() {
     let startup = startup.replacen("providers:", api, 1)
         + "api: {insecure: true, writable: true, tokenFile: tokens}\n";
     let folder = Running::prepare(&startup, &[("app.yml", &routers(&["Host(`one.test`)"]))]);
-    let pontoon = || program(env!("CARGO_BIN_EXE_pontoon"), "pontoon");
+    let pontoon = || program(binary::path(), "pontoon");
     let told = output(pontoon().args(["token", "ann", "--role", "write"])).await;
     let after = |mark: &str| told.lines().find_map(|line| line.split_once(mark)).unwrap().1.trim();
     std::fs::write(folder.path().join("tokens"), after("api.tokenFile: ")).unwrap();
@@ -184,7 +185,7 @@ cluster:
 "
     );
     let folder = Running::prepare(&startup, &[("app.yml", &routers(&["Host(`one.test`)"]))]);
-    let mut pontoon = program(env!("CARGO_BIN_EXE_pontoon"), "pontoon");
+    let mut pontoon = program(binary::path(), "pontoon");
     let secret = output(pontoon.args(["cluster", "secret"])).await;
     std::fs::write(folder.path().join("secret"), secret).unwrap();
     let ahead = clock("+60d");

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::{output, output_within, program};
+use crate::support::binary;
 use crate::support::running::{free_address, within};
 
 const TOKEN: &str = "admin-token";
@@ -302,9 +303,9 @@ async fn the_chart_and_the_binary_accept_the_same_plugins_without_a_hash() {
         let named = plugins.iter().enumerate().map(|(index, it)| (format!("p{index}"), it));
         let values = json!({"experimental": {"plugins": named.collect::<BTreeMap<_, _>>()}});
         std::fs::write(&path, values.to_string()).unwrap();
-        let mut binary = Command::new(env!("CARGO_BIN_EXE_pontoon"));
-        binary.arg("check");
-        for mut command in [binary, helm(&["template", "edge", CHART, "--values"])] {
+        let mut pontoon = Command::new(binary::path());
+        pontoon.arg("check");
+        for mut command in [pontoon, helm(&["template", "edge", CHART, "--values"])] {
             let result = command.arg(&path).output().await.unwrap();
             let text = String::from_utf8([result.stdout, result.stderr].concat()).unwrap();
             assert_eq!(result.status.success(), is_accepted, "{command:?}: {values}: {text}");

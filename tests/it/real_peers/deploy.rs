@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::docker::Engine;
 use super::{output, output_within, program};
-use crate::support::running::{PATIENCE, Running, eventually, free_address, get};
+use crate::support::binary;
+use crate::support::running::{PATIENCE, Running, eventually, free_address, get, within};
 use crate::support::waits::Wait;
 
 fn file(name: &str) -> PathBuf {
@@ -81,8 +82,7 @@ http:
         free_address()
     );
     let folder = Running::prepare("", &[("tls.yml", certificate), ("checked.yml", &checked)]);
-    let secret =
-        output(program(env!("CARGO_BIN_EXE_pontoon"), "pontoon").args(["cluster", "secret"])).await;
+    let secret = output(program(binary::path(), "pontoon").args(["cluster", "secret"])).await;
     std::fs::write(folder.path().join("secret"), secret).unwrap();
     let startup = format!(
         "
@@ -133,7 +133,6 @@ cluster:
 /// finds the program built already: there is no way to its sources from here.
 async fn image(engine: &Engine) {
     let folder = engine.folder.path().join("image");
-    let binary = env!("CARGO_BIN_EXE_pontoon");
     let script = r#"
 set -e
 mkdir -p "$1/root/bin" "$1/root/lib64" "$1/root/lib" "$1/root/usr/local/bin" "$1/root/tmp" "$1/context"
@@ -149,7 +148,7 @@ install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$1/root/etc/ssl/certs/ca-c
 tar -C "$1/root" -cf "$1/builder.tar" .
 strip -o "$1/context/pontoon" "$2"
 "#;
-    output(program("sh", "dash").args(["-c", script, "sh"]).arg(&folder).arg(binary)).await;
+    output(program("sh", "dash").args(["-c", script, "sh"]).arg(&folder).arg(binary::path())).await;
     let path = |name: &str| folder.join(name).display().to_string();
     engine.docker(&["import", &path("root.tar"), "base"]).await;
     engine.docker(&["import", &path("builder.tar"), "builder"]).await;
@@ -177,8 +176,7 @@ async fn three_peers_in_containers_serve_a_sample_and_lose_one() {
     image(&engine).await;
     let folder = engine.folder.path();
     std::fs::copy(file("docker/three-peers.yaml"), folder.join("three-peers.yaml")).unwrap();
-    let secret =
-        output(program(env!("CARGO_BIN_EXE_pontoon"), "pontoon").args(["cluster", "secret"])).await;
+    let secret = output(program(binary::path(), "pontoon").args(["cluster", "secret"])).await;
     std::fs::write(folder.join("cluster.secret"), secret).unwrap();
     let group = std::os::unix::fs::MetadataExt::gid(&std::fs::metadata(engine.socket()).unwrap());
     let compose = async |arguments: &[&str]| {
@@ -213,6 +211,27 @@ async fn three_peers_in_containers_serve_a_sample_and_lose_one() {
     }
     // Part of this test, because the image that it builds on takes long to make.
     drop_in_image_runs_as_traefiks(&engine).await;
+}
+
+#[tokio::test]
+async fn one_peer_in_a_container_serves_a_sample_and_its_dashboard() {
+    let engine = Engine::start().await;
+    image(&engine).await;
+    let group = std::os::unix::fs::MetadataExt::gid(&std::fs::metadata(engine.socket()).unwrap());
+    let mut compose = program("docker-compose", "docker-compose");
+    compose.args(["-p", "one", "-f"]).arg(file("docker/one.yaml")).args(["up", "-d"]);
+    compose.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
+    compose.env("DOCKER_SOCKET", engine.socket()).env("DOCKER_GID", group.to_string());
+    output_within(Duration::from_mins(3), compose.env("SAMPLE_IMAGE", "web")).await;
+    let network = format!("--net=/run/netns/pontoon-{}", engine.number);
+    for url in ["http://127.0.0.1:8000/index.html", "http://127.0.0.1:8080/dashboard/"] {
+        within(Duration::from_mins(1), url, || async {
+            let mut curl = program("nsenter", "util-linux");
+            curl.args([&network, "curl", "-fsS", "-m", "5", url]);
+            curl.output().await.unwrap().status.success().then_some(())
+        })
+        .await;
+    }
 }
 
 async fn drop_in_image_runs_as_traefiks(engine: &Engine) {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{PYTHON, output_within, program};
+use crate::support::binary;
 use crate::support::running::input;
 
 /// Time for all tests, of which many wait for something to stay as it is.
@@ -22,7 +23,7 @@ async fn what_a_gateway_class_claims_works() {
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/real_peers/gateway_api.py");
     let mut command = program(PYTHON, "python3");
-    command.arg(script).arg(folder).arg(env!("CARGO_BIN_EXE_pontoon"));
+    command.arg(script).arg(folder).arg(binary::path());
     let told = output_within(TIME_MAX, &mut command).await;
     let passed = told.lines().filter(|line| line.starts_with("passed ")).count();
     assert!(passed > 100, "{told}");

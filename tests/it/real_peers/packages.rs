@@ -7,6 +7,7 @@ use tokio::process::Command;
 
 use super::docker::Engine;
 use super::{output, output_within, program};
+use crate::support::binary;
 use crate::support::running::within;
 
 /// Three archives of a program with all that is needed to debug it.
@@ -23,7 +24,7 @@ http:
 async fn made(folder: &Path) -> Vec<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/package");
     let mut package = Command::new(script);
-    package.arg("--program").arg(env!("CARGO_BIN_EXE_pontoon")).arg(folder);
+    package.arg("--program").arg(binary::path()).arg(folder);
     let told = output_within(PACKING_MAX, &mut package).await;
     told.lines().map(PathBuf::from).collect()
 }

@@ -24,6 +24,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bench"))
 
+from kit import waits
+from kit.caps import uncapped
 from kit.docker import container
 from kit.docker import resources as docker_resources
 from kit.namespaces import enter, isolate
@@ -454,7 +456,8 @@ def wait_quiet(lab):
         time.sleep(3)
         return opened() == before
 
-    wait("no more connections", is_quiet)
+    # The relay's tries end after 30 s without a request.
+    waits.wait("no more connections", is_quiet, TIMEOUT + uncapped(30))
 
 
 def idle(program, directory):

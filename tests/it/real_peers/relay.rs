@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use super::{output_within, program, python};
+use crate::support::binary;
 
 async fn scenario(name: &str) {
     program("ip", "iproute2");
     let mut command = python("relay.py", "json", "python3");
-    command.args([env!("CARGO_BIN_EXE_pontoon"), name]);
+    command.args([binary::path(), name]);
     output_within(Duration::from_mins(3), &mut command).await;
 }
 

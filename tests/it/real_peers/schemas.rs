@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::{output_within, python};
+use crate::support::binary;
 
 const SCHEMAS: [&str; 2] = ["startup", "dynamic"];
 
@@ -27,7 +28,7 @@ async fn schemas_and_check_agree_and_mistakes_are_found_where_they_stand() {
     for (text, places) in &cases {
         let file = folder.path().join(format!("{}.yml", files.len()));
         std::fs::write(&file, text).unwrap();
-        let mut check = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        let mut check = Command::new(binary::path());
         let verdict = check.args(["check", "--strict"]).arg(&file).output().unwrap();
         if verdict.status.success() != places.is_empty() {
             differences.push(format!("{text}: {}", String::from_utf8_lossy(&verdict.stdout)));

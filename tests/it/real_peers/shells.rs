@@ -1,10 +1,11 @@
 //! The manual page in groff, and completion in bash and fish.
 
 use super::{output, program};
+use crate::support::binary;
 
 /// `$0` is the program.
 async fn bash(script: &str) -> String {
-    output(program("bash", "bash").args(["-c", script, env!("CARGO_BIN_EXE_pontoon")])).await
+    output(program("bash", "bash").args(["-c", script, binary::path()])).await
 }
 
 #[tokio::test]
@@ -40,6 +41,6 @@ async fn fish_completes_commands_and_traefiks_flags() {
             complete -C "pontoon $line" | cut -f1
         end"#;
     let mut fish = program("fish", "fish");
-    fish.args(["--no-config", "-c", script]).env("PROGRAM", env!("CARGO_BIN_EXE_pontoon"));
+    fish.args(["--no-config", "-c", script]).env("PROGRAM", binary::path());
     assert_eq!(output(&mut fish).await, "cluster\n--log.level\n");
 }

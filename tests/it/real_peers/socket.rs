@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{output_within, program};
+use crate::support::binary;
 
 /// `$0`: the program.
 const SCRIPT: &str = r#"
@@ -32,7 +33,7 @@ async fn the_only_peer_is_found_and_answers_nobody_but_its_owner() {
     let folder = tempfile::tempdir().unwrap();
     let mut run = program("unshare", "util-linux");
     run.args(["--net", "--pid", "--kill-child", "--mount-proc", "sh", "-c", SCRIPT]);
-    run.arg(env!("CARGO_BIN_EXE_pontoon")).current_dir(folder.path());
+    run.arg(binary::path()).current_dir(folder.path());
     assert_eq!(
         output_within(Duration::from_mins(1), &mut run).await,
         "{}\n{}\nkey 200\nno key 403\nwrong key 403\nother user 000\n several peers run here\n{}\n"

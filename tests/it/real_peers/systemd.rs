@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::program;
+use crate::support::binary;
 use crate::support::running::{Running, echo, eventually, everything_to, free_address, get};
 
 const STARTUP: &str = "
@@ -18,13 +19,7 @@ async fn systemd_socket_activate_starts_it_with_the_first_connection() {
     let folder = Running::prepare(STARTUP, &[("app.yml", &dynamic)]);
     let web = free_address();
     let _child = program("systemd-socket-activate", "systemd")
-        .args([
-            "--listen",
-            &web,
-            "--fdname=web",
-            env!("CARGO_BIN_EXE_pontoon"),
-            "--configFile=pontoon.yml",
-        ])
+        .args(["--listen", &web, "--fdname=web", binary::path(), "--configFile=pontoon.yml"])
         .current_dir(folder.path())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use super::binary;
 use super::running::PATIENCE;
 use super::waits::Wait;
 
@@ -23,7 +24,7 @@ const IDLE_SAMPLES: u32 = 5;
 
 /// The program that the tests are about.
 pub(crate) fn pontoon() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_pontoon"))
+    Path::new(binary::path())
 }
 
 /// Runs a command of Pontoon in `folder` to its end.

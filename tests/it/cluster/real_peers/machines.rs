@@ -7,6 +7,7 @@ use tokio::process::{Child, Command};
 use crate::cluster::news::{wait_ready, wait_trouble};
 use crate::cluster::peers::{ALL, Peers, json, router};
 use crate::real_peers::acme_renewal::clock;
+use crate::support::binary;
 use crate::support::running::eventually;
 
 #[tokio::test]
@@ -16,11 +17,7 @@ async fn a_peer_with_a_wrong_clock_reports_it_and_does_not_lead() {
     let (name, other) = (peers.all[wrong].name.clone(), (wrong + 1) % 3);
     let variables: Vec<String> =
         clock("+70d").iter().map(|(name, value)| format!("{name}='{value}'")).collect();
-    let script = format!(
-        "#!/bin/sh\n{} exec '{}' \"$@\"\n",
-        variables.join(" "),
-        env!("CARGO_BIN_EXE_pontoon")
-    );
+    let script = format!("#!/bin/sh\n{} exec '{}' \"$@\"\n", variables.join(" "), binary::path());
     let program = peers.folder.path().join("program");
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();

@@ -8,6 +8,7 @@ use crate::cluster::missing_peers::{add_cached_route, expect_missing};
 use crate::cluster::news::wait_ready;
 use crate::cluster::peers::{ALL, Peers, text};
 use crate::cluster::rolling::Balancer;
+use crate::support::binary;
 use crate::support::running::{eventually, input};
 
 /// The variable that names a release's binary, and its feature level.
@@ -17,8 +18,10 @@ struct Release {
     level: u64,
 }
 
+/// 0.4.0, commit 013e397.
+const PREVIOUS: Release = Release { variable: "PONTOON_TEST_PREVIOUS", level: 6 };
 /// 0.3.0, commit b62b4d8.
-const PREVIOUS: Release = Release { variable: "PONTOON_TEST_PREVIOUS", level: 5 };
+const LEVEL_5: Release = Release { variable: "PONTOON_TEST_0_3_0", level: 5 };
 /// 0.2.0, commit 90f36d9.
 const OLDER: Release = Release { variable: "PONTOON_TEST_OLDER", level: 4 };
 /// 0.1.0, commit 6fac873.
@@ -40,7 +43,7 @@ async fn cluster_of(release: Release, more: &str) -> Peers {
 }
 
 fn upgrade(peers: &mut Peers, peer: usize) {
-    peers.all[peer].program = env!("CARGO_BIN_EXE_pontoon").into();
+    peers.all[peer].program = binary::path().into();
 }
 
 /// Waits until the cluster has the level that every upgraded peer reports as its own.
@@ -84,6 +87,12 @@ async fn a_rolling_upgrade_with_crashing_leaders_loses_no_write_and_no_request()
 #[ignore = "needs PONTOON_TEST_OLDER"]
 async fn a_rolling_upgrade_from_level_4_loses_no_write_and_no_request() {
     upgrade_with_crashing_leaders(OLDER).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PONTOON_TEST_0_3_0"]
+async fn a_rolling_upgrade_from_level_5_loses_no_write_and_no_request() {
+    upgrade_with_crashing_leaders(LEVEL_5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,7 +142,17 @@ async fn no_release_stores_a_placeholder_of_the_other_as_a_secret() {
 #[tokio::test]
 #[ignore = "needs PONTOON_TEST_PREVIOUS"]
 async fn a_slow_limit_keeps_its_upper_bound_at_each_step_of_an_upgrade() {
-    let mut peers = cluster_of(PREVIOUS, LONG_TIMEOUT).await;
+    upgrade_with_a_slow_limit(PREVIOUS).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_0_3_0"]
+async fn a_slow_limit_keeps_its_upper_bound_beside_peers_without_checkpoints() {
+    upgrade_with_a_slow_limit(LEVEL_5).await;
+}
+
+async fn upgrade_with_a_slow_limit(release: Release) {
+    let mut peers = cluster_of(release, LONG_TIMEOUT).await;
     limited(&peers, "login", LOGIN_LIMIT, "app").await;
     for upgraded in ALL {
         peers.kill(&[upgraded]).await;
@@ -192,6 +211,12 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
 #[ignore = "needs PONTOON_TEST_PREVIOUS"]
 async fn a_peer_can_return_to_the_previous_release_during_an_upgrade() {
     downgrade_and_replace(PREVIOUS).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_0_3_0"]
+async fn a_peer_can_return_to_level_5_during_an_upgrade() {
+    downgrade_and_replace(LEVEL_5).await;
 }
 
 #[tokio::test]

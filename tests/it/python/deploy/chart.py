@@ -191,7 +191,14 @@ class Flags(Chart):
 @needs("helm", stage="release", given="PONTOON_TEST_PREVIOUS")
 class Upgrade(Chart):
     def test_the_values_of_the_last_release_give_the_same_objects(self):
-        source = unpack(self.directory / "source")
+        self.assert_same_objects("PONTOON_TEST_PREVIOUS")
+
+    @needs("helm", stage="release", given="PONTOON_TEST_0_3_0")
+    def test_the_values_of_0_3_0_give_the_same_objects(self):
+        self.assert_same_objects("PONTOON_TEST_0_3_0")
+
+    def assert_same_objects(self, release):
+        source = unpack(self.directory / "source", release)
         old = source / "deploy/kubernetes/chart"
         # `--reuse-values` replaces the defaults with those of the installed chart.
         reused = shutil.copytree(CHART, self.directory / "reused")

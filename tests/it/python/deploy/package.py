@@ -49,7 +49,7 @@ def write_files(directory):
     return files
 
 
-@needs("qemu", stage="release", given="PONTOON_TEST_PREVIOUS")
+@needs("qemu", stage="release", given="PONTOON_TEST_0_3_0")
 class Systemd(unittest.TestCase):
     def setUp(self):
         temporary = tempfile.TemporaryDirectory()
@@ -67,8 +67,8 @@ class Systemd(unittest.TestCase):
         self.assertEqual(self.purge(), "/var/backups/pontoon")
 
     def test_an_upgrade_keeps_the_configuration_and_the_connections(self):
-        source = unpack(self.directory / "source")
-        build(source, os.environ["PONTOON_TEST_PREVIOUS"], self.files / "released")
+        source = unpack(self.directory / "source", "PONTOON_TEST_0_3_0")
+        build(source, os.environ["PONTOON_TEST_0_3_0"], self.files / "released")
         # An upgrade of a stopped service runs no binary, and unpacking the real ones takes minutes without KVM.
         build(source, "/bin/true", self.files / "small/released")
         build(ROOT, "/bin/true", self.files / "small")

@@ -1,11 +1,12 @@
-"""The deployment files of this checkout and of 0.3.0."""
+"""The deployment files of this checkout and of earlier releases."""
 
 import os
 import subprocess
 from pathlib import Path
 
+from runner.model import RELEASES
+
 ROOT = Path(__file__).resolve().parents[4]
-COMMIT = "b62b4d8"
 
 
 def run(*command, stdin=None, cwd=None, **variables):
@@ -15,8 +16,8 @@ def run(*command, stdin=None, cwd=None, **variables):
     return result.stdout
 
 
-def unpack(directory):
-    """Writes the source of 0.3.0 there."""
+def unpack(directory, variable):
+    """Writes there the source of the release whose binary `variable` names."""
     directory.mkdir()
-    run("tar", "-x", stdin=run("git", "archive", COMMIT, cwd=ROOT), cwd=directory)
+    run("tar", "-x", stdin=run("git", "archive", RELEASES[variable], cwd=ROOT), cwd=directory)
     return directory

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from cache_origin import FRESH, ORIGIN, calls, on, unique
 from kit import harness
+from kit.caps import uncapped
 from support import Case, Server, eventually
 
 CREDENTIALS = [{"Authorization": "Bearer a"}, {"Cookie": "session=a"}, {"X-Api-Key": "a"}]
@@ -90,7 +91,8 @@ class Expiry(Case):
         ]
         paths = {case: self.stored(*case) for case in usable}
         unusable = self.stored("s-maxage=3")
-        eventually(lambda: not self.is_in_memory(unusable), 60)
+        # It gets five minutes of grace, and the cache is swept once a minute.
+        eventually(lambda: not self.is_in_memory(unusable), 60 + uncapped(360))
         self.assertEqual([case for case, path in paths.items() if not self.is_in_memory(path)], [])
 
 

@@ -198,7 +198,7 @@ class PreviousTakeover(Sites):
         self.assertEqual(self.routers(), self.before)
 
 
-@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
+@needs(stage="release", given="PONTOON_TEST_0_3_0")
 class PreviousPeer(WithPreviousPeer, Reloads):
     OLD = 1
 

@@ -13,6 +13,7 @@ import unittest
 from pathlib import Path
 
 from kit import ca, harness
+from kit.caps import uncapped
 from kit.needs import needs
 from kit.ports import loopback_network
 from kit.processes import kill
@@ -22,8 +23,8 @@ HANG = object()
 
 
 def eventually(look, seconds=60):
-    """Polls slowly, because each look costs the peers CPU time."""
-    harness.eventually(lambda: look() or time.sleep(0.5), seconds)
+    """Polls slowly, because each look costs the peers CPU time. A failed order is repeated after a minute."""
+    harness.eventually(lambda: look() or time.sleep(0.5), seconds + uncapped(60))
 
 
 def problem(status, kind, headers=None):

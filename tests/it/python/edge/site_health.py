@@ -15,6 +15,7 @@ from unittest.mock import patch
 import customers
 from browser import Browser
 from kit import harness
+from kit.caps import uncapped
 from kit.needs import needs
 from support import APP, Case, app, eventually, free_port, request
 
@@ -329,11 +330,12 @@ class Certificates(WithCa):
     def test_an_order_that_never_ends_becomes_a_warning(self):
         self.restart(certificatesResolvers={"le": resolver(**self.cas[0], tlsChallenge={"delay": "1h"})})
         self.write({"routers": {"shop": router("shop", tls={"certResolver": "le"})}, "services": {"app": APP}})
-        self.problem("shop.test is still waiting for its certificate")
+        words = b"shop.test is still waiting for its certificate"
+        eventually(lambda: words in self.api("GET", "problems").raw, 30 + uncapped(600))
         self.assertEqual(self.cli("status").returncode, 1)
 
 
-@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
+@needs(stage="release", given="PONTOON_TEST_0_3_0")
 class Mixed(Health):
     PEERS = 3
 

@@ -14,6 +14,7 @@ import time
 from types import SimpleNamespace
 
 from kit import harness, ports, processes
+from kit.caps import uncapped
 from kit.web import JSON, Server
 
 eventually, free_port, listens = harness.eventually, ports.free_port, ports.listens
@@ -65,7 +66,8 @@ APP = harness.plain(app)
 
 def request(address, target="/", client=None, headers=(), method="GET", body=None, source="127.0.0.1"):
     """`client` is what a trusted proxy would report; `source` is the address that the connection comes from."""
-    connection = http.client.HTTPConnection(address, timeout=30, source_address=(source, 0))
+    # Without a quorum, a login's refresh takes 30 s to fail.
+    connection = http.client.HTTPConnection(address, timeout=30 + uncapped(30), source_address=(source, 0))
     forwarded = {"X-Forwarded-For": client, "X-Real-Ip": client.split(",")[0]} if client else {}
     with contextlib.closing(connection):
         connection.request(method, target, body, {"Host": "app.test", **forwarded, **dict(headers)})

@@ -194,7 +194,7 @@ class Certificates(Case):
         self.assertNotRegex(self.peers[0].log(), "OtherError|DnsName|InvalidContentType")
 
 
-@needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
+@needs(stage="release", given="PONTOON_TEST_0_3_0")
 class Mixed(WithPreviousPeer, Case):
     OLD = 2
 
