@@ -15,10 +15,12 @@ jobs:
 
   package:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:
+          # The upgrade tests of the packaged binary build the previous release from the history.
+          fetch-depth: 0
           persist-credentials: false
       - run: .ci/container deploy/release "$GITHUB_REF_NAME"
         env:
