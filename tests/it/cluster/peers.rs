@@ -17,6 +17,7 @@ use crate::support::backend::Backend;
 use crate::support::h1::Reader;
 use crate::support::process::{LOG, Process, pontoon, signal};
 use crate::support::running::{Answer, LastWords, PATIENCE, echo, eventually, get, within};
+use crate::support::waits::Wait;
 
 pub(super) const PEERS: usize = 3;
 pub(crate) const ALL: [usize; PEERS] = [0, 1, 2];
@@ -113,8 +114,24 @@ impl Peers {
         self.wait_leader(&ALL).await;
         let origin = &self.origin;
         let service = format!(r#"{{"loadBalancer":{{"servers":[{{"url":"{origin}"}}]}}}}"#);
-        let answer = self.put(peer, "http/services/app?wait=all", &service).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
+        let (answer, may_exist) =
+            self.put_once_settled(peer, "http/services/app?wait=all", &service).await;
+        assert!(answer.status == 201 || may_exist && answer.status == 200, "{}", answer.text());
+    }
+
+    /// Waits until the cluster decides a write that prepares a test: on a busy machine, a new one may lose its first leader.
+    /// Also returns whether an earlier attempt had an unknown outcome, and so may have been stored.
+    async fn put_once_settled(&self, peer: usize, path: &str, body: &str) -> (Answer, bool) {
+        let mut wait = Wait::new(PATIENCE);
+        let mut may_exist = false;
+        loop {
+            let answer = self.put(peer, path, body).await;
+            if !matches!(answer.status, 503 | 504) {
+                return (answer, may_exist);
+            }
+            may_exist |= answer.status == 504;
+            assert!(wait.pause().await, "{}", answer.text());
+        }
     }
 
     /// The value of a Prometheus series, given with its labels.
@@ -129,7 +146,8 @@ impl Peers {
     pub(super) async fn keep(&self, peer: usize, name: &str) {
         for (name, path) in [(name, name), ("next", name)] {
             let call = format!("http/routers/{name}?wait=all");
-            let answer = self.put(peer, &call, &router(&format!("/{path}"), 1)).await;
+            let (answer, _) =
+                self.put_once_settled(peer, &call, &router(&format!("/{path}"), 1)).await;
             assert_eq!(answer.status / 100, 2, "{}", answer.text());
             assert_eq!(json(&answer)["applied"], true, "{}", answer.text());
         }
