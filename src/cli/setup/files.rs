@@ -1,6 +1,7 @@
 //! Where a peer's files go, and how they are written: readable by the service's user alone.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
@@ -197,6 +198,7 @@ impl Place {
         let shared = chown(path, None, self.owner.map(|(_, group)| group));
         shared
             .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)))
+            .and_then(|()| sync(path))
             .with_context(|| format!("setting the permissions of {shown}"))?;
         output::line(&format!("wrote {shown}"));
         Ok(())
@@ -205,6 +207,7 @@ impl Place {
     fn hand_over(&self, path: &Path) -> anyhow::Result<()> {
         let Some((user, group)) = self.owner else { return Ok(()) };
         chown(path, Some(user), Some(group))
+            .and_then(|()| sync(path))
             .with_context(|| format!("giving {} to the user {SERVICE_USER}", path.display()))
     }
 
@@ -217,8 +220,22 @@ impl Place {
     }
 }
 
-/// Moves a file out of the way, if it exists: to `NAME.old`, or else the first free one of `NAME.old.2`, `NAME.old.3` …
-pub(super) fn keep_old(path: &Path) -> anyhow::Result<()> {
+/// Moves a file out of the way, to the name that [`keep_old`] chooses.
+pub(super) fn retire(path: &Path) -> anyhow::Result<()> {
+    keep_old(path)?;
+    let removed = if path.exists() { fs::remove_file(path) } else { Ok(()) };
+    removed
+        .and_then(|()| path.parent().map_or(Ok(()), sync))
+        .with_context(|| format!("removing {}", path.display()))
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Gives an existing file a second name: `NAME.old`, or else the first free one of `NAME.old.2`, `NAME.old.3` …
+/// It keeps the first, in case its replacement cannot be written, unless the file system has no hard links.
+fn keep_old(path: &Path) -> anyhow::Result<()> {
     if path.exists() {
         let numbered = (2..=u16::MAX).map(|number| format!("old.{number}"));
         let old = std::iter::once("old".to_owned())
@@ -226,7 +243,15 @@ pub(super) fn keep_old(path: &Path) -> anyhow::Result<()> {
             .map(|extension| path.with_added_extension(extension))
             .find(|old| old.symlink_metadata().is_err())
             .with_context(|| format!("{} has too many old copies: delete some", path.display()))?;
-        fs::rename(path, &old).with_context(|| format!("renaming {}", path.display()))?;
+        let kept = match fs::hard_link(path, &old) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported) =>
+            {
+                fs::rename(path, &old)
+            }
+            linked => linked,
+        };
+        kept.with_context(|| format!("keeping {} as {}", path.display(), old.display()))?;
         output::line(&format!("kept the previous file as {}", old.display()));
     }
     Ok(())
@@ -262,7 +287,7 @@ mod tests {
         let names = ["secret.old", "secret.old.2", "secret.old.3"];
         for name in names {
             fs::write(&path, name).unwrap();
-            keep_old(&path).unwrap();
+            retire(&path).unwrap();
         }
         for name in names {
             assert_eq!(fs::read_to_string(directory.path().join(name)).unwrap(), name);

@@ -13,7 +13,7 @@ use pontoon_control::membership::admission::{Application, Cancellation, Setup};
 use pontoon_startup::Startup;
 use serde_json::{Map, Value, json};
 
-use super::files::{Options, Place, address, keep_old};
+use super::files::{Options, Place, address, retire};
 use super::section::{cluster_options, parse, with_cluster};
 use crate::cli::output;
 
@@ -87,10 +87,10 @@ fn install(setup: &Setup, place: &Place, arguments: &Arguments) -> anyhow::Resul
         let content = file.content().context("the peer's response cannot be read")?;
         place.copy(&base.join(&file.path), &content, file.is_executable)?;
     }
-    if let Some(existing) = place.existing.as_ref().filter(|existing| existing.path != path) {
-        keep_old(&existing.path)?;
-    }
     place.write(&files)?;
+    if let Some(existing) = place.existing.as_ref().filter(|existing| existing.path != path) {
+        retire(&existing.path)?;
+    }
     if place.single_node_secrets.is_some() {
         Conversion::Join.request(&place.data)?;
         output::line(&format!(

@@ -11,8 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -107,7 +109,7 @@ pub fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
     let target = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let bytes = content.to_bytes();
     let written = match replace(&target, &bytes) {
-        Err(error) if target.exists() && !is_full(&error) => in_place(&target, &bytes),
+        Err(error) if target.exists() && is_irreplaceable(&error) => in_place(&target, &bytes),
         written => written,
     };
     written.map_err(|source| Error::Write { path: path.to_owned(), source })
@@ -250,16 +252,35 @@ impl Content {
     }
 }
 
-/// The old file must not be cut off when the new one has no place.
-fn is_full(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+/// Whether the file is mounted, or its directory allows no replacement. A full or failing disk must not get to overwrite it.
+fn is_irreplaceable(error: &std::io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ResourceBusy
+            | ErrorKind::CrossesDevices
+            | ErrorKind::PermissionDenied
+            | ErrorKind::ReadOnlyFilesystem
+            | ErrorKind::InvalidInput
+            | ErrorKind::Unsupported
+    )
 }
 
+/// Overwrites the old content only once the disk has room for the new one. JSON allows the spaces that reserve it.
 fn in_place(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    let file = OpenOptions::new().write(true).open(path)?;
+    let old_length = file.metadata()?.len();
+    let old_bytes = usize::try_from(old_length).map_err(std::io::Error::other)?;
+    let reserve = vec![b' '; bytes.len().saturating_sub(old_bytes)];
+    if let Err(error) = file.write_all_at(&reserve, old_length).and_then(|()| file.sync_all()) {
+        // Spaces that have not reached the disk would be zeros after a reboot.
+        drop(file.set_len(old_length));
+        return Err(error);
+    }
+    let mut padded = bytes.to_vec();
+    padded.resize(bytes.len().max(old_bytes), b' ');
+    file.write_all_at(&padded, 0)?;
+    file.sync_all()?;
+    file.set_len(bytes.len() as u64)
 }
 
 fn account(account: &Value) -> Option<Account> {

@@ -17,6 +17,8 @@ pub enum Error {
     Mismatch { expected: Digest, got: Digest },
     #[error("reading {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
+    #[error("writing {}: {source}", path.display())]
+    Write { path: PathBuf, source: io::Error },
     #[error("downloading {url}: {source}")]
     Download { url: String, source: Cause },
     #[error("no reachable peer has the archive: install it again")]

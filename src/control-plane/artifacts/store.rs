@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use pontoon_base::hex;
+use pontoon_base::{hex, state_file};
 use pontoon_cluster::Replica;
 use pontoon_peers::{Codec, Topic};
 use pontoon_settings::Settings;
@@ -181,7 +181,7 @@ impl Artifacts {
         let digest = &source.digest;
         self.memory.lock().entry(digest.clone()).or_default().is_loading = true;
         let loading = Loading(&self.memory, digest);
-        let bytes = self.put(digest, self.obtain(source).await?).await?;
+        let bytes = self.cache(digest, self.obtain(source).await?).await?;
         let compiled = blocking(move || Ok(compile(&bytes))).await??;
         drop(loading);
         let end = Instant::now() + BARRIER_WAIT_MAX;
@@ -193,18 +193,36 @@ impl Artifacts {
         Ok(compiled)
     }
 
-    /// Keeps `bytes` for this peer and others, if they are what `digest` says.
-    pub(super) async fn put(&self, digest: &Digest, bytes: Bytes) -> Result<Bytes, Error> {
+    /// Keeps `bytes` for this peer and others, if they are what `digest` says. They may be the only copy, so it fails unless
+    /// they are on disk.
+    pub(super) async fn put(&self, digest: &Digest, bytes: Bytes) -> Result<(), Error> {
+        self.keep(digest, bytes, write).await.map(drop)
+    }
+
+    /// Like [`Self::put`], for bytes that came from somewhere else and can be used without a disk.
+    async fn cache(&self, digest: &Digest, bytes: Bytes) -> Result<Bytes, Error> {
+        let write_if_missing = |copy: &Path, bytes: &Bytes| {
+            if !read(copy).is_ok_and(|kept| kept == bytes)
+                && let Err(error) = write(copy, bytes)
+            {
+                warn!(%error, "no copy is kept for the next start");
+            }
+            Ok(())
+        };
+        self.keep(digest, bytes, write_if_missing).await
+    }
+
+    async fn keep(
+        &self,
+        digest: &Digest,
+        bytes: Bytes,
+        store: fn(&Path, &Bytes) -> Result<(), Error>,
+    ) -> Result<Bytes, Error> {
         let (expected, copy) = (digest.clone(), self.copy_of(digest));
         let bytes = blocking(move || {
             let bytes = expected.verify(bytes)?;
-            if let Some(copy) = copy.filter(|copy| !read(copy).is_ok_and(|kept| kept == bytes))
-                && let Err(error) = copy
-                    .parent()
-                    .map_or(Ok(()), std::fs::create_dir_all)
-                    .and_then(|()| std::fs::write(&copy, &bytes))
-            {
-                warn!(%error, file = %copy.display(), "no copy is kept for the next start");
+            if let Some(copy) = copy {
+                store(&copy, &bytes)?;
             }
             Ok(bytes)
         });
@@ -311,6 +329,14 @@ pub(super) fn directory(data_dir: &Path) -> PathBuf {
 /// A file of at most [`BYTES_MAX`].
 pub fn read(path: &Path) -> Result<Bytes, Error> {
     read_within(path, BYTES_MAX)
+}
+
+/// Blocks until the copy is on disk.
+fn write(path: &Path, bytes: &Bytes) -> Result<(), Error> {
+    path.parent()
+        .map_or(Ok(()), std::fs::create_dir_all)
+        .and_then(|()| state_file::replace(path, bytes))
+        .map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
 pub fn read_within(path: &Path, bytes_max: usize) -> Result<Bytes, Error> {

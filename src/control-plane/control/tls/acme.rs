@@ -24,6 +24,7 @@ use pontoon_acme::storage;
 use pontoon_acme::worker::{Counts, Worker};
 use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
+use pontoon_base::waits;
 use pontoon_tls::issued::Issued;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -220,7 +221,7 @@ impl Resolvers {
             }
             let changed = async {
                 if failed {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(waits::capped(RETRY_DELAY)).await;
                 } else {
                     tokio::select! {
                         Ok(()) = watch.changed() => {}

@@ -251,6 +251,7 @@ impl From<pontoon_artifacts::Error> for Problem {
     fn from(error: pontoon_artifacts::Error) -> Self {
         let status = match error {
             pontoon_artifacts::Error::Propose(error) => return error.into(),
+            pontoon_artifacts::Error::Write { .. } => StatusCode::INSUFFICIENT_STORAGE,
             pontoon_artifacts::Error::Download { .. } => StatusCode::BAD_GATEWAY,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
