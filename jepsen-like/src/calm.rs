@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use tokio::time::{sleep, timeout};
 
 use crate::authority::Authority;
@@ -48,6 +49,20 @@ pub(crate) async fn run(
     let spend = async { if spends { slow_limits::spend(setting).await } else { Ok(()) } };
     let (measured, spent) = tokio::join!(Box::pin(measure), Box::pin(spend));
     measured.and(spent)
+}
+
+/// Like [`recover`], but fails if that takes too long.
+pub(crate) async fn require_recovery(
+    peers: &mut Peers,
+    setting: &RunContext,
+) -> anyhow::Result<()> {
+    let has_recovered = recover(peers, setting).await?;
+    peers.poll()?;
+    ensure!(
+        has_recovered,
+        "no write has reached all peers, or one is not ready, within {RECOVERY_MAX:?}"
+    );
+    Ok(())
 }
 
 /// Waits until a write succeeds and every peer is ready and has applied it; false if that takes too long.

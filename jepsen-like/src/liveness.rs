@@ -78,7 +78,7 @@ async fn round(
     writers.shutdown().await;
     let span = Span { from, to: clock.now() };
     for repair in repairs {
-        repair.apply(peers).await?;
+        repair.apply(peers, setting).await?;
     }
     setting.journal.open().troubles.push(FaultPeriod {
         from,

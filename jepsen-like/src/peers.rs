@@ -75,7 +75,7 @@ pub(crate) struct Environment {
     /// By which the clock of each peer can be changed.
     pub(crate) clocks: Option<PathBuf>,
     /// Each store has a small disk of its own.
-    pub(crate) disks: bool,
+    pub(crate) disks: Option<disk::Provisioning>,
     /// The peers have floating addresses.
     pub(crate) floating: bool,
 }
@@ -248,8 +248,8 @@ impl Peers {
             Self { all: Vec::new(), program, folder, token, clock, outages, network, surroundings };
         for address in addresses {
             let home = peers.add(address, &members)?;
-            if peers.surroundings.disks {
-                disk::make(&home.join("data"))?;
+            if let Some(provisioning) = peers.surroundings.disks {
+                disk::make(&home.join("data"), provisioning)?;
             }
             peers.all.push(Peer { address: address.clone(), home, child: None });
         }
@@ -348,6 +348,13 @@ impl Peers {
     fn begin_outage(&mut self, index: usize, from: Timestamp, graceful: bool) {
         if self.up(index) {
             self.outages.push(Outage { peer: index, from, to: None, graceful });
+        }
+    }
+
+    /// Records that a peer, although it was listening, has been down until now.
+    pub(crate) fn extend_outage(&mut self, index: usize) {
+        if let Some(outage) = self.outages.iter_mut().rfind(|outage| outage.peer == index) {
+            outage.to = Some(self.clock.now());
         }
     }
 
@@ -510,7 +517,7 @@ impl Peers {
             return None;
         }
         let folder = std::mem::replace(&mut self.folder, tempfile::tempdir().ok()?);
-        for peer in self.all.iter().filter(|_| self.surroundings.disks) {
+        for peer in self.all.iter().filter(|_| self.surroundings.disks.is_some()) {
             // What is on a disk of its own goes with it.
             let (data, kept) = (peer.home.join("data"), peer.home.join("data.kept"));
             drop(damage::copy(&data, &kept));
@@ -522,8 +529,8 @@ impl Peers {
 impl Drop for Peers {
     fn drop(&mut self) {
         packets::clean_up();
-        for peer in self.all.iter().filter(|_| self.surroundings.disks) {
-            disk::unmount(&peer.home.join("data"));
+        for peer in self.all.iter().filter(|_| self.surroundings.disks.is_some()) {
+            disk::remove(&peer.home.join("data"));
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::history::{Clock, Condition, Operation, Outcome};
 use crate::interrupt::Interrupt;
 use crate::journal::{FaultPeriod, History, Journal};
 use crate::nemesis::outside::ExternalServices;
-use crate::nemesis::{ActiveFault, Kind, Repair, clock};
+use crate::nemesis::{ActiveFault, Kind, Repair, clock, damage};
 use crate::peers::{self, Address, Environment, Peers};
 use crate::random::Random;
 use crate::schedule::{Length, Plan, Step};
@@ -188,7 +188,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         more,
         outside,
         clocks: plan.kinds().any(|kind| kind == Kind::Clock).then(clock::library).flatten(),
-        disks: plan.faults.iter().any(|kind| matches!(kind, Kind::Full | Kind::Power)),
+        disks: plan.disks(),
         floating: plan.has(Workload::Floating),
     };
     let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
@@ -384,7 +384,7 @@ async fn finish(
         slow_limits::return_after_all(setting).await;
     }
     output::progress(clock.now(), &journal.progress());
-    Ok(())
+    damage::ensure_none_found(peers)
 }
 
 /// Stores what the load works on: the server, a router that stays, and each register, once.
@@ -475,7 +475,7 @@ async fn nemesis(
             calm::run(peers, setting, authority).await?;
         }
         let step = Step::next(&mut random, &plan.faults, plan.peers);
-        run_step(&step, number, peers, setting).await?;
+        Box::pin(run_step(&step, number, peers, setting)).await?;
     }
     Ok(())
 }
@@ -488,9 +488,14 @@ async fn run_step(
     setting: &RunContext,
 ) -> anyhow::Result<()> {
     let clock = setting.clock;
-    if !step.haste {
+    // A peer that starts for the first time needs a disk that works.
+    if !step.haste || step.has(Kind::Full) || step.has(Kind::IoError) {
         peers.wait_up().await?;
     }
+    // A damaged peer and a dead guest are two of four voters, which only an operator can repair.
+    let _guest_stays =
+        if step.has(Kind::Damage) { Some(setting.absence.lock().await) } else { None };
+    damage::ensure_none_found(peers)?;
     peers.pause(step.wait).await?;
     let leader = setting.client.leader().await;
     let mut lasting = Vec::new();
@@ -508,10 +513,11 @@ async fn run_step(
         lasting.push((trouble, repair));
     }
     peers.pause(step.lasts).await?;
+    lasting.sort_by_key(|(_, repair)| repair.awaits_recovery());
     for (mut trouble, repair) in lasting {
         let forgets = matches!(repair, Repair::PutBack(_));
         let _absent = if forgets { Some(setting.absence.lock().await) } else { None };
-        repair.apply(peers).await?;
+        repair.apply(peers, setting).await?;
         trouble.to = clock.now();
         setting.journal.open().troubles.push(trouble);
     }

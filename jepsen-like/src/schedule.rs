@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::nemesis::disk::Provisioning;
 use crate::nemesis::lasting::LastingFault;
 use crate::nemesis::{Fault, Kind};
 use crate::network::Links;
@@ -86,6 +87,15 @@ impl Plan {
         self.faults.iter().copied().chain(self.liveness.iter().map(|fault| fault.harm.kind()))
     }
 
+    /// The kind of disk that each peer needs for its faults, if any.
+    pub(crate) fn disks(&self) -> Option<Provisioning> {
+        if self.faults.contains(&Kind::IoError) {
+            return Some(Provisioning::Thin);
+        }
+        let has_disks = self.faults.iter().any(|kind| matches!(kind, Kind::Full | Kind::Power));
+        has_disks.then_some(Provisioning::Plain)
+    }
+
     pub(crate) fn has(&self, workload: Workload) -> bool {
         self.workloads.contains(&workload)
     }
@@ -117,6 +127,10 @@ impl Step {
         let wait = random.up_to(if haste { SHORT_WAIT_MAX } else { WAIT_MAX });
         let longest = faults.iter().map(|fault| fault.kind().longest()).max().unwrap_or_default();
         Self { wait, haste, faults, lasts: random.up_to(longest) }
+    }
+
+    pub(crate) fn has(&self, kind: Kind) -> bool {
+        self.faults.iter().any(|fault| fault.kind() == kind)
     }
 }
 

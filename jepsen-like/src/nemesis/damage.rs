@@ -1,17 +1,23 @@
 //! `damage`: files of a killed peer's store are damaged before it starts again.
 //!
-//! The peer must either refuse to start with a clear error, or recover the correct state from the others. If it refuses, its
-//! undamaged store is restored. An older copy would have forgotten votes.
+//! The peer must not exit. It serves its last known documents if it has them, and otherwise gives 503 or refuses connections.
+//! Once the step's other fault has ended, it must serve and vote again without help.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use tokio::time::{Instant, sleep};
 
 use super::{ActiveFault, Repair};
-use crate::peers::Peers;
+use crate::checker::liveness::RECOVERY_MAX;
+use crate::client::Client;
+use crate::http::{self, Request};
+use crate::peers::{Peers, START_TIMEOUT};
 use crate::random::Random;
+use crate::workload::{RunContext, traffic};
+use crate::{calm, output};
 
 /// How one file is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +41,9 @@ pub(crate) struct Damage {
 
 const MILLION: usize = 1_000_000;
 const PAGE_BYTES: usize = 4096;
+/// How the folders begin to which a peer moves a damaged store.
+const SET_ASIDE_PREFIX: &str = "damaged-";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Damage {
     pub(crate) fn choose(random: &mut Random) -> Self {
@@ -123,34 +132,122 @@ pub(super) fn clear(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How long a peer may take to listen or to exit.
-const START_TIMEOUT: Duration = Duration::from_mins(1);
+/// A peer that was started with a damaged store.
+pub(crate) struct DamagedPeer {
+    peer: usize,
+    /// It served as soon as it listened, so none of its later failures is excused.
+    has_served: bool,
+}
 
 pub(super) async fn begin(
     peer: usize,
     how: &Damage,
     peers: &mut Peers,
+    client: &Client,
 ) -> anyhow::Result<ActiveFault> {
     peers.kill(&[peer]).await?;
-    let (data, name) = (peers.data(peer), peers.name(peer).to_owned());
-    let kept = tempfile::tempdir()?;
-    copy(&data, kept.path()).context("copying a store")?;
-    let damage = how.apply(&data).context("damaging a store")?;
+    let name = peers.name(peer).to_owned();
+    let damage = how.apply(&peers.data(peer)).context("damaging a store")?;
     peers.spawn(peer).await?;
-    let refusal = peers.startup_error(peer, START_TIMEOUT).await?;
-    let Some(refusal) = refusal else {
-        let text = format!("damaged the store of {name} ({damage}), which started anyway");
-        return Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Start(Vec::new()) });
+    if let Some(refusal) = peers.startup_error(peer, START_TIMEOUT).await? {
+        bail!("{name} exited because of its damaged store ({damage}): {refusal}");
+    }
+    peers.poll()?;
+    let has_served = serves(peer, client).await.with_context(|| damage.clone())?;
+    let state = if has_served { "serves" } else { "does not serve yet" };
+    let text = format!("damaged the store of {name} ({damage}), which {state}");
+    let repair = Repair::Rejoin(DamagedPeer { peer, has_served });
+    Ok(ActiveFault { peers: vec![peer], text, repair })
+}
+
+impl DamagedPeer {
+    pub(super) async fn await_rejoin(
+        self,
+        peers: &mut Peers,
+        setting: &RunContext,
+    ) -> anyhow::Result<()> {
+        let Self { peer, has_served } = self;
+        let client = &setting.client;
+        let name = peers.name(peer).to_owned();
+        let deadline = Instant::now() + RECOVERY_MAX;
+        while !(serves(peer, client).await? && client.sample(peer).await.0 == Some(200)) {
+            ensure!(
+                Instant::now() < deadline,
+                "the damaged {name} is not ready after {RECOVERY_MAX:?}"
+            );
+            peers.pause(POLL_INTERVAL).await?;
+        }
+        if !has_served {
+            peers.extend_outage(peer);
+        }
+        calm::require_recovery(peers, setting).await.context("after a store was damaged")?;
+        let deadline = Instant::now() + RECOVERY_MAX;
+        while !votes(&name, client).await {
+            ensure!(
+                Instant::now() < deadline,
+                "the damaged {name} is no voter after {RECOVERY_MAX:?}"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+        // An operator deletes these. Otherwise the peer would take the next damage for a loop, and back off.
+        let data = peers.data(peer);
+        for folder in set_aside(&data)? {
+            std::fs::remove_dir_all(folder).context("deleting a damaged store")?;
+            output::progress(setting.clock.now(), &format!("{name} has repaired itself"));
+        }
+        // The next fault may be one of power, which would bring them back.
+        Ok(File::open(data)?.sync_all()?)
+    }
+}
+
+/// Whether a peer serves the router that never changes. Any response but that or 503 is an error.
+async fn serves(peer: usize, client: &Client) -> anyhow::Result<bool> {
+    let address = client.peers.get(peer).context("there is no such peer")?;
+    let request = Request { method: "GET", target: "/", host: traffic::HOST, ..Request::default() };
+    let Ok(response) = http::once(&address.web, &request, traffic::RESPONSE_TIMEOUT).await else {
+        return Ok(false);
     };
-    let folder = data.display().to_string();
-    ensure!(
-        refusal.contains(&folder) || refusal.contains("corrupt") || refusal.contains("damaged"),
-        "{name} exited without reporting what is wrong with its store ({damage}): {refusal}"
-    );
-    clear(&data).context("clearing a store")?;
-    copy(kept.path(), &data).context("restoring a store")?;
-    let text = format!("damaged the store of {name} ({damage}), which rejected it: {refusal}");
-    Ok(ActiveFault { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
+    let status = response.status;
+    ensure!(matches!(status, 200 | 503), "the damaged {} gave a visitor {status}", address.name);
+    Ok(status == 200)
+}
+
+/// Whether every peer knows exactly one member with this name, as a voter.
+async fn votes(name: &str, client: &Client) -> bool {
+    for peer in 0..client.peers.len() {
+        let members = client.members(peer).await.unwrap_or_default();
+        let roles = members.iter().filter(|(one, _)| one == name).map(|(_, role)| role.as_str());
+        if !roles.eq(["voter"]) {
+            return false;
+        }
+    }
+    true
+}
+
+/// The damaged stores that a peer has moved out of its way.
+fn set_aside(data: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut folders = Vec::new();
+    for entry in std::fs::read_dir(data)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(SET_ASIDE_PREFIX) {
+            folders.push(entry.path());
+        }
+    }
+    Ok(folders)
+}
+
+/// Fails if a peer has repaired a store that this fault has not damaged. The repair would hide that the peer has lost data.
+pub(crate) fn ensure_none_found(peers: &Peers) -> anyhow::Result<()> {
+    for peer in 0..peers.count() {
+        if let Some(folder) = set_aside(&peers.data(peer))?.first() {
+            bail!(
+                "{} has found damage that no fault has done: {}",
+                peers.name(peer),
+                folder.display()
+            );
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -18,6 +18,20 @@ use crate::random::Random;
 const DISK_BYTES: u64 = 192 << 20;
 /// What fills it.
 const FILLER: &str = "filler";
+/// These options put the journal and all tables of a thin disk into its first [`METADATA_BYTES`].
+const THIN_FORMAT: &str = "-b 4096 -N 2048 -J size=16 -E packed_meta_blocks=1,lazy_itable_init=0";
+const METADATA_BYTES: u64 = 17 << 20;
+/// The room that an exhausted pool has left, so that a large write fails before the small ones of the load do.
+const LAST_ROOM_BYTES: u64 = 16 << 10;
+
+/// Where the blocks of a peer's disk come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Provisioning {
+    /// A file in the temporary directory.
+    Plain,
+    /// A pool in memory, which can run out of blocks while the disk's file system has room.
+    Thin,
+}
 
 /// Each sync takes so much longer.
 pub(crate) fn delay(random: &mut Random) -> Duration {
@@ -35,32 +49,47 @@ pub(crate) fn can_trace() -> bool {
 pub(crate) fn can_mount() -> bool {
     let Ok(folder) = tempfile::tempdir() else { return false };
     let path = folder.path().join("data");
-    make(&path).is_ok_and(|()| {
-        unmount(&path);
-        true
-    })
+    let is_made = make(&path, Provisioning::Thin).is_ok();
+    remove(&path);
+    is_made
 }
 
 fn run(program: &str, arguments: &[&str], path: &Path) -> anyhow::Result<()> {
+    output_of(program, arguments, path).map(drop)
+}
+
+fn output_of(program: &str, arguments: &[&str], path: &Path) -> anyhow::Result<String> {
     let mut command = std::process::Command::new(program);
     let output = command.args(arguments).arg(path).output();
     let output = output.with_context(|| format!("running {program}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{program} {}: {}", path.display(), errors.trim());
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The folder with the image of the disk at `path`.
+fn pool(path: &Path) -> PathBuf {
+    path.with_extension("pool")
 }
 
 /// The file that is the disk at `path`.
 fn image(path: &Path) -> PathBuf {
-    path.with_extension("disk")
+    pool(path).join("disk")
 }
 
 /// Makes the folder `path` with a small ext4 of its own.
-pub(crate) fn make(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn make(path: &Path, provisioning: Provisioning) -> anyhow::Result<()> {
     std::fs::create_dir(path)?;
-    std::fs::File::create(image(path))?.set_len(DISK_BYTES)?;
+    std::fs::create_dir(pool(path))?;
     // All of it is for everybody: a peer that runs as root finds it full, too.
-    run("mkfs.ext4", &["-q", "-F", "-m", "0"], &image(path))?;
+    let mut format = vec!["-q", "-F", "-m", "0"];
+    if provisioning == Provisioning::Thin {
+        run("mount", &["-t", "tmpfs", "pool"], &pool(path))?;
+        extend_pool(path)?;
+        format.extend(THIN_FORMAT.split(' '));
+    }
+    std::fs::File::create(image(path))?.set_len(DISK_BYTES)?;
+    run("mkfs.ext4", &format, &image(path))?;
     mount(path)?;
     // A folder that programs do not expect in their own.
     std::fs::remove_dir(path.join("lost+found")).context("emptying a new disk")
@@ -76,14 +105,51 @@ pub(crate) fn mount(path: &Path) -> anyhow::Result<()> {
 pub(super) fn remount(path: &Path) -> anyhow::Result<()> {
     unmount(path);
     // Another process may have a copy of all mounts (`unshare`), and would keep the old file system alive in the same file.
-    let (image, copy) = (image(path), path.with_extension("copy"));
+    let image = image(path);
+    let copy = image.with_extension("copy");
     run("cp", &["--sparse=always", &image.display().to_string()], &copy)?;
     std::fs::rename(&copy, &image)?;
     mount(path)
 }
 
-/// Takes it away, also while files are open.
-pub(crate) fn unmount(path: &Path) {
+/// Makes the thin disk at `path` reject writes to all blocks that hold no data yet.
+pub(super) fn exhaust_pool(path: &Path) -> anyhow::Result<()> {
+    // Without blocks for its journal, ext4 itself would fail and stay read-only until the reboot.
+    run("fallocate", &["--length", &METADATA_BYTES.to_string()], &image(path))?;
+    // The blocks of deleted files return to the pool only after a commit of the journal and a trim.
+    run("sync", &["--file-system"], path)?;
+    run("fstrim", &[], path)?;
+    run("fsfreeze", &["--freeze"], path)?;
+    let shrunk = shrink_pool(path);
+    run("fsfreeze", &["--unfreeze"], path).and(shrunk)
+}
+
+/// The disk must be frozen, or a write could be lost.
+fn shrink_pool(path: &Path) -> anyhow::Result<()> {
+    // A peer reserves room for its log by writing zeros, which would keep their blocks.
+    run("fallocate", &["--dig-holes", "--offset", &METADATA_BYTES.to_string()], &image(path))?;
+    let usage = output_of("df", &["--block-size=1", "--output=used"], &pool(path))?;
+    let used: u64 = usage.lines().last().context("df prints nothing")?.trim().parse()?;
+    resize_pool(path, used + LAST_ROOM_BYTES)
+}
+
+/// Gives the pool room for the whole disk, and for its copy in [`remount`].
+pub(super) fn extend_pool(path: &Path) -> anyhow::Result<()> {
+    resize_pool(path, 2 * DISK_BYTES)
+}
+
+fn resize_pool(path: &Path, bytes: u64) -> anyhow::Result<()> {
+    run("mount", &["-o", &format!("remount,size={bytes}")], &pool(path))
+}
+
+/// Takes the disk at `path` away, with its pool.
+pub(crate) fn remove(path: &Path) {
+    unmount(path);
+    unmount(&pool(path));
+}
+
+/// Takes a file system away, also while files are open.
+fn unmount(path: &Path) {
     // What stays mounted goes with the machine: no reason to fail a run.
     drop(run("umount", &["-l"], path));
 }

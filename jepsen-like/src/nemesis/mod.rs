@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod damage;
 pub(crate) mod disk;
+pub(crate) mod io_error;
 pub(crate) mod kill;
 pub(crate) mod lasting;
 pub(crate) mod link;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Client;
 use crate::peers::Peers;
 use crate::random::Random;
+use crate::workload::RunContext;
 
 /// Kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +44,7 @@ pub(crate) enum Kind {
     Damage,
     Power,
     Copy,
+    IoError,
 }
 
 /// Name and what it does.
@@ -64,13 +67,22 @@ pub(crate) const KINDS: &[(Kind, &str, &str)] = &[
         "outside",
         "a provider that returns a truncated document, a CA that does not respond",
     ),
-    (Kind::Damage, "damage", "a killed peer's store is damaged before it starts again"),
+    (
+        Kind::Damage,
+        "damage",
+        "a killed peer's store is damaged; it must serve, and rejoin by itself",
+    ),
     (
         Kind::Copy,
         "copy",
         "a peer is restored from a copy of its data, while the others have all of it",
     ),
     (Kind::Power, "power", "some or all peers lose what they had not synced, then a restart"),
+    (
+        Kind::IoError,
+        "io-error",
+        "some or all disks reject writes and syncs; a reboot follows later",
+    ),
 ];
 
 impl Kind {
@@ -85,7 +97,7 @@ impl Kind {
             Self::Copy => 5000,
             Self::Pause => 3000,
             Self::Partition | Self::Packets | Self::Outside => 5000,
-            Self::Link | Self::Clock | Self::Sync | Self::Full => 3000,
+            Self::Link | Self::Clock | Self::Sync | Self::Full | Self::IoError => 3000,
         })
     }
 
@@ -99,7 +111,7 @@ impl Kind {
             Self::Packets if !packets::can_filter() => {
                 Some("root, and nft (Debian's package nftables)")
             }
-            Self::Full | Self::Power if !disk::can_mount() => {
+            Self::Full | Self::Power | Self::IoError if !disk::can_mount() => {
                 Some("root and mkfs.ext4, to give each peer a small disk")
             }
             _ => None,
@@ -124,6 +136,7 @@ pub(crate) enum Fault {
     Damage(Target, damage::Damage),
     Power(kill::Victims),
     Copy(Target),
+    IoError(io_error::Failure),
 }
 
 /// One peer.
@@ -178,6 +191,10 @@ pub(crate) enum Repair {
     PutBack(copy::Backup),
     /// Provider and authority answer.
     Outside,
+    /// It has to serve and vote again by itself.
+    Rejoin(damage::DamagedPeer),
+    /// Their disks work again, and later they reboot.
+    Reboot(io_error::FailingDisks),
 }
 
 impl Fault {
@@ -200,6 +217,7 @@ impl Fault {
             }
             Kind::Power => Self::Power(kill::Victims::choose(random, peers)),
             Kind::Copy => Self::Copy(Target::choose(random, peers)),
+            Kind::IoError => Self::IoError(io_error::Failure::choose(random, peers)),
         }
     }
 
@@ -218,6 +236,7 @@ impl Fault {
             Self::Damage(..) => Kind::Damage,
             Self::Power(_) => Kind::Power,
             Self::Copy(_) => Kind::Copy,
+            Self::IoError(_) => Kind::IoError,
         }
     }
 
@@ -230,7 +249,8 @@ impl Fault {
             | Kind::Full
             | Kind::Damage
             | Kind::Power
-            | Kind::Copy => true,
+            | Kind::Copy
+            | Kind::IoError => true,
             Kind::Pause
             | Kind::Partition
             | Kind::Link
@@ -276,15 +296,23 @@ impl Fault {
             Self::Sync(target, delay) => disk::slow(target.chosen(leader), *delay, peers),
             Self::Full(target) => disk::fill(target.chosen(leader), peers).await,
             Self::Outside => outside::begin(peers).await,
-            Self::Damage(target, how) => damage::begin(target.chosen(leader), how, peers).await,
+            Self::Damage(target, how) => {
+                damage::begin(target.chosen(leader), how, peers, client).await
+            }
             Self::Power(victims) => power::begin(*victims, peers, leader).await,
             Self::Copy(target) => copy::begin(target.chosen(leader), peers, client).await,
+            Self::IoError(failure) => io_error::begin(*failure, peers, client, leader).await,
         }
     }
 }
 
 impl Repair {
-    pub(crate) async fn apply(self, peers: &mut Peers) -> anyhow::Result<()> {
+    /// Whether it waits for a healthy cluster, so that the step's other fault has to end first.
+    pub(crate) fn awaits_recovery(&self) -> bool {
+        matches!(self, Self::Rejoin(_) | Self::Reboot(_))
+    }
+
+    pub(crate) async fn apply(self, peers: &mut Peers, setting: &RunContext) -> anyhow::Result<()> {
         match self {
             Self::Start(all) => {
                 for peer in all {
@@ -299,6 +327,8 @@ impl Repair {
             Self::Room(peer) => disk::free_space(peer, peers)?,
             Self::PutBack(old) => old.restore(peers).await?,
             Self::Outside => outside::end(peers).await?,
+            Self::Rejoin(damaged) => damaged.await_rejoin(peers, setting).await?,
+            Self::Reboot(disks) => Box::pin(disks.recover_and_reboot(peers, setting)).await?,
         }
         Ok(())
     }

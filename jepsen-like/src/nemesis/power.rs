@@ -70,7 +70,7 @@ mod tests {
             );
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("data");
-            disk::make(&path).unwrap();
+            disk::make(&path, disk::Provisioning::Plain).unwrap();
             let mut synced = File::create(path.join("synced")).unwrap();
             synced.write_all(b"one").unwrap();
             synced.sync_all().unwrap();
@@ -82,7 +82,7 @@ mod tests {
             disk::remount(&path).unwrap();
             let kept = std::fs::read(path.join("synced")).unwrap();
             let new = path.join("new").exists();
-            disk::unmount(&path);
+            disk::remove(&path);
             assert_eq!((kept.as_slice(), new), (b"one".as_slice(), false));
         }
     }
