@@ -29,7 +29,8 @@ pub struct InFlightReq {
     pub source_criterion: Option<SourceCriterion>,
     /// Pontoon extension. `peer`: each peer counts separately, as in Traefik. `cluster`: all peers together admit at most `amount +
     /// slack` concurrent requests per source, where `slack` is one request per peer; a peer whose share is used up
-    /// borrows from the others, as for `rateLimit`. Ignored without a cluster. Default: peer.
+    /// borrows from the others, as for `rateLimit`. A majority uses the shares of absent peers, so a partition adds the shares of
+    /// those that are cut off. Ignored without a cluster. Default: peer.
     pub scope: Option<Scope>,
 }
 

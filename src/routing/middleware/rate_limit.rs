@@ -55,8 +55,8 @@ pub struct RateLimit {
     /// forgets only its last seconds. Default: `cluster` if a cluster is configured, otherwise `peer`.
     pub scope: Option<Scope>,
     /// Pontoon extension. What a peer admits with scope `cluster` after some seconds without a leader that has a quorum. `share`:
-    /// `average / peers`, so that the total holds. `allow`: everything. `deny`: nothing. With `allow` and `deny`, the other peers
-    /// use the share of a peer that is down. Default: share.
+    /// `average / peers`. `allow`: everything. `deny`: nothing. A majority uses the shares of absent peers, so only `deny` keeps the
+    /// total in a partition; `share` adds the shares of the peers that are cut off. Default: share.
     pub on_no_quorum: OnNoQuorum,
     /// Pontoon extension. Addresses and networks of clients that are not limited, also behind a trusted proxy. Default: none.
     pub exempt: Vec<String>,
@@ -160,8 +160,10 @@ impl RateLimit {
             Scope::Cluster => self.on_no_quorum,
         };
         let rates = context.rates(scope, self, self.rate());
-        if without_quorum != OnNoQuorum::Share {
-            rates.yield_without_quorum();
+        match without_quorum {
+            OnNoQuorum::Share => {}
+            OnNoQuorum::Allow => rates.watch_quorum(),
+            OnNoQuorum::Deny => rates.yield_without_quorum(),
         }
         Store::Memory(rates, without_quorum)
     }

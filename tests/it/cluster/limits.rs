@@ -80,7 +80,7 @@ async fn drive(address: SocketAddr, path: &'static str, each: usize, end: Instan
 }
 
 /// The most that certainly passed in any window, above what the average lets pass in it.
-fn most_at_once(passed: &[Passed]) -> f64 {
+fn most_at_once(passed: &[Passed], average: f64) -> f64 {
     let mut by_answer = passed.to_vec();
     by_answer.sort_by_key(|one| one.answered);
     let mut begins: Vec<Instant> = passed.iter().map(|one| one.sent).collect();
@@ -91,7 +91,7 @@ fn most_at_once(passed: &[Passed]) -> f64 {
         let inside = by_answer.iter().filter(|one| one.sent >= begin);
         for (count, one) in (1_u32..).zip(inside) {
             let window = (one.answered - begin).as_secs_f64();
-            most = most.max(f64::from(count) - AVERAGE * window);
+            most = most.max(f64::from(count) - average * window);
         }
     }
     most
@@ -111,7 +111,7 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
     let leader = peers.wait_leader(&ALL).await;
     peers.kill(&[leader]).await;
     let passed: Vec<Passed> = driving.join_all().await.into_iter().flatten().collect();
-    let most = most_at_once(&passed);
+    let most = most_at_once(&passed, AVERAGE);
     // A request for each peer, and half of one that waits for its turn.
     let bound = BURST + 3.5;
     assert!(most <= bound, "{most} at once, and {} in all", passed.len());
@@ -125,8 +125,8 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
     }
 }
 
-/// A refused connection does not prove that a process has exited, so the leader must not lend its share at once.
-async fn check_rate_with_a_rejected_peer(mode: &str, least: f64) {
+/// A refused connection does not prove that a process has exited. All peers together may admit `factor` times the limit.
+async fn check_rate_with_a_rejected_peer(mode: &str, factor: f64) {
     let (peers, relays) = Relays::start("").await;
     limited(&peers, "limited", &rate_limit(mode), "ping@internal").await;
     let leader = peers.wait_leader(&ALL).await;
@@ -137,26 +137,26 @@ async fn check_rate_with_a_rejected_peer(mode: &str, least: f64) {
         drive(peers.web(leader), "/limited", 4, end),
         drive(peers.web(apart), "/limited", 2, end)
     );
-    let most = most_at_once(&[near.as_slice(), &far].concat());
-    assert!(most <= BURST + 3.5, "{mode}: {most} at once");
+    let most = most_at_once(&[near.as_slice(), &far].concat(), factor * AVERAGE);
+    assert!(most <= factor * BURST + 3.5, "{mode}: {most} at once");
     // By then a peer with `deny` has given up its share, and the leader has it.
     let late = |passed: &[Passed]| {
         // On a busy machine, requests queue on the connection for seconds before the limit sees them.
         let late = passed.iter().filter(|one| one.answered + Duration::from_secs(2) >= end);
         late.count() as f64 / (2.0 * AVERAGE)
     };
-    assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
+    assert!(late(&near) > 0.75, "{mode}: {} of the limit at the leader", late(&near));
     assert_eq!(late(&far) > 0.2, mode == "share", "{mode}: {} apart", late(&far));
 }
 
 #[tokio::test]
-async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
-    check_rate_with_a_rejected_peer("share", 0.5).await;
+async fn a_firewall_that_rejects_a_peer_that_serves_adds_only_its_share() {
+    check_rate_with_a_rejected_peer("share", 4.0 / 3.0).await;
 }
 
 #[tokio::test]
 async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_denies() {
-    check_rate_with_a_rejected_peer("deny", 0.75).await;
+    check_rate_with_a_rejected_peer("deny", 1.0).await;
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ const ROUNDS_MAX: usize = 64;
 const CONDITIONS_AGE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) fn start(cluster: &Cluster, broker: Arc<Broker>, tasks: &Group) {
-    update(cluster, &broker, &mut Vec::new());
+    update(cluster, &broker);
     let lender = broker.clone();
     TOPIC.serve(cluster, move |peer, request| lender.respond(peer, &request, Instant::now()));
     let (cluster, stop) = (cluster.clone(), tasks.stop_token());
@@ -41,12 +41,12 @@ pub(super) fn start(cluster: &Cluster, broker: Arc<Broker>, tasks: &Group) {
 
 async fn run(cluster: &Cluster, broker: &Broker) {
     let (mut rounds, mut probes) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let (mut changes, mut reachable) = (cluster.status_changes(), Vec::new());
+    let mut changes = cluster.status_changes();
     let [mut next, mut updated, mut update_at] = [Instant::now(); 3];
     loop {
         let now = Instant::now();
         if now >= update_at.min(updated + CONDITIONS_AGE_MAX) {
-            update(cluster, broker, &mut reachable);
+            update(cluster, broker);
             (updated, update_at) = (now, broker.next_update(now));
         }
         update_at = update_at.min(broker.next_update(now));
@@ -73,16 +73,15 @@ async fn run(cluster: &Cluster, broker: &Broker) {
     }
 }
 
-/// Tells the broker the other members. `reachable` has the names of those that were reachable at the last call.
-fn update(cluster: &Cluster, broker: &Broker, reachable: &mut Vec<String>) {
+/// Tells the broker the other members.
+fn update(cluster: &Cluster, broker: &Broker) {
     let (status, now) = (cluster.status(), Instant::now());
     let others = status.peers.iter().filter(|peer| peer.name != status.name);
-    let names = others.clone().filter(|peer| peer.reachable).map(|peer| peer.name.clone());
-    let before = std::mem::replace(reachable, names.collect());
-    if reachable.iter().any(|name| !before.contains(name)) {
-        broker.resume_probes(now);
-    }
-    let others = others.map(|peer| Peer { name: peer.name.clone(), level: peer.level });
+    let others = others.map(|peer| Peer {
+        name: peer.name.clone(),
+        level: peer.level,
+        is_reachable: peer.reachable,
+    });
     broker.update(others.collect(), cluster.round_trip(), now);
 }
 

@@ -163,7 +163,8 @@ impl Asking {
                 INTERVAL_MAX.max(terms.interval)
             });
         }
-        (limits.yields() && self.desk.cluster.lock().1.len() > 1).then_some(RENEWAL_INTERVAL)
+        (limits.watches_quorum() && self.desk.cluster.lock().1.len() > 1)
+            .then_some(RENEWAL_INTERVAL)
     }
 
     /// Takes over the members and the feature level of the cluster.
@@ -225,6 +226,7 @@ impl Desk {
         }
         let (term, shares) = shares.as_mut()?;
         let this_term = question.term == *term;
+        shares.offers_yielded = self.limits.watches_quorum();
         let grants = shares.answer(peer, question, this_term, now)?;
         if !question.claims.is_empty() || grants.outlook.is_some_and(|it| it.is_provisional) {
             self.needs_peers.notify_one();

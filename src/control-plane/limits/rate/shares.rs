@@ -10,6 +10,9 @@
 //! - A leader grants only what ends within `promise` of a mark that a majority of voters has acknowledged. Those voters had not
 //!   elected its successor by then.
 //! - A new leader grants nothing until every peer has acknowledged one of its marks, or that time has passed.
+//!
+//! A silent peer's even share stays reserved. Once that peer must have given up its share of the limiters that yield, each answer
+//! lets the others use it. When it returns, its answers are provisional until they have stopped.
 
 mod demand;
 #[cfg(test)]
@@ -69,8 +72,6 @@ struct Source {
     used: Duration,
     /// It makes room for a busier one.
     retires: bool,
-    /// Peers give up their share of it while they have no leader.
-    yields: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -87,11 +88,16 @@ struct Peer {
     is_understood: bool,
     /// The even share as it sees it.
     even: f64,
+    /// The last mark at which another peer was offered its yielded share, and the last at which it was offered another's.
+    lent: Option<Duration>,
+    borrowed: Option<Duration>,
 }
 
 /// Gives shares away, for one term and one set of members. Times are durations since any fixed moment.
 #[derive(Debug)]
 pub(crate) struct Shares {
+    /// Whether a limiter may use yielded shares. Otherwise idle peers are silent, and must not be delayed when they ask again.
+    pub(crate) offers_yielded: bool,
     terms: Terms,
     fingerprint: u64,
     members: Vec<Member>,
@@ -114,7 +120,16 @@ impl Shares {
     ) -> Self {
         let even = 1.0 / members.len().max(1) as f64;
         let peers = vec![Peer { even, ..Peer::default() }; members.len()];
-        Self { terms, fingerprint, members, peers, sources: BTreeMap::new(), since, mark: since }
+        Self {
+            offers_yielded: false,
+            terms,
+            fingerprint,
+            members,
+            peers,
+            sources: BTreeMap::new(),
+            since,
+            mark: since,
+        }
     }
 
     pub(crate) fn is_for(&self, protocol: Protocol, members: &[Member]) -> bool {
@@ -160,9 +175,15 @@ impl Shares {
         self.set_aside(index, now);
         // A peer that takes no grants falls back to the even share, which must not be lent any more by then.
         let is_awaited = !peer.is_understood && now < peer.arrived + self.terms.promise;
-        let is_provisional = is_awaited || !self.is_confirmed(now) || !self.knows_all(now);
-        let grants =
-            if peer.is_understood && !is_provisional { self.grant(index, now) } else { Vec::new() };
+        let is_provisional = is_awaited
+            || self.is_lent(&peer, now)
+            || !self.is_confirmed(now)
+            || !self.knows_all(now);
+        let mut grants = Vec::new();
+        if peer.is_understood && !is_provisional {
+            grants = self.grant(index, now);
+            grants.extend(self.offer_yielded(index, now));
+        }
         let outlook = (question.protocol == Protocol::Pipelined)
             .then(|| Outlook { is_provisional, lag: self.lag(now) });
         Some(Grants { mark: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), grants, outlook })
@@ -181,6 +202,37 @@ impl Shares {
     fn knows_all(&self, now: Duration) -> bool {
         now >= self.since + self.terms.takeover
             || self.peers.iter().all(|peer| peer.is_understood && peer.acknowledged.is_some())
+    }
+
+    /// Gives a peer its part of the shares that silent peers have given up.
+    #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
+    fn offer_yielded(&mut self, index: usize, now: Duration) -> Option<Grant> {
+        if !self.offers_yielded || self.terms.protocol != Protocol::Pipelined {
+            return None;
+        }
+        // An earlier leader may have answered for a while.
+        let earlier = self.since + self.terms.takeover.saturating_sub(self.terms.more);
+        let mut absent = 0_usize;
+        let mut latest = None;
+        for peer in &mut self.peers {
+            let yields_at = peer.heard.map_or(earlier, |heard| heard.max(earlier)) + YIELD_AFTER;
+            if now >= yields_at {
+                peer.lent = Some(now);
+                absent += 1;
+                latest = latest.max(Some(yields_at));
+            }
+        }
+        let age = now.saturating_sub(latest?);
+        self.peers.get_mut(index)?.borrowed = Some(now);
+        let parts = absent as f64 / (self.peers.len() - absent) as f64;
+        Some(Grant::of_yielded(parts as f32, age))
+    }
+
+    /// Whether another peer may still use what this one has yielded.
+    fn is_lent(&self, peer: &Peer, now: Duration) -> bool {
+        let lasts = |mark: Option<Duration>| mark.is_some_and(|mark| now < mark + self.terms.more);
+        let may_use = |other: &Peer| lasts(other.borrowed) && other.acknowledged <= peer.lent;
+        lasts(peer.lent) && self.peers.iter().any(may_use)
     }
 
     /// See [`Outlook::lag`].
@@ -228,7 +280,6 @@ impl Shares {
                 pool: 0.0,
                 used: now,
                 retires: false,
-                yields: claim.yields,
             });
             let total = source.demand();
             let Some(part) = source.parts.get_mut(index) else { continue };
@@ -277,14 +328,14 @@ impl Shares {
     /// What a peer gets of each busy source.
     fn grant(&mut self, index: usize, now: Duration) -> Vec<Grant> {
         let (even, terms) = (self.even(), self.terms);
-        let view = View { peers: &self.peers, terms, since: self.since, even, now };
+        let view = View { peers: &self.peers, terms, even, now };
         let mut grants = Vec::new();
         self.sources.retain(|of, source| {
             let target = source.target(index, &view);
             let (mut own, mut others, mut uneven) = (1.0, 0.0, false);
             for (peer, part) in source.parts.iter().enumerate() {
-                let held = view.most(peer, part, source.yields);
-                uneven |= (held - view.fallback(peer, source.yields)).abs() >= SAME;
+                let held = view.most(peer, part);
+                uneven |= (held - view.fallback(peer)).abs() >= SAME;
                 if peer == index {
                     own = held;
                 } else {
@@ -353,15 +404,14 @@ impl Source {
 struct View<'a> {
     peers: &'a [Peer],
     terms: Terms,
-    since: Duration,
     even: f64,
     now: Duration,
 }
 
 impl View<'_> {
     /// The most that a peer may have until what is granted now has ended.
-    fn most(&self, index: usize, part: &Part, yields: bool) -> f64 {
-        let fallback = self.fallback(index, yields);
+    fn most(&self, index: usize, part: &Part) -> f64 {
+        let fallback = self.fallback(index);
         let one = |held: &Held| {
             let holds = if held.part > fallback {
                 self.now < held.at + self.terms.more
@@ -374,12 +424,7 @@ impl View<'_> {
     }
 
     /// What a peer has without a lease.
-    fn fallback(&self, index: usize, yields: bool) -> f64 {
-        let Some(peer) = self.peers.get(index) else { return 1.0 };
-        // An earlier leader may have answered it for a while.
-        let earlier = self.since + self.terms.takeover.saturating_sub(self.terms.more);
-        let answered = peer.heard.map_or(earlier, |heard| heard.max(earlier));
-        let has_yielded = yields && self.now >= answered + YIELD_AFTER;
-        peer.even.max(self.even) * if has_yielded { SPARE } else { 1.0 }
+    fn fallback(&self, index: usize) -> f64 {
+        self.peers.get(index).map_or(1.0, |peer| peer.even.max(self.even))
     }
 }

@@ -88,7 +88,8 @@ impl Flights {
     fn share(&self, flight: &Flight, now: f64, rules: &Rules) -> u32 {
         // The process before this one may have lent them.
         let may_be_lent = now < MORE.as_secs_f64() && self.limits.conditions.load().is_some();
-        places(self.amount, if may_be_lent { 0.0 } else { flight.share.part(now, rules) })
+        let part = if may_be_lent { 0.0 } else { flight.share.part(now, rules) };
+        places(self.amount, part, self.limits.growth())
     }
 
     fn slots(&self, flight: &Flight, now: f64, rules: &Rules) -> u32 {
@@ -121,11 +122,13 @@ impl Flights {
     }
 }
 
-/// How many requests a part comes to: one at least, unless there are none at all.
+/// How many requests a part comes to: one at least, unless there are none at all. `growth` adds the slots of absent peers.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to `amount`")]
-fn places(amount: u32, part: f64) -> u32 {
-    // Shares lose their last digits on the way.
-    ((f64::from(amount) * part + 1e-3) as u32).clamp(amount.min(1), amount)
+fn places(amount: u32, part: f64, growth: f64) -> u32 {
+    let exact = f64::from(amount) * part * growth;
+    // Shares lose their last digits on the way. While a peer is absent, no loan can collect the fractions.
+    let rounded = if growth > 1.0 { (exact - 1e-3).ceil() } else { exact + 1e-3 };
+    (rounded as u32).clamp(amount.min(1), amount)
 }
 
 pub(super) struct Flight {
@@ -148,17 +151,17 @@ impl Flight {
 
     /// What the leader is told; `None` when it need not know of the source any more.
     #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
-    pub(super) fn claim(&mut self, moment: &Moment, rules: &Rules) -> Option<Claim> {
+    pub(super) fn claim(&mut self, moment: &Moment, rules: &Rules, growth: f64) -> Option<Claim> {
         let part = self.share.part(moment.now, rules);
         let leased = self.share.is_leased(moment.now, rules);
         let most = std::mem::replace(&mut self.most, self.count);
         let demand = most.saturating_add(std::mem::take(&mut self.refused));
-        if !leased && demand <= places(self.amount, part) / 2 {
+        if !leased && demand <= places(self.amount, part, growth) / 2 {
             self.listed = false;
             return None;
         }
         // What is in flight stays so, even if the share has become smaller.
-        let used = f64::from(self.count) / f64::from(self.amount.max(1));
+        let used = f64::from(self.count) / f64::from(self.amount.max(1)) / growth;
         Some(Claim {
             of: LeaseOf::default(),
             part: part.max(used) as f32,

@@ -34,7 +34,8 @@ pub struct Claim {
     pub returned: f32,
     /// The share is a lease of the last answer.
     pub fresh: bool,
-    /// Peers give up their share of this limiter while they have no leader. Only [`Protocol::Pipelined`] tells it.
+    /// Peers give up their share of this limiter while they have no leader. Only [`Protocol::Pipelined`] tells it, and only
+    /// leaders up to 0.4.0 read it.
     pub yields: bool,
 }
 
@@ -63,6 +64,19 @@ pub struct Grant {
     pub part: f32,
     /// Tokens that others gave back, as a part of the burst.
     pub gift: f32,
+}
+
+impl Grant {
+    /// Lets a peer use `parts` even shares of each limiter that yields, which silent peers have given up `age` ago. It lasts as
+    /// long as a lease on more, and ends with any later answer. Peers up to 0.4.0 ignore it, because it names no limiter.
+    pub fn of_yielded(parts: f32, age: Duration) -> Self {
+        Self { of: LeaseOf::default(), part: parts, gift: age.as_secs_f32() }
+    }
+
+    /// The parts and their age in seconds, if it was made by [`Self::of_yielded`].
+    pub(super) fn yielded(&self) -> Option<[f64; 2]> {
+        (self.of == LeaseOf::default()).then(|| [self.part, self.gift].map(f64::from))
+    }
 }
 
 /// What the leader answers.

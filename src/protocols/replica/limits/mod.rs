@@ -6,8 +6,9 @@
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
 //! shares never add up to more than the whole, whatever is lost on the way (`pontoon_limits::rate` is the leader's side).
 //!
-//! A peer that is silent may still be serving, so its even share stays reserved. The exception is a limiter that *yields*: its
-//! peers give up their share when they lose the leader, which can then lend it to the others.
+//! No lease includes the even share of a silent peer. A majority uses that share beside its own (`rates/inheritance.rs`), so a
+//! silent peer that is still serving adds to the total. The exception is a limiter that *yields*: its peers give up their share
+//! when they lose the leader, and the others use it only once the leader says so.
 
 pub mod borrowing;
 mod flights;
@@ -37,12 +38,12 @@ pub use self::flights::{Flights, Turn};
 
 use self::borrowing::{Backlog, SharedConditions};
 use self::flights::Flight;
-use self::message::{Grants, Question};
+use self::message::{Grant, Grants, Question};
 
 pub use self::rates::{Checkpoint, Origin, Rate, Rates, Taken};
 
 use self::rates::Bucket;
-use self::share::{Rules, Share};
+use self::share::{Absence, Rules, Share};
 use self::table::Table;
 
 pub use self::tally::Tally;
@@ -102,8 +103,11 @@ struct Shared {
     /// Bits of the time at which the last question was sent whose answer was not provisional: 0 until there is a first one.
     granted: AtomicU64,
     is_new: AtomicBool,
-    /// How many limiters yield.
-    yielding: AtomicU32,
+    /// How many limiters need to know whether there is a quorum.
+    watchers: AtomicU32,
+    /// Bits of the [`Absence`] of the peers that have yielded, as the last answer had it: 0 parts if it had none.
+    yielded_parts: AtomicU64,
+    yielded_since: AtomicU64,
     followed: Mutex<Followed>,
     sequence: AtomicU64,
     claimed: Mutex<f64>,
@@ -197,7 +201,9 @@ impl Limits {
             heard: AtomicU64::new(0),
             granted: AtomicU64::new(0),
             is_new: AtomicBool::new(true),
-            yielding: AtomicU32::new(0),
+            watchers: AtomicU32::new(0),
+            yielded_parts: AtomicU64::new(0),
+            yielded_since: AtomicU64::new(0),
             followed: Mutex::default(),
             sequence: AtomicU64::new(0),
             claimed: Mutex::default(),
@@ -274,7 +280,7 @@ impl Limits {
         self.tallies.all()
     }
 
-    /// Whether a quorum has answered lately, or there is nobody to ask. It is known only while a limiter yields.
+    /// Whether a quorum has answered lately, or there is nobody to ask. It is known only while a limiter watches it.
     pub fn has_quorum(&self, now: Instant) -> bool {
         let Some(shared) = &self.shared else { return true };
         let heard = f64::from_bits(shared.heard.load(Ordering::Relaxed));
@@ -320,7 +326,13 @@ impl Limits {
         Rules { even, first }
     }
 
-    /// What the shares of a limiter that yields go by: the leader lends the share of a peer that it does not hear.
+    /// By how much this peer's slots grow, because it is in a majority that gets no response from the other peers.
+    fn growth(&self) -> f64 {
+        let absence = self.conditions.load().and_then(|conditions| conditions.absence);
+        1.0 + absence.map_or(0.0, |absence| absence.parts)
+    }
+
+    /// What the shares of a limiter that yields go by: the others get the share of a peer that the leader does not hear.
     fn yielding_rules(&self, now: f64) -> Rules {
         let rules = self.rules();
         let Some(shared) = self.shared.as_ref().filter(|_| rules.even < 1.0) else { return rules };
@@ -334,11 +346,22 @@ impl Limits {
         }
     }
 
-    /// Without a limiter that yields, this peer asks the leader nothing, and may count as silent there. So the first one
-    /// begins as in a new process.
-    fn add_yielding(&self) {
+    /// The peers that the leader knows to have given up their shares of the limiters that yield.
+    fn yielded(&self, now: f64) -> Option<Absence> {
+        let shared = self.shared.as_ref()?;
+        // In the reverse order of `follow`, so that no value is older than the one before it.
+        let [granted, parts, since] =
+            [&shared.granted, &shared.yielded_parts, &shared.yielded_since]
+                .map(|bits| f64::from_bits(bits.load(Ordering::Acquire)));
+        let is_current = now < granted + timing::MORE.as_secs_f64();
+        (parts > 0.0 && is_current).then_some(Absence { parts, since })
+    }
+
+    /// Without a limiter that watches the quorum, this peer asks the leader nothing, and may count as silent there. So for the
+    /// first one, shares that yield begin as in a new process.
+    fn add_watcher(&self) {
         let Some(shared) = &self.shared else { return };
-        if shared.yielding.fetch_add(1, Ordering::Relaxed) > 0 {
+        if shared.watchers.fetch_add(1, Ordering::Relaxed) > 0 {
             return;
         }
         let now = self.seconds(Instant::now());
@@ -350,15 +373,15 @@ impl Limits {
         self.want();
     }
 
-    fn remove_yielding(&self) {
+    fn remove_watcher(&self) {
         if let Some(shared) = &self.shared {
-            shared.yielding.fetch_sub(1, Ordering::Relaxed);
+            shared.watchers.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// Whether this peer loses a share unless the leader keeps hearing from it.
-    pub fn yields(&self) -> bool {
-        self.shared.as_ref().is_some_and(|shared| shared.yielding.load(Ordering::Relaxed) > 0)
+    /// Whether a limiter needs this peer to keep asking the leader.
+    pub fn watches_quorum(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.watchers.load(Ordering::Relaxed) > 0)
     }
 
     /// Whether a source has a lease, or needs one.
@@ -450,7 +473,8 @@ impl Limits {
         let mut claims = self
             .buckets
             .claims(|bucket| bucket.claim(&moment, if bucket.yields { &yielding } else { &rules }));
-        claims.extend(self.slots.claims(|flight| flight.claim(&moment, &rules)));
+        let growth = self.growth();
+        claims.extend(self.slots.claims(|flight| flight.claim(&moment, &rules, growth)));
         message::keep_most_active(&mut claims);
         Some(Question {
             protocol,
@@ -481,8 +505,13 @@ impl Limits {
         // A leader of the other protocol knows nothing of what is leased in this one.
         let is_foreign = grants.outlook.is_some() != (terms.protocol == Protocol::Pipelined);
         if outlook.is_provisional || is_foreign {
+            shared.yielded_parts.store(0, Ordering::Release);
             return;
         }
+        let [parts, age] = grants.grants.iter().find_map(Grant::yielded).unwrap_or_default();
+        // The process before this one may have used what was yielded earlier.
+        shared.yielded_since.store((now - age).max(0.0).to_bits(), Ordering::Release);
+        shared.yielded_parts.store(parts.to_bits(), Ordering::Release);
         for grant in &grants.grants {
             let share = Share::lease(grant.part, sent, now, &terms);
             let lease =
@@ -493,7 +522,7 @@ impl Limits {
                 flights.lease(&lease, now, &rules);
             }
         }
-        shared.granted.store(sent.to_bits(), Ordering::Relaxed);
+        shared.granted.store(sent.to_bits(), Ordering::Release);
         shared.is_new.store(false, Ordering::Relaxed);
     }
 }

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod checkpoint;
+mod inheritance;
 mod loans;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub(super) use self::bucket::Bucket;
 pub use self::checkpoint::{Checkpoint, Origin};
 use super::borrowing::{Backlog, Conditions, Decision, ROUND_INTERVAL};
 use super::message::LeaseOf;
-use super::share::Rules;
+use super::share::{Absence, Rules};
 use super::table::Lease;
 use super::{Limits, YIELD_AFTER};
 
@@ -73,13 +74,14 @@ pub struct Rates {
     id: u64,
     rate: Rate,
     has_checkpoints: bool,
+    watches_quorum: AtomicBool,
     yields: AtomicBool,
 }
 
 impl Drop for Rates {
     fn drop(&mut self) {
-        if *self.yields.get_mut() {
-            self.limits.remove_yielding();
+        if *self.watches_quorum.get_mut() {
+            self.limits.remove_watcher();
         }
     }
 }
@@ -92,6 +94,8 @@ struct Context<'a> {
     now: f64,
     rules: Rules,
     conditions: Option<Conditions>,
+    /// The peers whose shares this limiter may use.
+    absence: Option<Absence>,
     backlog: &'a Backlog,
 }
 
@@ -99,8 +103,9 @@ impl Context<'_> {
     /// Whether shares stay even, and peers balance their tokens instead. Peers need not agree on it.
     fn is_balanced(&self) -> bool {
         let Some(conditions) = &self.conditions else { return false };
-        // Only the leader can lend the share that a silent peer has yielded.
-        let has_yielded = self.yields && conditions.outage >= YIELD_AFTER.as_secs_f64();
+        // A leader of 0.4.0 announces no absence, and lends a yielded share only in leases.
+        let has_yielded =
+            self.yields && self.absence.is_none() && conditions.outage >= YIELD_AFTER.as_secs_f64();
         // An idle peer's part must not overflow between two rounds.
         self.part_lasts(conditions.round_trip * self.rules.even)
             && !conditions.is_mixed
@@ -124,15 +129,28 @@ impl Context<'_> {
 
 impl Rates {
     pub(super) fn new(limits: Arc<Limits>, id: u64, rate: Rate, has_checkpoints: bool) -> Self {
-        Self { limits, id, rate, has_checkpoints, yields: AtomicBool::new(false) }
+        Self {
+            limits,
+            id,
+            rate,
+            has_checkpoints,
+            watches_quorum: AtomicBool::new(false),
+            yields: AtomicBool::new(false),
+        }
     }
 
-    /// Gives up this peer's share whenever it has no leader, so that the others can use the share of a dead peer. All peers
-    /// must do so for this limiter, before its first request.
-    pub fn yield_without_quorum(&self) {
-        if !self.yields.swap(true, Ordering::Relaxed) {
-            self.limits.add_yielding();
+    /// Keeps [`Limits::has_quorum`] up to date for as long as this limiter exists.
+    pub fn watch_quorum(&self) {
+        if !self.watches_quorum.swap(true, Ordering::Relaxed) {
+            self.limits.add_watcher();
         }
+    }
+
+    /// Gives up this peer's share whenever it has no leader, and uses only those shares of absent peers that they have given up.
+    /// So the limit also holds in a partition. All peers must do so for this limiter, before its first request.
+    pub fn yield_without_quorum(&self) {
+        self.yields.store(true, Ordering::Relaxed);
+        self.watch_quorum();
     }
 
     /// Takes a token of the bucket of `source`, from other peers if necessary.
@@ -205,14 +223,20 @@ impl Rates {
         let tokens = match bucket.retry_delay(&context) {
             Some(delay) => 1.0 - delay / self.rate.interval,
             None if bucket.is_balanced(&context) => bucket.whole,
-            None => bucket.tokens * self.rate.burst / bucket.capacity(&context),
+            None => {
+                let full = bucket.capacity(&context) + bucket.full_inheritance(&context);
+                bucket.available(&context) * self.rate.burst / full
+            }
         };
         Some([tokens.max(0.0), (self.rate.burst - tokens).max(0.0) * self.rate.interval])
     }
 
     pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
         let context = Context { rules: *rules, ..self.context(lease.source, now) };
-        self.update(&context, |bucket| bucket.lease(lease, now, rules));
+        self.update(&context, |bucket| {
+            bucket.refill_inheritance(&context);
+            bucket.lease(lease, now, rules);
+        });
     }
 
     fn with_bucket<T>(
@@ -244,13 +268,17 @@ impl Rates {
 
     fn context(&self, source: u64, now: f64) -> Context<'_> {
         let yields = self.yields.load(Ordering::Relaxed);
+        let conditions = self.limits.conditions.load();
+        let absence =
+            if yields { self.limits.yielded(now) } else { conditions.and_then(|it| it.absence) };
         Context {
             of: LeaseOf { limiter: self.id, source },
             rate: &self.rate,
             yields,
             now,
             rules: if yields { self.limits.yielding_rules(now) } else { self.limits.rules() },
-            conditions: self.limits.conditions.load(),
+            conditions,
+            absence,
             backlog: &self.limits.backlog,
         }
     }

@@ -16,6 +16,15 @@ impl Rules {
     pub(super) const ALONE: Self = Self { even: 1.0, first: Share::EVEN };
 }
 
+/// Peers whose shares the others use. Times are seconds since the start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Absence {
+    /// How many of them there are for each peer that is present.
+    pub(crate) parts: f64,
+    /// Since when all of them are absent.
+    pub(crate) since: f64,
+}
+
 /// A lease, or none.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Share {

@@ -281,6 +281,7 @@ impl World {
         }
         let shares =
             shares.get_or_insert_with(|| Shares::new(terms, fingerprint, members(peers), now));
+        shares.offers_yielded = self.faults.yields;
         let this_term = question.term == term as u64 + 1;
         shares.answer(&from.to_string(), question, this_term, now)
     }
@@ -433,6 +434,31 @@ fn the_share_of_a_silent_peer_is_lent_only_where_the_peer_yields_it() {
         world.run(3 * SECOND, &[10.0; 3]);
         assert!(world.most_at_once() <= 103.0, "{}", world.most_at_once());
     }
+}
+
+#[test]
+fn a_peer_that_returns_gets_its_share_once_the_others_have_stopped_using_it() {
+    let mut shares =
+        Shares::new(timing().terms(Protocol::Pipelined), 7, members(3), Duration::ZERO);
+    shares.offers_yielded = true;
+    let mut marks = [0; 3];
+    // Returns whether the answer is provisional, and how many grants it has.
+    let mut ask = |peer: usize, at_ms: u64| {
+        let question = Question { mark: marks[peer], members: 3, ..question(at_ms, Vec::new()) };
+        let now = Duration::from_millis(at_ms);
+        let answer = shares.answer(&peer.to_string(), &question, true, now).unwrap();
+        marks[peer] = answer.mark;
+        (answer.outlook.unwrap().is_provisional, answer.grants.len())
+    };
+    for at_ms in (100..6000).step_by(100) {
+        assert_eq!([ask(0, at_ms).1, ask(1, at_ms).1], [0, 0], "at {at_ms} ms");
+    }
+    assert_eq!([ask(0, 6000), ask(1, 6000)], [(false, 1); 2]);
+    assert_eq!(ask(2, 6010), (true, 0));
+    assert_eq!([ask(0, 6020), ask(1, 6020), ask(0, 6030)], [(false, 0); 3]);
+    assert_eq!(ask(2, 6040), (true, 0), "peer 1 has not acknowledged the end");
+    ask(1, 6050);
+    assert_eq!(ask(2, 6060), (false, 0));
 }
 
 #[test]

@@ -28,7 +28,8 @@ fn clients_far_below_a_limit_cause_next_to_no_rounds() {
 fn a_silent_peer_is_probed_only_while_the_limit_is_used() {
     let mut world = started(3, rate(30, 3600, 30), 1, 1);
     world.nodes[2].is_up = false;
-    assert_eq!(burst(&mut world, &[0], 0, 30), 20);
+    world.run(2000);
+    assert_eq!(burst(&mut world, &[0], 0, 30), 30);
     world.run(20_000);
     let before = world.rounds_begun;
     world.run(20_000);

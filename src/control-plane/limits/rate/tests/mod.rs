@@ -1,12 +1,13 @@
 //! The model test: compares a cluster-wide limit with one ideal bucket, in both directions, on seeded traffic.
 
+mod absence;
 mod cost;
 mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_replica::limits::Rate;
+use pontoon_replica::limits::{OnNoQuorum, Rate};
 use rand::RngExt as _;
 
 use self::world::{World, millis};
@@ -43,6 +44,11 @@ fn ideal(world: &World) -> usize {
 
 /// The most requests above the average that began and passed within any window.
 fn peak(world: &World) -> f64 {
+    peak_above(world, 1.0)
+}
+
+/// As [`peak`], above `factor` times the average.
+fn peak_above(world: &World, factor: f64) -> f64 {
     let mut edges = Vec::new();
     for outcome in &world.outcomes {
         if let Ok(wait) = outcome.taken {
@@ -53,7 +59,7 @@ fn peak(world: &World) -> f64 {
     edges.sort_unstable();
     let (mut begun, mut ended, mut lowest, mut peak) = (0.0, 0.0, f64::MAX, 0.0_f64);
     for (at, is_end) in edges {
-        let refill = at.as_secs_f64() / world.rate.interval;
+        let refill = factor * at.as_secs_f64() / world.rate.interval;
         if is_end {
             ended += 1.0;
             peak = peak.max(ended - refill - lowest);
@@ -82,8 +88,10 @@ enum Load {
     Bursts,
 }
 
+/// Peers that are down must be the last ones.
 fn offer(world: &mut World, route: Route, load: Load, requests: usize) {
-    let (peers, rate, start) = (world.nodes.len(), world.rate, world.now);
+    let peers = world.nodes.iter().filter(|node| node.is_up).count();
+    let (rate, start) = (world.rate, world.now);
     let mut seconds = 0.0;
     for number in 0..requests {
         let peer = match route {
@@ -235,12 +243,13 @@ fn a_client_keeps_its_burst_through_routine_operations() {
 }
 
 #[test]
-fn each_side_of_a_partition_has_its_share_and_stops_waiting_for_the_other() {
+fn neither_side_of_a_partition_keeps_waiting_for_the_other() {
     let mut world = started(3, rate(30, 3600, 30), 1, 1);
     world.nodes[2].is_isolated = true;
-    burst(&mut world, &[0, 2], 0, 60);
+    burst(&mut world, &[0, 1, 2], 0, 60);
+    world.run(100);
     world.outcomes.clear();
-    assert_eq!((burst(&mut world, &[0], 1, 30), burst(&mut world, &[2], 1, 30)), (20, 10));
+    assert_eq!((burst(&mut world, &[0], 1, 30), burst(&mut world, &[2], 1, 30)), (30, 10));
     assert!(world.outcomes.iter().all(|outcome| outcome.decided < outcome.sent + 50));
     world.nodes[2].is_isolated = false;
     world.run(300);
@@ -294,9 +303,14 @@ fn a_client_that_awaits_each_response_gets_a_fast_limit_from_far_peers() {
 fn the_upper_bound_holds_under_faults_and_between_releases() {
     let limits =
         [rate(5, 60, 5), rate(1, 1, 1), rate(10, 1, 30), rate(100, 1, 40), rate(200, 1, 20)];
-    for (seed, limit) in (0..60).zip(limits.into_iter().cycle()) {
+    let seeds = (0..60).zip(limits.into_iter().cycle());
+    for ((seed, limit), mode) in
+        seeds.flat_map(|it| [(it, OnNoQuorum::Share), (it, OnNoQuorum::Deny)])
+    {
         let peers = 2 + seed % 4;
-        let mut world = started(peers, limit, [1, 30, 200][seed % 3], seed as u64);
+        let round_trip = [1, 30, 200][seed % 3];
+        let mut world = World::with_mode(peers, limit, round_trip, seed as u64, mode);
+        world.run(1000 + 3 * round_trip);
         let mut restarts = 0.0;
         for _ in 0..12 {
             let peer = world.random.random_range(0..peers);
@@ -323,8 +337,13 @@ fn the_upper_bound_holds_under_faults_and_between_releases() {
                 world.run(30);
             }
         }
-        let bound = limit.burst + peers as f64 + restarts * (limit.burst / peers as f64).max(1.0);
-        assert!(peak(&world) <= bound, "seed {seed}: {} above the average", peak(&world));
+        // With lost messages, each peer may count itself in a smallest majority.
+        let factor =
+            if mode == OnNoQuorum::Deny { 1.0 } else { peers as f64 / (peers / 2 + 1) as f64 };
+        let forgotten = restarts * (limit.burst / peers as f64).max(1.0);
+        let bound = factor * (limit.burst + forgotten) + peers as f64;
+        let peak = peak_above(&world, factor);
+        assert!(peak <= bound, "seed {seed}, {mode:?}: {peak} above the average");
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use pontoon_replica::limits::borrowing::{Broker, Peer, Request, Response, Round};
 use pontoon_replica::limits::{
-    Decision, Flights, Identity, Limits, Pending, Protocol, Rate, Rates, Taken, Timing, Turn,
+    Decision, Flights, Identity, Limits, OnNoQuorum, Pending, Protocol, Rate, Rates, Taken, Timing,
+    Turn,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -21,6 +22,8 @@ type Event = Box<dyn FnOnce(&mut World)>;
 /// Between two rounds, and between two questions to the leader.
 const TICK: u64 = 10;
 const SYNC: u64 = 50;
+/// Until the reports of a silent peer are missed.
+const REPORT_TIMEOUT: u64 = 1000;
 
 fn timing() -> Timing {
     Timing::new(Duration::from_millis(SYNC), Duration::from_millis(500))
@@ -42,6 +45,8 @@ pub(super) struct Node {
     flights: Option<Arc<Flights>>,
     pub(super) is_up: bool,
     pub(super) is_isolated: bool,
+    /// When it was last up and connected.
+    reported: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +62,7 @@ pub(super) struct World {
     epoch: Instant,
     pub(super) now: u64,
     pub(super) rate: Rate,
+    mode: OnNoQuorum,
     pub(super) nodes: Vec<Node>,
     pub(super) random: StdRng,
     round_trip: u64,
@@ -76,10 +82,22 @@ pub(super) struct World {
 impl World {
     /// A cluster that has just elected its first leader.
     pub(super) fn new(peers: usize, rate: Rate, round_trip: u64, seed: u64) -> Self {
+        Self::with_mode(peers, rate, round_trip, seed, OnNoQuorum::Share)
+    }
+
+    /// The mode decides only about shares. Admitting or rejecting everything without a quorum is up to the middleware.
+    pub(super) fn with_mode(
+        peers: usize,
+        rate: Rate,
+        round_trip: u64,
+        seed: u64,
+        mode: OnNoQuorum,
+    ) -> Self {
         let mut world = Self {
             epoch: Instant::now(),
             now: 0,
             rate,
+            mode,
             nodes: Vec::new(),
             random: StdRng::seed_from_u64(seed),
             round_trip,
@@ -106,8 +124,21 @@ impl World {
         let (boot, members) = (self.random.random(), members.try_into().unwrap());
         let limits = Limits::shared(timing(), &[1; 32], boot, members, self.instant());
         let broker = lends.then(|| Arc::new(Broker::new(limits.clone())));
-        let rates = Some(limits.rates(&identity("rate"), self.rate));
-        Node { limits, broker, rates, flights: None, is_up: true, is_isolated: false }
+        let rates = limits.rates(&identity("rate"), self.rate);
+        match self.mode {
+            OnNoQuorum::Share => {}
+            OnNoQuorum::Allow => rates.watch_quorum(),
+            OnNoQuorum::Deny => rates.yield_without_quorum(),
+        }
+        Node {
+            limits,
+            broker,
+            rates: Some(rates),
+            flights: None,
+            is_up: true,
+            is_isolated: false,
+            reported: self.now,
+        }
     }
 
     /// Adds members, or removes the last ones.
@@ -127,7 +158,9 @@ impl World {
         let fingerprint = self.nodes[0].limits.fingerprint(Protocol::Pipelined);
         let (terms, now) = (timing().terms(Protocol::Pipelined), Duration::from_millis(self.now));
         self.term += 1;
-        self.leader = leader.map(|peer| (peer, Shares::new(terms, fingerprint, members, now)));
+        let mut shares = Shares::new(terms, fingerprint, members, now);
+        shares.offers_yielded = self.mode != OnNoQuorum::Share;
+        self.leader = leader.map(|peer| (peer, shares));
     }
 
     pub(super) fn stop_gracefully(&mut self, peer: usize) {
@@ -211,6 +244,9 @@ impl World {
         if !self.nodes[peer].is_up {
             return;
         }
+        if !self.nodes[peer].is_isolated {
+            self.nodes[peer].reported = self.now;
+        }
         // The longest interval saves time where no lease moves.
         let is_slow = self.rate.interval >= 0.1 && !self.nodes[peer].limits.is_new();
         if self.now.is_multiple_of(if is_slow { 5 * SYNC } else { SYNC }) {
@@ -231,7 +267,8 @@ impl World {
         if let Some(broker) = &self.nodes[peer].broker {
             let others = (0..self.nodes.len()).filter(|other| *other != peer).map(|other| {
                 let level = if self.nodes[other].broker.is_some() { 5 } else { 4 };
-                Peer { name: other.to_string(), level }
+                let is_reachable = [peer, other].into_iter().all(|end| self.is_reporting(end));
+                Peer { name: other.to_string(), level, is_reachable }
             });
             broker.update(others.collect(), Duration::from_millis(self.round_trip), sent);
         }
@@ -247,6 +284,11 @@ impl World {
                     .send(leader, peer, move |it| limits.follow(term, &grants, sent, it.instant()));
             }
         });
+    }
+
+    fn is_reporting(&self, peer: usize) -> bool {
+        let node = &self.nodes[peer];
+        (node.is_up && !node.is_isolated) || self.now < node.reported + REPORT_TIMEOUT
     }
 
     fn call(&mut self, caller: usize, broker: &Arc<Broker>, round: Round) {

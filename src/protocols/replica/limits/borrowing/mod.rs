@@ -100,7 +100,7 @@ impl Broker {
         let now = self.limits.seconds(now);
         let timeout = (TIMEOUT_ROUND_TRIPS * round_trip).max(self.limits.lease_delay());
         self.change_lenders(now, |lenders| {
-            lenders.set_peers(peers);
+            lenders.set_peers(peers, now);
             // During an outage, limits on concurrent requests have leases and make no rounds.
             if self.limits.has_claims() {
                 lenders.keep_probing(now);
@@ -129,11 +129,6 @@ impl Broker {
         now + Duration::from_secs_f64(pause)
     }
 
-    /// A peer may be back: probes those that are not known to respond.
-    pub fn resume_probes(&self, now: Instant) {
-        self.lenders.lock().keep_probing(self.limits.seconds(now));
-    }
-
     /// Waits until a round or a probe may be due.
     pub async fn notified(&self) {
         self.limits.backlog.wake.notified().await;
@@ -156,7 +151,7 @@ impl Broker {
         if round.request.items.is_empty() {
             return None;
         }
-        self.resume_probes(now);
+        self.lenders.lock().keep_probing(sent);
         Some(round)
     }
 
@@ -207,8 +202,9 @@ impl Broker {
             for (peer, response) in round.peers.iter().zip(responses) {
                 match response {
                     Some(response) => lenders.record_response(peer, response.boot),
-                    // A late probe must not undo the success of a newer one.
-                    None if round.request.items.is_empty() => {}
+                    None if round.request.items.is_empty() => {
+                        lenders.record_failed_probe(peer, round.info.sent);
+                    }
                     None => lenders.record_failure(peer, round.info.sent),
                 }
             }
@@ -244,7 +240,7 @@ impl Broker {
             Vec::new()
         } else {
             self.change_lenders(now, |lenders| lenders.record_call(peer, request.boot));
-            if self.lenders.lock().probe_if_failing(peer, now) {
+            if self.lenders.lock().probe_after_call(peer, !request.items.is_empty(), now) {
                 self.limits.backlog.wake.notify_one();
             }
             let has_priority = request.boot > self.boot;
@@ -270,7 +266,10 @@ impl Broker {
 
     fn inherit(&self, request: &Request, now: f64) -> Option<()> {
         self.change_lenders(now, Lenders::end_handover);
-        self.limits.buckets.for_each(|_, bucket| bucket.inheritance = 1.0);
+        // What was spent of the part of another absent peer must stay spent.
+        if self.limits.conditions.load().is_none_or(|conditions| conditions.absence.is_none()) {
+            self.limits.buckets.for_each(|_, bucket| bucket.expect_handover(now));
+        }
         for (of, item) in &request.items {
             if let (Limiter::Rates(rates), Item::Tokens(bucket)) =
                 (self.adopt(of.limiter, item, now)?, item)

@@ -1,16 +1,15 @@
 //! This peer's part of the bucket of one source.
 
+use super::inheritance::Inheritance;
 use super::loans::Loan;
 use super::{Context, Rate, Taken, duration};
-use crate::limits::borrowing::{HANDOVER_LIFETIME, Priority};
+use crate::limits::borrowing::Priority;
 use crate::limits::message::{Claim, LeaseOf};
 use crate::limits::share::{Rules, Share};
 use crate::limits::table::{Entry, Lease, Moment};
 
 /// The demand of a bucket that has no requests and is not full: it keeps its lease while it refills, unless others have requests.
 const REFILLING: f64 = 1e-3;
-/// A bucket that refills within so many seconds gains little from a handover.
-const INHERITED_REFILL_MIN: f64 = 1.0;
 /// The worth that a bucket gains for each second of its age. It only breaks ties, against the buckets of a later flood.
 const SENIORITY: f64 = 1e-13;
 
@@ -19,8 +18,8 @@ pub(in crate::limits) struct Bucket {
     pub(super) rate: Rate,
     pub(in crate::limits) yields: bool,
     /// The even share when it was last filled.
-    even: f64,
-    /// The upper bound depends only on these.
+    pub(super) even: f64,
+    /// The upper bound depends only on these, and on the inheritance.
     pub(super) tokens: f64,
     /// What one undivided bucket would hold after the requests that this peer knows of, including those that wait here. It
     /// errs on the high side, so a request that it rejects needs no call.
@@ -43,8 +42,9 @@ pub(in crate::limits) struct Bucket {
     pub(super) is_changed: bool,
     /// Tokens that a smaller share took away, as a part of the burst: others may have them.
     returned: f32,
-    /// What is left of the bucket that a peer has handed over, from 0 to 1.
-    pub(in crate::limits) inheritance: f64,
+    pub(super) inheritance: Inheritance,
+    /// A handover counted when the inheritance was last refilled.
+    pub(super) has_handover: bool,
     /// The leader gets claims for it.
     pub(super) listed: bool,
     /// Since when; before that, when it was created.
@@ -72,7 +72,8 @@ impl Bucket {
             has_rejected: false,
             is_changed: false,
             returned: 0.0,
-            inheritance: 1.0,
+            inheritance: Inheritance::full(now),
+            has_handover: false,
             listed: false,
             listed_at: now,
             queued: Priority::Unqueued,
@@ -82,6 +83,7 @@ impl Bucket {
 
     /// Fills up to now, and admits the waiting requests that this pays for.
     pub(super) fn refresh(&mut self, context: &Context<'_>) {
+        self.refill_inheritance(context);
         self.fill(context.now, &context.rules);
         if self.loan.is_some() {
             self.admit_waiters(context);
@@ -141,42 +143,22 @@ impl Bucket {
         context.rate.full(self.part(context))
     }
 
-    /// This peer's part of a full bucket that was handed over.
-    fn full_inheritance(&self, context: &Context<'_>) -> f64 {
-        match &context.conditions {
-            Some(it)
-                if it.inherited > 0.0
-                    && self.is_balanced(context)
-                    && context.rate.refill_time(context.rules.even) > INHERITED_REFILL_MIN =>
-            {
-                it.inherited * context.rate.full(context.rules.even)
-            }
-            _ => 0.0,
-        }
-    }
-
     pub(super) fn available(&self, context: &Context<'_>) -> f64 {
-        self.tokens + self.inheritance * self.full_inheritance(context)
+        self.tokens + self.inherited_tokens(context)
     }
 
-    /// Inherited tokens go last, because they do not refill.
     pub(super) fn withdraw(&mut self, tokens: f64, context: &Context<'_>) {
         self.tokens -= tokens;
         self.is_changed |= tokens > 0.0;
         if self.tokens < 0.0 {
-            let full = self.full_inheritance(context);
-            let used = (self.inheritance * full).min(-self.tokens);
-            if used > 0.0 {
-                self.tokens += used;
-                self.inheritance -= used / full;
-            }
+            self.draw_on_inheritance(context);
         }
     }
 
     /// Seconds until this peer has a token for another request without a loan.
     pub(super) fn local_delay(&self, context: &Context<'_>) -> f64 {
         let missing = (1.0 + self.waiting() - self.available(context)).max(0.0);
-        missing * context.rate.interval / self.part(context).max(1e-9)
+        missing * context.rate.interval / self.refill_part(context).max(1e-9)
     }
 
     /// Seconds until one undivided bucket has a token.
@@ -275,8 +257,8 @@ impl Entry for Bucket {
         let [tokens, whole] = self.projected(self.at);
         let part = self.share.part(self.at, &self.rules()).min(self.even);
         let intervals = ((self.rate.full(self.even) - tokens) / part).max(self.rate.burst - whole);
-        let least = if self.inheritance < 1.0 { HANDOVER_LIFETIME } else { 0.0 };
-        self.at + (intervals * self.rate.interval).max(least)
+        let refilled_at = self.at + intervals * self.rate.interval;
+        refilled_at.max(self.inheritance.expires_at(&self.rate, self.has_handover))
     }
 
     fn worth(&self, now: f64) -> f64 {

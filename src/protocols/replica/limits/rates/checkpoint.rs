@@ -122,6 +122,7 @@ impl Limits {
             bucket.tokens -= (tokens - most).max(0.0);
             bucket.whole -= (whole - checkpoint.whole).max(0.0);
             bucket.is_changed |= is_changed;
+            bucket.estimate_inheritance(now);
         });
     }
 }

@@ -101,7 +101,8 @@ impl Rates {
         self.with_bucket(source, now, |bucket, context| {
             bucket.merge_report(theirs, context);
             let full = self.rate.full(context.rules.even);
-            bucket.inheritance = (theirs.balance / full).clamp(0.0, 1.0);
+            bucket.inheritance.lower(theirs.balance / full, now);
+            bucket.has_handover = true;
         });
     }
 }
@@ -114,6 +115,12 @@ impl Context<'_> {
     /// The difference between two parts that is worth another round.
     fn imbalance_max(&self) -> f64 {
         NEGLIGIBLE_TOKENS + (NEGLIGIBLE_SECONDS + self.round_trip()) / self.rate.interval
+    }
+
+    /// What each responsive peer has of their tokens when their parts are level.
+    fn level_part(&self) -> f64 {
+        let absence = self.conditions.and_then(|conditions| conditions.absence);
+        self.rules.even * (1.0 + absence.map_or(0.0, |absence| absence.parts))
     }
 
     fn is_starting(&self) -> bool {
@@ -319,18 +326,18 @@ impl Bucket {
         }
         let (available, waiting) = (self.available(context), self.waiting());
         let surplus = available - waiting - request.balance;
-        let leveling = if self.listed { 0.0 } else { surplus * context.rules.even };
+        let leveling = if self.listed { 0.0 } else { surplus * context.level_part() };
         // If each peer kept its fraction of a token for its own waiters, none would get a whole one.
         let has_priority = Some(request.rank) > self.loan.as_ref().and_then(|loan| loan.rank);
         let is_reserved = waiting > 0.0 && !(has_priority && request.least > 0.0);
         let spare = if is_reserved { 0.0 } else { available };
         let given = leveling.max(request.least).min(request.most).min(spare).max(0.0);
         self.withdraw(given, context);
-        self.schedule(context, given / context.rules.even - surplus > context.imbalance_max());
+        self.schedule(context, given / context.level_part() - surplus > context.imbalance_max());
         TokenReply {
             given,
             left: (available - given).max(0.0),
-            part: self.part(context),
+            part: self.refill_part(context),
             whole: self.whole + waiting,
             is_borrowing: self.is_borrowing(),
             is_starting: context.is_starting(),
@@ -349,10 +356,23 @@ impl Bucket {
         let refill = (context.now - round.sent) / context.rate.interval;
         self.whole = replies.iter().map(|reply| reply.whole + refill).fold(self.whole, f64::min);
         self.admit_waiters(context);
+        if replies.len() == round.others && !context.yields {
+            self.note_level(replies, context);
+        }
         self.detect_overload(round, replies, context);
         self.reject_waiters(round, replies, context);
         let level = self.available(context) + context.imbalance_max();
         self.schedule(context, received > 0.0 && replies.iter().any(|reply| reply.left > level));
+    }
+
+    /// The replies of all members show how full each part is once they are level.
+    fn note_level(&mut self, replies: &[TokenReply], context: &Context<'_>) {
+        if context.is_starting() || replies.iter().any(|reply| reply.is_starting) {
+            return;
+        }
+        let total = self.tokens + replies.iter().map(|reply| reply.left).sum::<f64>();
+        let even = context.rules.even;
+        self.inheritance.lower(total * even / context.rate.full(even), context.now);
     }
 
     /// Whether tokens that no reply shows may arrive soon: from a peer that starts or has missed a call, or with a lease.
@@ -407,7 +427,7 @@ impl Bucket {
     fn reject_waiters(&mut self, round: &RoundInfo, replies: &[TokenReply], context: &Context<'_>) {
         let (now, rate) = (context.now, context.rate);
         let total = self.available(context) + replies.iter().map(|reply| reply.left).sum::<f64>();
-        let part = self.part(context) + replies.iter().map(|reply| reply.part).sum::<f64>();
+        let part = self.refill_part(context) + replies.iter().map(|reply| reply.part).sum::<f64>();
         let delay = |ahead: usize| (ahead as f64 + 1.0 - total) * rate.interval / part.max(1e-9);
         let (is_balanced, expects) =
             (self.is_balanced(context), self.expects_tokens(round, replies, context));
