@@ -12,9 +12,9 @@ pub(crate) fn figures(history: &History) -> Vec<String> {
         let (_, found) = history.changes.check(&history.operations);
         figures.push(format!("{found} acknowledged writes were looked up in the history"));
     }
-    if let Some(fullest) =
-        limits::peak_window(&history.passed, &history.outages, checker::limit(history))
-    {
+    let limit = checker::limit(history);
+    let allowances = limits::allowances(history, limit);
+    if let Some(fullest) = limits::peak_window(&history.passed, &allowances, limit) {
         let above = fullest.above;
         figures.push(format!("rate limit: at most {above:.1} more than the average in any window"));
     }

@@ -15,7 +15,7 @@ use crate::journal::{FaultPeriod, Probe, Round, StatusSample};
 use crate::nemesis::lasting::LastingFault;
 use crate::nemesis::names;
 use crate::peers::Peers;
-use crate::workload::{RunContext, certificates};
+use crate::workload::{RunContext, Workload, certificates, limits};
 use crate::{calm, output};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,7 +74,14 @@ async fn round(
         sleep(FAILOVER_MAX).await;
         certificates::order_promptly(&sides.majority, authority, setting).await.map(drop)
     };
-    tokio::try_join!(peers.pause(length), order)?;
+    let visit = async {
+        let has_limits = setting.journal.open().plan.has(Workload::Limits);
+        if has_limits && sides.unreachable == sides.minority {
+            limits::offer_to_majority(&sides.majority, setting).await;
+        }
+        Ok(())
+    };
+    tokio::try_join!(peers.pause(length), order, visit)?;
     writers.shutdown().await;
     let span = Span { from, to: clock.now() };
     for repair in repairs {

@@ -30,6 +30,16 @@ const OVERLOAD: f64 = 2.0 * AVERAGE;
 const MEASURED: Duration = seconds(8);
 /// The limit of a login form: five attempts, and one more every two minutes.
 const LOGIN: Rate = Rate { interval: 120.0, burst: 5.0, wait_max: 0.5 };
+/// The visitor who logs in during a partition, and has not before.
+const LATE_VISITOR: usize = 100;
+
+/// A time in which peers may be cut off, and their shares are used twice unless the limit has `deny`.
+struct Partition {
+    from: Duration,
+    to: Duration,
+    /// The part of the rate that it adds.
+    added: f64,
+}
 
 #[derive(Default)]
 struct Traffic {
@@ -42,6 +52,7 @@ struct Traffic {
     rejected: usize,
     /// When a peer got a new bucket: at its start, or with `deny` when it had a leader again.
     refills: Vec<Duration>,
+    partitions: Vec<Partition>,
     /// Each request in flight holds a clone.
     in_flight: Arc<()>,
     in_flight_peak: usize,
@@ -175,6 +186,22 @@ fn check_visitors(world: &mut World, traffic: &Shared) -> Verdict {
     Ok(())
 }
 
+/// The part of a limit that is added if only some links fail, and each peer counts itself in a smallest majority.
+fn added_max(peers: usize) -> f64 {
+    peers as f64 / (peers / 2 + 1) as f64 - 1.0
+}
+
+/// Ends the last partition, and begins one if it adds anything.
+fn set_partition(traffic: &Shared, added: f64) {
+    let mut traffic = traffic.lock();
+    if let Some(last) = traffic.partitions.last_mut() {
+        last.to = last.to.min(now());
+    }
+    if added > 0.0 {
+        traffic.partitions.push(Partition { from: now(), to: Duration::MAX, added });
+    }
+}
+
 /// No window holds more requests than the documented bound. One that borrows counts from its arrival until it passes.
 fn check_upper_bounds(traffic: &Traffic, peers: usize) -> Verdict {
     let mut times: Vec<Duration> = traffic.admitted.iter().map(|(at, _)| *at).collect();
@@ -185,16 +212,26 @@ fn check_upper_bounds(traffic: &Traffic, peers: usize) -> Verdict {
     let mut arrivals = arrivals.into_iter().enumerate().peekable();
     let balance = |count: usize, at: Duration| {
         let refills = traffic.refills.partition_point(|refill| *refill < at) as f64;
-        count as f64 - AVERAGE * at.as_secs_f64() - refills * (BURST / n).max(1.0)
+        let added = |it: &Partition| it.added * at.min(it.to).saturating_sub(it.from).as_secs_f64();
+        let elapsed = at.as_secs_f64() + traffic.partitions.iter().map(added).sum::<f64>();
+        count as f64 - AVERAGE * elapsed - refills * (BURST / n).max(1.0)
+    };
+    // A partition adds to the burst of each window that overlaps it. Its links do not fail at the same moment.
+    let bursts = |partitions: usize| partitions as f64 * added_max(peers) * BURST;
+    let at_start = |count: usize, at: Duration| {
+        balance(count, at) - bursts(traffic.partitions.partition_point(|it| it.to < at))
+    };
+    let at_end = |count: usize, at: Duration| {
+        balance(count, at) - bursts(traffic.partitions.partition_point(|it| it.from <= at))
     };
     // The excess of a window is the difference between the balances at its ends.
     for (count, at) in times.into_iter().enumerate() {
         while let Some((earlier, arrived)) = arrivals.next_if(|(_, arrived)| *arrived <= at) {
-            if balance(earlier, arrived) < lowest.0 {
-                lowest = (balance(earlier, arrived), arrived);
+            if at_start(earlier, arrived) < lowest.0 {
+                lowest = (at_start(earlier, arrived), arrived);
             }
         }
-        let excess = balance(count, at) + 1.0 - lowest.0 - BURST - n;
+        let excess = at_end(count, at) + 1.0 - lowest.0 - BURST - n;
         require!(
             excess <= 0.0,
             "limit-exceeded",
@@ -252,8 +289,10 @@ pub(crate) fn run(world: &mut World) -> Verdict {
     let shared = Arc::clone(&traffic);
     world.run_everywhere(move |client| serve(client, Arc::clone(&shared), denies));
     converge(world)?;
+    set_partition(&traffic, if denies { 0.0 } else { added_max(peers) });
     chaos::run(world, Operators::OnlyTransfer)?;
     calm(world)?;
+    set_partition(&traffic, 0.0);
 
     let (busy, n) = (world.dice.pick(&world.all()), peers as f64);
     let is_spread = world.dice.chance(0.5);
@@ -272,18 +311,24 @@ pub(crate) fn run(world: &mut World) -> Verdict {
     check_visitors(world, &traffic)?;
     calm(world)?;
     converge(world)?;
+    check_partition(world, &traffic, denies)
+}
 
+/// The majority has the whole limit, and the minority keeps its shares unless the limit has `deny`.
+fn check_partition(world: &mut World, traffic: &Shared, denies: bool) -> Verdict {
+    let peers = world.environment.peers;
+    let kept = if denies { 0.0 } else { 1.0 / peers as f64 };
     let isolated = minority(world)?;
     traffic.lock().demand.fill(OVERLOAD);
+    set_partition(traffic, kept * isolated.len() as f64);
     world.isolate(&isolated, any_cut(&world.dice));
     world.advance(settling_time(world))?;
-    let Measurement { used, .. } = measure(world, &traffic, |_| OVERLOAD)?;
+    let Measurement { used, .. } = measure(world, traffic, |_| OVERLOAD)?;
     let of_majority: f64 = world.all_but(&isolated).into_iter().map(|peer| used[peer]).sum();
     // The peers on one side borrow from each other.
     let of_minority: f64 = isolated.iter().map(|peer| used[*peer]).sum();
-    let kept = if denies { 0.0 } else { 1.0 / n };
     require!(
-        of_majority >= 0.9 * (1.0 - kept * isolated.len() as f64)
+        of_majority >= 0.9
             && of_minority >= 0.9 * kept * isolated.len() as f64
             && isolated.iter().all(|peer| used[*peer] >= 0.5 * kept),
         "limit-unused",
@@ -291,6 +336,16 @@ pub(crate) fn run(world: &mut World) -> Verdict {
     );
     let is_denied = isolated.iter().all(|peer| used[*peer] == 0.0);
     require!(is_denied || !denies, "limit-exceeded", "`deny` without a leader: {used:.2?}");
+    let peer = world.dice.pick(&world.all_but(&isolated));
+    let passed = log_in(world, traffic, peer, LATE_VISITOR, 5)?;
+    require!(passed == 5, "limit-unused", "{passed} of 5 at p{peer}, with {isolated:?} cut off");
+    let passed = log_in(world, traffic, peer, LATE_VISITOR, 1)?;
+    require!(
+        passed == 0,
+        "limit-exceeded",
+        "a sixth attempt at p{peer}, with {isolated:?} cut off"
+    );
+    set_partition(traffic, if denies { 0.0 } else { added_max(peers) });
     world.repair_network();
     converge(world)?;
     check_upper_bounds(&traffic.lock(), peers)

@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::excuses::Tally;
-use crate::history::{Outage, Span, Timestamp};
-use crate::journal::{Admission, OfferedLoad, SparseLoad};
+use crate::history::{Span, Timestamp};
+use crate::journal::{Admission, FaultPeriod, History, OfferedLoad, SparseLoad};
+use crate::nemesis::Kind;
 use crate::workload::limits::SPARSE_BURST;
 
 /// Of a hundred requests of a load below the limit, so many pass.
@@ -15,6 +16,8 @@ const PASSED_PERCENT_MIN: usize = 95;
 const OFFERED_MIN: usize = 100;
 /// How long peers need to lease their shares again after a stall.
 const RENEWAL: Duration = Duration::from_secs(1);
+/// How long a peer may still count as absent after a repair: a ping has to end the dead connection first.
+const RECONNECTION: Duration = Duration::from_secs(4);
 
 /// A rate limit over all peers, and what CLUSTER.md says that it may be exceeded by.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +36,92 @@ impl Limit {
 
     /// What a peer that starts again has forgotten, at most.
     fn forgotten(&self) -> f64 {
-        (self.burst / self.peers.max(1) as f64).max(1.0)
+        (self.burst * self.share()).max(1.0)
+    }
+
+    fn share(&self) -> f64 {
+        1.0 / self.peers.max(1) as f64
+    }
+
+    /// The part of the limit that is added if each peer counts itself in a smallest majority.
+    fn added_max(&self) -> f64 {
+        self.peers as f64 / (self.peers / 2 + 1) as f64 - 1.0
+    }
+}
+
+/// What a fault may add to the windows that overlap it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Allowance {
+    span: Span,
+    /// Requests, once.
+    burst: f64,
+    /// Requests for each second of the overlap.
+    rate: f64,
+}
+
+/// Only peers that keep serving add to the rate. Any absent peer's share of the burst may be used twice.
+pub(crate) fn allowances(history: &History, limit: Limit) -> Vec<Allowance> {
+    let outages = history.outages.iter().filter(|outage| outage.from > Timestamp(0));
+    let outages = outages.map(|outage| Allowance {
+        span: Span { from: outage.from, to: outage.to.unwrap_or(Timestamp(u64::MAX)) },
+        burst: limit.burst * limit.share().min(limit.added_max()) + limit.forgotten(),
+        rate: 0.0,
+    });
+    // Calls between any peers time out in a stall.
+    let stalls = history.stalls.iter().map(|stall| Allowance {
+        span: Span { to: stall.to.after(RENEWAL), ..*stall },
+        burst: limit.burst * limit.added_max(),
+        rate: 0.0,
+    });
+    let troubles = history.troubles.iter().filter_map(|trouble| allowance(trouble, limit));
+    outages.chain(stalls).chain(troubles).collect()
+}
+
+fn allowance(trouble: &FaultPeriod, limit: Limit) -> Option<Allowance> {
+    let span = Span { from: trouble.from, to: trouble.to.after(RECONNECTION) };
+    let shares = (trouble.peers.len() as f64 * limit.share()).min(limit.added_max());
+    let is = |kind: Kind| trouble.fault == kind.name();
+    let [burst, rate] = if is(Kind::Pause) {
+        // The others may not know what it had spent before, and it does not know what they have spent since.
+        [2.0 * shares, 0.0]
+    } else if is(Kind::Partition) {
+        // Its links do not fail or recover at the same moment.
+        [limit.added_max(), shares]
+    } else if is(Kind::Link) || is(Kind::Packets) {
+        [limit.added_max(); 2]
+    } else {
+        return None;
+    };
+    Some(Allowance { span, burst: burst * limit.burst, rate: rate * limit.average })
+}
+
+/// The requests that the rate admits from the start of a run.
+struct Refill {
+    /// Where the rate changes: the second, the requests until then, and the rate from then on.
+    changes: Vec<[f64; 3]>,
+}
+
+impl Refill {
+    fn new(allowances: &[Allowance], limit: Limit) -> Self {
+        let mut steps = Vec::new();
+        for Allowance { span, rate, .. } in allowances.iter().filter(|it| it.rate > 0.0) {
+            steps.extend([(span.from, *rate), (span.to, -rate)]);
+        }
+        steps.sort_by_key(|(moment, _)| *moment);
+        let mut last = [0.0, 0.0, limit.average];
+        let mut changes = vec![last];
+        for (moment, step) in steps {
+            let [second, requests, rate] = last;
+            last = [seconds(moment), requests + (seconds(moment) - second) * rate, rate + step];
+            changes.push(last);
+        }
+        Self { changes }
+    }
+
+    fn until(&self, moment: Timestamp) -> f64 {
+        let count = self.changes.partition_point(|[second, ..]| *second <= seconds(moment));
+        let last = self.changes.get(count.saturating_sub(1));
+        last.map_or(0.0, |[second, requests, rate]| requests + (seconds(moment) - second) * rate)
     }
 }
 
@@ -49,30 +137,30 @@ fn seconds(moment: Timestamp) -> f64 {
     moment.0 as f64 / 1e6
 }
 
-/// Finds the largest certain excess over the average rate in any window, less the state that restarts have lost.
+/// Finds the largest certain excess over the average rate in any window, less what faults may add.
 pub(crate) fn peak_window(
     passed: &[Admission],
-    outages: &[Outage],
+    allowances: &[Allowance],
     limit: Limit,
 ) -> Option<PeakWindow> {
     let mut begins: Vec<Timestamp> = passed.iter().map(|one| one.start).collect();
     begins.sort_unstable();
     begins.dedup();
-    let mut windows = SegmentTree::new(begins.iter().map(|begin| seconds(*begin) * limit.average));
+    let refill = Refill::new(allowances, limit);
+    let mut windows = SegmentTree::new(begins.iter().map(|begin| refill.until(*begin)));
     let until = |moment: Timestamp| begins.partition_point(|begin| *begin <= moment);
-    // A request counts in windows that begin before it and end after it; so does a new start of a peer.
+    // A request counts in windows that begin before it and end after it, and an allowance in those that overlap it.
     let mut events: Vec<(Timestamp, usize, f64)> =
         passed.iter().map(|one| (one.end, until(one.start), 1.0)).collect();
-    for outage in outages.iter().filter(|outage| outage.from > Timestamp(0)) {
-        let back = outage.to.unwrap_or(Timestamp(u64::MAX));
-        events.push((outage.from, until(back), -limit.forgotten()));
+    for Allowance { span, burst, .. } in allowances {
+        events.push((span.from, until(span.to), -burst));
     }
     events.sort_by(|one, other| one.0.cmp(&other.0).then(one.2.total_cmp(&other.2)));
     let mut most: Option<PeakWindow> = None;
     for (to, windows_before, weight) in events {
         windows.add(windows_before, weight);
         let Some((place, value)) = windows.prefix_max(until(to)) else { continue };
-        let above = value - seconds(to) * limit.average;
+        let above = value - refill.until(to);
         if weight > 0.0 && most.is_none_or(|most| above > most.above) {
             let from = begins.get(place).copied().unwrap_or_default();
             most = Some(PeakWindow { from, to, above });
@@ -82,8 +170,8 @@ pub(crate) fn peak_window(
 }
 
 /// What is wrong.
-pub(crate) fn check(passed: &[Admission], outages: &[Outage], limit: Limit) -> Vec<String> {
-    let Some(fullest) = peak_window(passed, outages, limit) else {
+pub(crate) fn check(passed: &[Admission], allowances: &[Allowance], limit: Limit) -> Vec<String> {
+    let Some(fullest) = peak_window(passed, allowances, limit) else {
         return vec!["no request passed the limit: the run is inconclusive".to_owned()];
     };
     let bound = limit.burst + limit.slack();
@@ -266,6 +354,8 @@ impl SegmentTree {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::Outage;
+    use crate::nemesis::KINDS;
     use crate::random::Random;
 
     const LIMIT: Limit = Limit { average: 10.0, burst: 3.0, peers: 1 };
@@ -331,14 +421,38 @@ mod tests {
     fn a_peer_that_starts_again_has_forgotten_its_burst() {
         let all: Vec<Admission> = (0..7).map(|number| passed(500 + number, 501 + number)).collect();
         assert_eq!(check(&all, &[], LIMIT).len(), 1);
-        let outage = |from: u64, to: u64| Outage {
-            peer: 0,
-            from: Timestamp(from * 1000),
-            to: Some(Timestamp(to * 1000)),
-            graceful: false,
+        let outage = |from: u64, to: u64| {
+            let outage = Outage {
+                peer: 0,
+                from: Timestamp(from * 1000),
+                to: Some(Timestamp(to * 1000)),
+                graceful: false,
+            };
+            allowances(&History { outages: vec![outage], ..History::default() }, LIMIT)
         };
-        assert_eq!(check(&all, &[outage(501, 503)], LIMIT), Vec::<String>::new());
-        assert_eq!(check(&all, &[outage(100, 300)], LIMIT).len(), 1);
+        assert_eq!(check(&all, &outage(501, 503), LIMIT), Vec::<String>::new());
+        assert_eq!(check(&all, &outage(100, 300), LIMIT).len(), 1);
+    }
+
+    #[test]
+    fn only_a_fault_of_the_network_adds_to_the_rate_and_only_while_it_lasts() {
+        let limit = Limit { average: 30.0, burst: 3.0, peers: 3 };
+        let is_accepted = |kind: Kind, first_second: u64, rate: u64| {
+            let Span { from, to } = Span::from_seconds(20, 40);
+            let fault = kind.name().to_owned();
+            let trouble = FaultPeriod { from, to, fault, peers: vec![2], ..FaultPeriod::default() };
+            let history = History { troubles: vec![trouble], ..History::default() };
+            let moments = (0..10 * rate).map(|number| 1000 * first_second + 1000 * number / rate);
+            let all: Vec<Admission> = moments.map(|at| passed(at, at + 1)).collect();
+            check(&all, &allowances(&history, limit), limit).is_empty()
+        };
+        for &(kind, name, _) in KINDS {
+            let is_network = matches!(kind, Kind::Partition | Kind::Link | Kind::Packets);
+            assert_eq!(is_accepted(kind, 25, 40), is_network, "{name}");
+            assert!(!is_accepted(kind, 25, 47), "{name}");
+            assert!(!is_accepted(kind, 5, 32) && !is_accepted(kind, 45, 32), "{name}");
+        }
+        assert!(!is_accepted(Kind::Partition, 25, 42));
     }
 
     #[test]

@@ -69,6 +69,11 @@ pub(crate) fn limit(history: &History) -> limits::Limit {
     }
 }
 
+fn check_upper_bound(history: &History) -> Vec<String> {
+    let limit = limit(history);
+    limits::check(&history.passed, &limits::allowances(history, limit), limit)
+}
+
 /// Runs the checkers for the workloads of a run. Each violation comes with its checker's name.
 pub(crate) fn check_all(history: &History) -> Vec<String> {
     let History { operations, outages, stalls, .. } = history;
@@ -96,7 +101,7 @@ pub(crate) fn check_all(history: &History) -> Vec<String> {
         say("traffic", traffic::check(&history.answered, &history.losses, &absences, stalls));
     }
     if has(Workload::Limits) {
-        say("limits", limits::check(&history.passed, outages, limit(history)));
+        say("limits", check_upper_bound(history));
     }
     if has(Workload::Limits) && ended {
         say("limits", limits::check_offers(&history.offers, stalls));

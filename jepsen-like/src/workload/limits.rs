@@ -45,6 +45,8 @@ const SPARSE_DOMAIN: &str = "sparse.test";
 /// People in each calm phase, and the longest pause between two of a person's requests.
 const SPARSE_CLIENTS: usize = 6;
 const SPARSE_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// A silent peer is unreachable after 3 s, and a probe of it fails after 2.5 s at most.
+const ABSENCE_NOTICED: Duration = Duration::from_secs(6);
 
 /// Puts the limits in force at all peers.
 pub(crate) async fn set_up(setting: &RunContext) -> anyhow::Result<()> {
@@ -80,25 +82,38 @@ pub(crate) async fn set_up(setting: &RunContext) -> anyhow::Result<()> {
 pub(crate) async fn offer_sparse(setting: &RunContext) {
     let mut random = Random::for_client(setting.seed, 4200);
     sleep(WARM_UP).await;
+    let peers: Vec<usize> = (0..setting.peers()).collect();
     for person in 0..SPARSE_CLIENTS {
-        let (from, home) = (setting.clock.now(), random.below(setting.peers()));
-        let host = format!("p{}.{SPARSE_DOMAIN}", from.0);
-        let request = Request { method: "GET", target: "/", host: &host, ..Request::default() };
-        let mut responses = Vec::new();
-        for number in 0..=SPARSE_BURST + setting.peers() {
-            let peer = match person % 3 {
-                0 => home,
-                1 => (home + number) % setting.peers(),
-                _ => random.below(setting.peers()),
-            };
-            let Some(address) = setting.client.peers.get(peer) else { continue };
-            let response = once(&address.web, &request, RESPONSE_TIMEOUT).await;
-            responses.push((peer, response.map_or(0, |response| response.status)));
-            sleep(random.up_to(SPARSE_PAUSE_MAX)).await;
-        }
-        let span = Span { from, to: setting.clock.now() };
-        setting.journal.open().sparse_loads.push(SparseLoad { span, responses });
+        visit(person, &peers, &mut random, setting).await;
     }
+}
+
+/// One such person, who visits a majority whose other peers have just become absent.
+pub(crate) async fn offer_to_majority(majority: &[usize], setting: &RunContext) {
+    let round = setting.journal.open().rounds.len();
+    sleep(ABSENCE_NOTICED).await;
+    visit(round, majority, &mut Random::for_client(setting.seed, 4250), setting).await;
+}
+
+async fn visit(person: usize, peers: &[usize], random: &mut Random, setting: &RunContext) {
+    let (from, home) = (setting.clock.now(), random.below(peers.len()));
+    let host = format!("p{}.{SPARSE_DOMAIN}", from.0);
+    let request = Request { method: "GET", target: "/", host: &host, ..Request::default() };
+    let mut responses = Vec::new();
+    for number in 0..=SPARSE_BURST + setting.peers() {
+        let place = match person % 3 {
+            0 => home,
+            1 => (home + number) % peers.len(),
+            _ => random.below(peers.len()),
+        };
+        let Some(&peer) = peers.get(place) else { continue };
+        let Some(address) = setting.client.peers.get(peer) else { continue };
+        let response = once(&address.web, &request, RESPONSE_TIMEOUT).await;
+        responses.push((peer, response.map_or(0, |response| response.status)));
+        sleep(random.up_to(SPARSE_PAUSE_MAX)).await;
+    }
+    let span = Span { from, to: setting.clock.now() };
+    setting.journal.open().sparse_loads.push(SparseLoad { span, responses });
 }
 
 /// Offers a load below the limit for `length` or more. No request waits for the one before it, which would hide a slow limiter.
