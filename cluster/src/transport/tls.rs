@@ -98,6 +98,8 @@ fn pair(secret: &Secret, mut params: CertificateParams) -> Result<Pair, Error> {
     let (authority, key) = authority(secret)?;
     let issuer = Issuer::new(authority, key);
     let own = KeyPair::generate()?;
+    // A machine without a clock battery starts in 1970, and must still trust the other peers.
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let chain = vec![params.signed_by(&own, &issuer)?.der().clone()];
