@@ -58,6 +58,7 @@ pub use self::protocol::status::{
 pub use self::recovery::backup;
 pub use self::recovery::survivor::{Error as RecoveryError, Survivor};
 pub use self::storage::Error as StoreError;
+pub use self::storage::aside::Repaired;
 pub use self::storage::identity::Error as MembershipError;
 pub use self::transport::admission::AdmissionError;
 pub use self::transport::invitation::{

@@ -35,7 +35,9 @@ pub(super) fn run(arguments: &Recover) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     let name = survivor.name().to_owned();
-    survivor.recover()?;
+    if let Some(directory) = survivor.recover()? {
+        output::line(&format!("The damaged files are kept in {}.", directory.display()));
+    }
     output::line(&format!(
         "`{name}` is a cluster of one: start it, then start the others with empty data directories, and run `pontoon cluster join HOST:PORT` with its address on those that do not find it"
     ));
@@ -54,6 +56,13 @@ fn told(survivor: &Survivor) -> Vec<String> {
         format!("It has everything up to revision {last}, written at {written}."),
         "Any writes that the others acknowledged after that are lost.".to_owned(),
     ];
+    if !survivor.losses().is_empty() {
+        lines.insert(1, format!("Its data is damaged: {}.", survivor.losses().join("; ")));
+        lines.push(format!(
+            "So are its own writes after revision {last}, including guards that they added. Prefer a \
+             peer with intact data, or a newer backup."
+        ));
+    }
     if last > committed {
         lines.push(format!(
             "Revisions {} to {last} may never have been acknowledged to a client; they are kept.",

@@ -29,7 +29,7 @@ struct Chaos<'a> {
     world: &'a mut World,
     dice: Dice,
     allowed: Operators,
-    /// The only peer that is removed, demoted or wiped, so that the others always hold a quorum.
+    /// The only peer that is removed, demoted, damaged or wiped, so that the others always hold a quorum.
     replaceable: usize,
     /// The minority whose clocks may be wrong.
     skewed: Vec<usize>,
@@ -160,7 +160,11 @@ impl Chaos<'_> {
                 return Ok(());
             }
             _ => {
-                self.world.wipe(peer)?;
+                if self.dice.chance(0.5) {
+                    self.world.damage(peer);
+                } else {
+                    self.world.wipe(peer)?;
+                }
                 self.world.start(peer);
                 return Ok(());
             }

@@ -195,6 +195,12 @@ impl Ledger {
         let replica = cluster.replica();
         let documents = replica.documents();
         let revision = documents.revision;
+        // A peer with a damaged store shows its last known documents, without a history, until its log has reached them.
+        if revision > *replica.watch().borrow() {
+            let is_known = self.states.get(&revision).is_none_or(|known| known.1 == documents);
+            require!(is_known, "agreement", "p{peer} has another last known state at {revision}");
+            return Ok(seen);
+        }
         require!(revision >= seen, "agreement", "p{peer} went back from {seen} to {revision}");
         if revision == seen {
             return Ok(seen);

@@ -31,7 +31,7 @@ pub(crate) fn repair(world: &mut World) {
     }
 }
 
-fn is_whole(world: &World, peer: usize) -> bool {
+pub(crate) fn is_whole(world: &World, peer: usize) -> bool {
     world.cluster(peer).is_some_and(|cluster| {
         let status = cluster.status();
         *cluster.standing().borrow() == Standing::Member

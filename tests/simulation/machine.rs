@@ -24,6 +24,8 @@ pub(crate) enum DiskFault {
 /// What outlives a process.
 pub(crate) struct Hardware {
     pub(crate) content: Arc<Memory>,
+    /// A process that opens the store finds it corrupt.
+    pub(crate) is_damaged: bool,
     /// The longest sync. Each takes at least half of it.
     pub(crate) sync: Duration,
     pub(crate) fault: Option<DiskFault>,
@@ -38,12 +40,27 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new(sync: Duration, dice: Dice) -> Self {
-        let hardware = Hardware { content: Arc::default(), sync, fault: None, clock_ahead_ms: 0 };
+        let hardware = Hardware {
+            content: Arc::default(),
+            is_damaged: false,
+            sync,
+            fault: None,
+            clock_ahead_ms: 0,
+        };
         Self { hardware: Arc::new(Mutex::new(hardware)), dice }
     }
 
     pub(crate) fn open_store(&self) -> Arc<dyn Backend> {
         Arc::new(Store { hardware: Arc::clone(&self.hardware), closed: AtomicBool::new(false) })
+    }
+
+    /// Replaces a damaged store by an empty one.
+    pub(crate) fn create_store(&self) -> Arc<dyn Backend> {
+        let mut hardware = self.hardware.lock();
+        hardware.content = Arc::default();
+        hardware.is_damaged = false;
+        drop(hardware);
+        self.open_store()
     }
 
     /// The job runs at a random moment of the sync, so that a crash keeps an unacknowledged write or loses it.
@@ -101,7 +118,11 @@ impl Store {
         if self.closed.load(Ordering::Relaxed) {
             return Err(StoreError::Closed);
         }
-        Ok(Arc::clone(&self.hardware.lock().content))
+        let hardware = self.hardware.lock();
+        if hardware.is_damaged {
+            return Err(StoreError::Corrupt { what: "the simulated disk".to_owned() });
+        }
+        Ok(Arc::clone(&hardware.content))
     }
 
     fn writable(&self) -> Result<Arc<Memory>, StoreError> {

@@ -11,7 +11,7 @@ use crate::machine::DiskFault;
 use crate::network::{Cut, Presence, name};
 use crate::time::{Dice, ms, now, seconds};
 use crate::world::World;
-use crate::{histories, limits, quotas};
+use crate::{damage, histories, limits, quotas};
 
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
@@ -53,6 +53,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { after_chaos: false, ..anywhere("quota-deny", quotas::deny) },
     Scenario { after_chaos: false, ..anywhere("quota-lenient", quotas::lenient) },
     Scenario { prepare: quick_elections, ..anywhere("late-responses", late_responses) },
+    anywhere("damaged-stores", damage::run),
 ];
 
 pub(crate) fn scenario_of(seed: u64) -> &'static Scenario {

@@ -5,6 +5,7 @@
 mod chaos;
 mod clients;
 mod connection;
+mod damage;
 mod environment;
 mod histories;
 mod interpose;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::scenarios::{SCENARIOS, scenario_of};
 
 /// About two minutes of one core.
-const FIXED_SEEDS: Range<u64> = 0..138;
+const FIXED_SEEDS: Range<u64> = 0..144;
 
 /// Each planted fault, a scenario among whose fixed seeds it is caught, and by which check.
 const KNOWN_FAULTS: &[(&str, &str, &str)] = &[

@@ -74,6 +74,7 @@ fn options(peer: usize, environment: &Environment, directory: &FilePath) -> Opti
         is_orchestrated: false,
         hold_level: None,
         snapshot_threshold: environment.snapshot_threshold,
+        scrub_interval: seconds(30),
         release: "simulation".to_owned(),
     }
 }
@@ -120,7 +121,9 @@ impl World {
             async move {
                 // turmoil may poll new software when it registers it, outside of any host.
                 tokio::time::sleep(ms(1)).await;
+                let disk = machine.clone();
                 let platform = Platform {
+                    create_backend: Box::new(move || Ok(disk.create_store())),
                     backend: machine.open_store(),
                     host: Arc::new(machine.clone()),
                     incoming: interface.clone().listen().await?,
@@ -219,13 +222,20 @@ impl World {
     pub(crate) fn wipe(&mut self, peer: usize) -> Verdict {
         self.crash(peer, Presence::Off);
         tracing::info!(peer, "disk lost");
-        self.machine(peer).hardware.lock().content = Arc::default();
+        self.machine(peer).create_store();
         match std::fs::remove_dir_all(self.directory(peer)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(Failure::new("harness", error.to_string()))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Ends a peer, and makes its store unreadable.
+    pub(crate) fn damage(&mut self, peer: usize) {
+        self.crash(peer, Presence::Off);
+        tracing::info!(peer, "store damaged");
+        self.machine(peer).hardware.lock().is_damaged = true;
     }
 
     pub(crate) fn cut(&self, from: &[usize], to: &[usize], cut: Cut) {

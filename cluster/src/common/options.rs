@@ -38,6 +38,8 @@ pub struct Options {
     pub request_timeout: Duration,
     /// Entries of the log between two state snapshots. Usual: 10,000.
     pub snapshot_threshold: u64,
+    /// Between two checks of the files in `data_dir`; the log is part of every tenth. Usual: 30 s.
+    pub scrub_interval: Duration,
     /// Shown to the other peers.
     pub release: String,
 }

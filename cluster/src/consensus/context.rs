@@ -13,7 +13,9 @@ use crate::common::peer_clocks::PeerClocks;
 use crate::common::timing::Timing;
 use crate::storage::identity::{Identity, KnownPeers};
 use crate::storage::log::LogStore;
+use crate::storage::replacement::Replacement;
 use crate::storage::replicated::AppliedState;
+use crate::storage::state_machine::StateMachine;
 use crate::transport::client::Links;
 
 pub(crate) struct PeerContext {
@@ -25,10 +27,20 @@ pub(crate) struct PeerContext {
     pub(crate) restarts: Arc<Restarts>,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
+    pub(crate) machine: StateMachine,
+    /// Present if this peer has started on a damaged store.
+    pub(crate) replacement: Option<Arc<Replacement>>,
     pub(crate) shared: Arc<AppliedState>,
     pub(crate) known_peers: Arc<KnownPeers>,
     pub(crate) links: Arc<Links>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) contacts: Arc<Contacts>,
     pub(crate) lead: Arc<LeaderState>,
+}
+
+impl PeerContext {
+    /// The files in the data directory are still the damaged ones.
+    pub(crate) fn is_store_damaged(&self) -> bool {
+        self.replacement.as_ref().is_some_and(|replacement| replacement.is_pending())
+    }
 }

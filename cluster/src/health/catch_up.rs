@@ -74,6 +74,8 @@ impl CatchUp {
             tracing::warn!(
                 "cannot determine the latest revision: continuing with this peer's local state"
             );
+        } else {
+            self.shared.forget_last_known();
         }
         self.start.send_replace(now);
         self.health.notify_change();

@@ -13,6 +13,7 @@ use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::Raft;
 use crate::protocol::status::PeerReport;
 use crate::storage::log::LogStore;
+use crate::storage::replacement::Replacement;
 use crate::storage::writer::DiskTrouble;
 
 /// Why a peer does not stand for election.
@@ -43,6 +44,7 @@ pub(crate) struct Findings {
 pub(crate) struct Health {
     raft: Raft,
     log: LogStore,
+    replacement: Option<Arc<Replacement>>,
     contacts: Arc<Contacts>,
     lead: Arc<LeaderState>,
     divergence: Arc<Divergence>,
@@ -63,6 +65,7 @@ impl Health {
         Self {
             raft: base.raft.clone(),
             log: base.log.clone(),
+            replacement: base.replacement.clone(),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             divergence,
@@ -107,6 +110,9 @@ impl Health {
         if self.log.has_trouble() {
             return Some("it cannot write to its disk".to_owned());
         }
+        if self.log.damage().borrow().is_some() {
+            return Some("it cannot read its log".to_owned());
+        }
         if is_inbound_blocked {
             return Some("most voters cannot connect to its peer port".to_owned());
         }
@@ -131,6 +137,9 @@ impl Health {
     fn disk_trouble(&self) -> Option<String> {
         Some(match self.log.trouble().borrow().as_ref()? {
             DiskTrouble::Failing(reason) => {
+                format!("it receives no updates until its data directory can be written: {reason}")
+            }
+            DiskTrouble::Full(reason) => {
                 format!("it receives no updates until there is free space on its disk: {reason}")
             }
             DiskTrouble::Hanging => {
@@ -161,8 +170,11 @@ impl Health {
         ))
     }
 
-    /// Trouble that ends only by an operator's action.
+    /// Trouble that keeps this peer from knowing whether a quorum exists, or that ends only by an operator's action.
     fn permanent_failure(&self) -> Option<String> {
+        if let Some(trouble) = self.replacement.as_ref().and_then(|it| it.trouble()) {
+            return Some(trouble);
+        }
         if let Some(trouble) = self.second_cluster() {
             return Some(trouble);
         }

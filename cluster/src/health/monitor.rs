@@ -108,12 +108,19 @@ impl Monitor {
             warned: false,
         };
         let mut disk = self.log.trouble();
+        let mut log_damage = self.log.damage();
         loop {
             self.adapt_timeouts(&mut state);
             self.check_clock(&mut state);
             self.check_inbound(&mut state);
             self.check_progress(&mut state);
-            if let Ok(Ok(())) = timeout_at(self.timing.next_tick(INTERVAL), disk.changed()).await {
+            let changed = async {
+                tokio::select! {
+                    changed = disk.changed() => changed,
+                    changed = log_damage.changed() => changed,
+                }
+            };
+            if let Ok(Ok(())) = timeout_at(self.timing.next_tick(INTERVAL), changed).await {
                 self.health.notify_change();
             }
         }

@@ -7,13 +7,14 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::storage::LOG_FOLDER;
 use crate::storage::disk::is_locked;
 use crate::storage::identity::{self, Identity};
+use crate::storage::{LOG_FOLDER, last_known};
 
 const ARCHIVE: &str = "before-join";
 /// What belongs to the node's own history. Other files stay, because the directory is also the service's working directory.
-const STATE: [&str; 10] = [
+const STATE: [&str; 11] = [
+    last_known::FILE,
     "identity.json",
     LOG_FOLDER,
     "state",

@@ -33,10 +33,11 @@ use crate::protocol::codec::proto::arrive_response::Result as ArriveResult;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::status::{Role, Standing};
 use crate::protocol::types::Peer;
-use crate::storage::identity;
 use crate::storage::identity::Identity;
 use crate::storage::log::LogStore;
+use crate::storage::replacement::Replacement;
 use crate::storage::replicated::{AppliedState, ClusterIds};
+use crate::storage::{aside, identity};
 use crate::transport::client::{Failure, Links};
 
 /// Wait between two rounds of requests: the first ones, and later ones.
@@ -74,6 +75,9 @@ pub(crate) struct Joiner {
     health: Arc<Health>,
     changes: Arc<Changes>,
     address_check: AddressCheck,
+    replacement: Option<Arc<Replacement>>,
+    /// This peer replaces a damaged store. Its cluster exists, and the damaged files may be the last copy, so it founds no other.
+    is_repairing: bool,
     /// See [`Identity::arrived`].
     arrived: AtomicBool,
     standing: watch::Sender<Standing>,
@@ -113,6 +117,9 @@ impl Joiner {
             health,
             changes,
             address_check,
+            replacement: base.replacement.clone(),
+            is_repairing: base.replacement.is_some()
+                || !arrived && aside::last(&base.options.data_dir).is_some(),
             arrived: AtomicBool::new(arrived),
             standing: watch::Sender::new(standing),
             join_addresses: watch::Sender::default(),
@@ -125,6 +132,11 @@ impl Joiner {
     /// Whether this peer is in a cluster.
     pub(crate) fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.subscribe()
+    }
+
+    /// See [`Identity::arrived`].
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.arrived.load(Ordering::Relaxed)
     }
 
     /// Another peer says that this one is no member any more: it asks.
@@ -258,7 +270,10 @@ impl Joiner {
 
     async fn arrive(&self, must_recheck: bool) -> Round {
         if !self.arrived.load(Ordering::Relaxed) {
-            if self.is_new() && self.founders().len() == 1 {
+            if let Some(reason) = self.obstacle_to_repair().await {
+                return Round::Waiting(reason);
+            }
+            if self.is_new() && self.founders().len() == 1 && !self.is_repairing {
                 return self.form(BTreeMap::new()).await;
             }
             // What the log of this peer says may be from before it was removed: the leader decides.
@@ -278,6 +293,12 @@ impl Joiner {
             return self.note_own_address().await;
         }
         self.announce(false).await
+    }
+
+    async fn obstacle_to_repair(&self) -> Option<String> {
+        let replacement = self.replacement.clone().filter(|it| it.is_pending())?;
+        let check = move || if replacement.may_begin() { None } else { replacement.trouble() };
+        self.host.run(Work::Sync, check).await.ok()?
     }
 
     /// A leader tells its new address to nobody but itself: there may be no other peer yet.
@@ -306,6 +327,10 @@ impl Joiner {
 
     /// From now on this data directory is one of a member: it is not added again unless somebody says so.
     async fn note_arrival(&self) -> Result<(), String> {
+        // Otherwise the new identity would be saved beside the damaged files.
+        if self.replacement.as_ref().is_some_and(|it| it.is_pending()) {
+            return Err("it has received nothing from the leader yet".to_owned());
+        }
         self.health.hold_elections(Hold::Removed, false);
         let identity = Identity { arrived: true, ..self.identity.clone() };
         let directory = self.options.data_dir.clone();
@@ -343,7 +368,7 @@ impl Joiner {
 
     fn announcement(&self, joins: bool) -> proto::ArriveRequest {
         let applied = self.shared.read().applied.filter(|_| joins);
-        let own_cluster = self.shared.progress().cluster;
+        let own_cluster = self.shared.origin();
         let is_requested = self.is_join_requested.load(Ordering::Relaxed);
         proto::ArriveRequest {
             learner: self.options.learner,
@@ -449,11 +474,14 @@ impl Joiner {
         others: BTreeMap<String, proto::PeerAddress>,
         reason: String,
     ) -> Round {
-        if !self.is_new() {
+        if !self.is_new() || self.replacement.is_some() {
             return Round::Waiting(reason);
         }
         if founding::is_permitted(&self.options.data_dir) {
             return self.form(BTreeMap::new()).await;
+        }
+        if self.is_repairing {
+            return Round::Waiting(reason);
         }
         let founders = self.founders();
         if founders.is_empty() {

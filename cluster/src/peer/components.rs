@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::dispatcher::Dispatcher;
 use super::maintenance::Maintenance;
 use super::receiver::Receiver;
@@ -19,6 +21,7 @@ use crate::health::transfer::Transfer;
 use crate::membership::address_check::AddressCheck;
 use crate::membership::changes::Changes;
 use crate::membership::joining::Joiner;
+use crate::storage::aside::Repaired;
 
 pub(crate) struct Components {
     pub(crate) base: PeerContext,
@@ -32,6 +35,8 @@ pub(crate) struct Components {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) changes: Arc<Changes>,
     pub(crate) joiner: Arc<Joiner>,
+    /// The last file that this process has rewritten from memory.
+    pub(crate) rewritten: Mutex<Option<Repaired>>,
 }
 
 impl Components {
@@ -65,6 +70,7 @@ impl Components {
             reports,
             changes,
             joiner: Arc::new(joiner),
+            rewritten: Mutex::default(),
             base,
         }
     }

@@ -27,6 +27,7 @@ use crate::membership::retired::Retirement;
 use crate::protocol::status::{
     Announcement, Leadership, PeerReport, Standing, Start, Status, Version,
 };
+use crate::storage::aside::{self, Repaired};
 use crate::transport::invitation::JoinHandler;
 
 /// Longest wait of a stopping leader for its successor.
@@ -311,6 +312,12 @@ impl Cluster {
     /// Why this peer must not take traffic: its trouble, unless no quorum exists that could offer newer state.
     pub fn unready(&self) -> Option<String> {
         self.0.succession.trouble_or(|| self.0.core.health.unready())
+    }
+
+    /// The last damage that this peer has repaired, unless the operator has deleted the damaged files. It blocks.
+    pub fn last_repair(&self) -> Option<Repaired> {
+        let rewritten = self.0.core.rewritten.lock().clone();
+        rewritten.or_else(|| aside::last(self.data_dir()))
     }
 
     /// The shortest recent round trip to the farthest peer that this one reaches.

@@ -9,6 +9,7 @@ use futures_util::stream::BoxStream;
 
 pub use crate::common::host::{Host, Job, Work};
 pub use crate::storage::memory::Memory;
+pub use crate::storage::replacement::CreateBackend;
 pub use crate::storage::{Backend, Batches, Record, Step};
 pub use crate::transport::connection::{Connection, Dialer};
 
@@ -18,6 +19,8 @@ pub struct Platform {
     pub host: Arc<dyn Host>,
     /// The log, the vote and the snapshot.
     pub backend: Arc<dyn Backend>,
+    /// Called if `backend` is damaged, once a leader has begun to send the state.
+    pub create_backend: CreateBackend,
     /// Outgoing connections.
     pub dialer: Arc<dyn Dialer>,
     /// Incoming connections.

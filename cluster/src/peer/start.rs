@@ -1,5 +1,7 @@
 //! Opens the store and the peer port, and starts Raft and the background tasks.
 
+mod store;
+
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
@@ -7,20 +9,23 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use pontoon_state::known_fault::{self, KnownFault};
-use tokio::net::TcpListener;
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::compaction;
+use self::store::{Loaded, Loader, Opened};
 use super::components::Components;
 use super::platform::Platform;
 use super::server::serve;
 use super::succession::{Inheritance, Succession};
+use super::{compaction, last_known, scrub};
 use crate::common::host::{Host, System};
 use crate::common::metrics::Counters;
 use crate::common::options::Options;
@@ -31,19 +36,19 @@ use crate::consensus::contacts::Contacts;
 use crate::consensus::context::PeerContext;
 use crate::consensus::leadership::LeaderState;
 use crate::consensus::network::Network;
-use crate::consensus::raft::Raft;
+use crate::consensus::raft::{Raft, observe};
 use crate::consensus::restarts::Restarts;
 use crate::health::catch_up;
 use crate::protocol::runtime::RaftClock;
 use crate::storage;
 use crate::storage::Backend;
-use crate::storage::disk::{Disk, PendingFile};
-use crate::storage::identity::{self, Identity, KnownPeers};
-use crate::storage::log::LogStore;
-use crate::storage::state_machine::StateMachine;
-use crate::storage::writer::{Storage, Writer};
+use crate::storage::disk::Disk;
+use crate::storage::identity::{self, Identity};
+use crate::storage::last_known::LastKnown;
+use crate::storage::replacement::CreateBackend;
 use crate::transport::admission::JoinEndpoint;
 use crate::transport::client::Links;
+use crate::transport::connection::{Connection, Dialer};
 use crate::transport::refusals::Refusals;
 use crate::transport::relay::RelayPort;
 use crate::transport::sockets;
@@ -57,8 +62,8 @@ const KEPT_ENTRIES_MAX: u64 = 1000;
 const QUIET_ELECTIONS: u64 = 3;
 /// A disk that delays Raft for longer must not keep the peer from serving.
 const RAFT_START_WAIT: Duration = Duration::from_secs(1);
-const LOCK_RETRIES_MAX: u32 = 250;
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// As many connections as tokio lets wait on a port that it binds itself.
+const BACKLOG: u32 = 1024;
 
 /// Why a peer did not start.
 #[derive(Debug, thiserror::Error)]
@@ -68,10 +73,17 @@ pub enum Error {
     Secret(#[from] secret::Error),
     /// This peer cannot be what it is configured to be.
     #[error(transparent)]
-    Membership(#[from] identity::Error),
+    Membership(identity::Error),
     /// The store cannot be opened.
     #[error(transparent)]
-    Store(#[from] storage::Error),
+    Store(storage::Error),
+    /// The store is damaged, and no other peer is known to have the data.
+    #[error(
+        "{0}: run `pontoon cluster recover`, which keeps what can be read and says what is lost, or \
+         empty this data directory and restore a backup. If there are other peers, empty this data \
+         directory instead, and it rejoins as a new member"
+    )]
+    Damaged(String),
     /// The certificates cannot be made.
     #[error(transparent)]
     Tls(#[from] tls::Error),
@@ -93,6 +105,22 @@ pub enum Error {
     /// Raft failed, most likely because of the store.
     #[error("raft did not start: {0}")]
     Raft(String),
+}
+
+impl From<storage::Error> for Error {
+    fn from(error: storage::Error) -> Self {
+        if error.is_damage() { Self::Damaged(error.with_sources()) } else { Self::Store(error) }
+    }
+}
+
+impl From<identity::Error> for Error {
+    fn from(error: identity::Error) -> Self {
+        match error {
+            identity::Error::Corrupt { .. } => Self::Damaged(error.to_string()),
+            identity::Error::Store(error) if error.is_damage() => error.into(),
+            error => Self::Membership(error),
+        }
+    }
 }
 
 /// The components and threads of a started peer.
@@ -194,44 +222,36 @@ pub(crate) async fn start(
 
 /// Starts a peer on the current runtime.
 pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inner, Error> {
+    let Platform { host, backend, create_backend, dialer, incoming } = platform;
     let keyring = Arc::new(Keyring::new(secret::parse(&options.secrets)?)?);
-    let (identity, _pending_file) = open_identity(&options, platform.host.as_ref())?;
+    let opened = store::open_identity(&options, &host).await;
     let counters = Arc::new(Counters::default());
-    let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
-    let stop = CancellationToken::new();
-    run(
-        options,
-        platform,
-        Opened {
-            identity,
-            keyring,
-            counters,
-            refusals,
-            read_only: false,
-            predecessor_level: None,
-            join_endpoint: Arc::default(),
-            stop,
-        },
-    )
-    .await
+    let resources = Resources {
+        host,
+        store: opened.map(|(identity, _)| Opened { identity, backend, is_read_only: false }),
+        create_backend,
+        dialer,
+        incoming,
+        keyring,
+        refusals: Arc::new(Refusals::new(Arc::clone(&counters))),
+        counters,
+        predecessor_level: None,
+        join_endpoint: Arc::default(),
+        stop: CancellationToken::new(),
+    };
+    run(options, resources).await
 }
 
-fn open_identity(
-    options: &Options,
-    host: &dyn Host,
-) -> Result<(Identity, Option<PendingFile>), Error> {
-    let joins = !options.join.is_empty();
-    Ok(Identity::open(&options.data_dir, &options.name, &options.initial_peers, joins, host)?)
-}
-
-/// What exists before the platform is complete.
-struct Opened {
-    identity: Identity,
+/// What a peer is assembled from, on a real machine or a simulated one.
+struct Resources {
+    host: Arc<dyn Host>,
+    store: Result<Opened, Error>,
+    create_backend: CreateBackend,
+    dialer: Arc<dyn Dialer>,
+    incoming: BoxStream<'static, Box<dyn Connection>>,
     keyring: Arc<Keyring>,
     counters: Arc<Counters>,
     refusals: Arc<Refusals>,
-    /// The store could only be opened for reading.
-    read_only: bool,
     predecessor_level: Option<u32>,
     join_endpoint: Arc<JoinEndpoint>,
     stop: CancellationToken,
@@ -245,51 +265,38 @@ async fn run_on_system(
     let secrets = secret::parse(&options.secrets)?;
     config(&options, &timing(&options))?;
     let tls = Tls::new(&secrets)?;
-    let (keyring, join_endpoint) =
-        (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.join_endpoint));
+    let keyring = Arc::new(Keyring::new(secrets)?);
     let address = options.address;
     let (inherited, predecessor_level) = inheritance.map(|it| (it.listener, it.level)).unzip();
     let failed = |source| Error::Listen { address, source };
-    let listener = listen(address, inherited).await.map_err(failed)?;
+    let listener = listen(&options, inherited).await.map_err(failed)?;
     let duplicate = listener.as_fd().try_clone_to_owned().map_err(failed)?;
-    let (identity, pending_file) = open_identity(&options, &System)?;
-    // The predecessor has closed the store, but a thread of sled may hold its lock for a moment longer.
-    let mut retries = if predecessor_level.is_some() { LOCK_RETRIES_MAX } else { 0 };
-    let disk = loop {
-        match Disk::open_or_copy(&options.data_dir, Arc::clone(&keyring), pending_file.clone()) {
-            Err(error) if error.is_locked() && retries > 0 => retries -= 1,
-            opened => break opened?,
-        }
-        tokio::time::sleep(LOCK_RETRY_DELAY).await;
+    let store = store::open_disk(&options, &keyring, predecessor_level.is_some()).await;
+    let create_backend: CreateBackend = {
+        let directory = options.data_dir.clone();
+        let keyring = Arc::clone(&keyring);
+        Box::new(move || Ok(Arc::new(Disk::open(&directory, Arc::clone(&keyring))?)))
     };
-    let read_only = disk.is_stale();
-    if !read_only {
-        disk.reseal()?;
-    }
     let counters = Arc::new(Counters::default());
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
     let (incoming, acceptor) =
         sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone())
             .map_err(Error::Threads)?;
-    let relay_port = Some(Arc::clone(&tls.relay));
-    let platform = Platform {
+    let resources = Resources {
         host: Arc::new(System),
-        backend: Arc::new(disk),
-        incoming,
+        store,
+        create_backend,
         dialer: Arc::new(tls.clone()),
-    };
-    let opened = Opened {
-        identity,
+        incoming,
         keyring,
         counters,
         refusals,
-        read_only,
         predecessor_level,
-        join_endpoint,
+        join_endpoint: Arc::clone(&tls.join_endpoint),
         stop,
     };
-    let mut inner = run(options, platform, opened).await?;
-    inner.relay_port = relay_port;
+    let mut inner = run(options, resources).await?;
+    inner.relay_port = Some(Arc::clone(&tls.relay));
     inner.succession.tls = Some(tls);
     *inner.acceptor.lock() = Some(acceptor);
     *inner.listener.lock() = Some(duplicate);
@@ -297,29 +304,106 @@ async fn run_on_system(
 }
 
 /// Uses the inherited socket, unless the address has changed.
-async fn listen(address: SocketAddr, inherited: Option<OwnedFd>) -> std::io::Result<TcpListener> {
+async fn listen(options: &Options, inherited: Option<OwnedFd>) -> std::io::Result<TcpListener> {
+    let address = options.address;
     let inherited = inherited.map(std::net::TcpListener::from);
-    match inherited.filter(|it| it.local_addr().is_ok_and(|bound| bound == address)) {
-        Some(listener) => TcpListener::from_std(listener),
-        None => TcpListener::bind(address).await,
+    if let Some(listener) =
+        inherited.filter(|it| it.local_addr().is_ok_and(|bound| bound == address))
+    {
+        return TcpListener::from_std(listener);
     }
+    // At a first start, an address that the machine lacks is a mistake. Later it is a private network that is not up yet.
+    let is_member =
+        || Identity::read(&options.data_dir).ok().flatten().is_some_and(|it| it.arrived);
+    match TcpListener::bind(address).await {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable && is_member() => {
+            tracing::error!(
+                %address,
+                "this machine lacks the address in `cluster.address`: other peers cannot connect \
+                 until it has that address"
+            );
+            listen_on_absent(address)
+        }
+        bound => bound,
+    }
+}
+
+fn listen_on_absent(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Linux applies this option to IPv6 sockets too.
+    sockopt::set_ip_freebind(&socket, true)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 fn timing(options: &Options) -> Timing {
     Timing::new(options.heartbeat_interval, options.election_timeout, options.request_timeout)
 }
 
-async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
-    let Platform { host, backend, dialer, incoming } = platform;
-    let Opened { identity, keyring, counters, refusals, join_endpoint, stop, .. } = opened;
+async fn run(options: Options, resources: Resources) -> Result<Inner, Error> {
+    let Resources { host, dialer, keyring, counters, stop, .. } = resources;
     let timing = Arc::new(timing(&options));
+    let last_known = LastKnown::new(&options.data_dir, Arc::clone(&keyring));
+    let loader = Loader {
+        options: &options,
+        host: &host,
+        counters: &counters,
+        timing: &timing,
+        last_known: &last_known,
+    };
+    let loaded = loader.load_or_replace(resources.store, resources.create_backend)?;
+    let backend = Arc::clone(&loaded.opened.backend);
+    let clock = RaftClock::new(Arc::clone(&timing), Arc::clone(&host));
+    let environment = Environment { options, host, dialer, counters, timing };
+    let core = Arc::new(Components::new(Box::pin(start_raft(environment, loaded, &clock)).await?));
+    if let Some(level) = resources.predecessor_level {
+        core.reports.change_predecessor(|it| it.level = Some(level));
+    }
+    let serving = serve(Arc::clone(&core), resources.incoming, resources.refusals, stop.clone());
+    let upkeep = {
+        let core = Arc::clone(&core);
+        let backend = Arc::clone(&backend);
+        async move {
+            tokio::join!(last_known::run(&core, last_known), scrub::run(&core, backend));
+        }
+    };
+    for task in tasks(&core, clock, &stop).into_iter().chain([serving.boxed(), upkeep.boxed()]) {
+        Handle::current().spawn(stop.clone().run_until_cancelled_owned(task));
+    }
+    Ok(Inner {
+        listener: Mutex::default(),
+        succession: Succession::default(),
+        core,
+        backend,
+        keyring,
+        join_endpoint: resources.join_endpoint,
+        relay_port: None,
+        runtime: Mutex::default(),
+        acceptor: Mutex::default(),
+        handle: Handle::current(),
+        stop,
+    })
+}
+
+/// What Raft needs beside the store.
+struct Environment {
+    options: Options,
+    host: Arc<dyn Host>,
+    dialer: Arc<dyn Dialer>,
+    counters: Arc<Counters>,
+    timing: Arc<Timing>,
+}
+
+async fn start_raft(
+    environment: Environment,
+    loaded: Loaded,
+    clock: &Arc<RaftClock>,
+) -> Result<PeerContext, Error> {
+    let Environment { options, host, dialer, counters, timing } = environment;
+    let Loaded { opened, log, machine, shared, known_peers, replacement } = loaded;
+    let identity = opened.identity;
     let config = Arc::new(config(&options, &timing)?);
-    let storage = Storage { backend, host, counters };
-    let writer = Writer::start(storage.clone(), Arc::clone(&timing));
-    let log = LogStore::open(storage.clone(), writer.clone())?;
-    let (machine, shared) = StateMachine::open(storage.clone(), writer.durable())?;
-    let Storage { backend, host, counters } = storage;
-    let known_peers = KnownPeers::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
     let known_peers = Arc::new(known_peers);
     let links = Arc::new(Links::new(dialer, Arc::clone(&known_peers)));
     let restarts = Arc::new(Restarts::new(log.vote().is_some()));
@@ -329,13 +413,12 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         restarts: Arc::clone(&restarts),
         host: Arc::clone(&host),
     };
-    if opened.read_only {
+    if opened.is_read_only {
         log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;
     }
-    let clock = RaftClock::new(Arc::clone(&timing), Arc::clone(&host));
-    let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine));
+    let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine.clone()));
     let raft =
-        Arc::clone(&clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
+        Arc::clone(clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
     // Raft shows no members until its loop runs, and the relay would reject them as strangers.
     drop(timeout(RAFT_START_WAIT, raft.with_raft_state(|_| ())).await);
     let initial = identity.initial.clone();
@@ -343,7 +426,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let contacts = Arc::new(contacts);
     let lead =
         LeaderState::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
-    let core = Arc::new(Components::new(PeerContext {
+    Ok(PeerContext {
         clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
         options,
         identity,
@@ -352,32 +435,14 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         restarts,
         raft,
         log,
+        machine,
+        replacement,
         shared,
         known_peers,
         links,
         counters,
         contacts,
         lead: Arc::new(lead),
-    }));
-    if let Some(level) = opened.predecessor_level {
-        core.reports.change_predecessor(|it| it.level = Some(level));
-    }
-    let serving = serve(Arc::clone(&core), incoming, refusals, stop.clone()).boxed();
-    for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
-        Handle::current().spawn(stop.clone().run_until_cancelled_owned(task));
-    }
-    Ok(Inner {
-        listener: Mutex::default(),
-        succession: Succession::default(),
-        core,
-        backend,
-        keyring,
-        join_endpoint,
-        relay_port: None,
-        runtime: Mutex::default(),
-        acceptor: Mutex::default(),
-        handle: Handle::current(),
-        stop,
     })
 }
 
@@ -389,11 +454,14 @@ fn tasks(
 ) -> [BoxFuture<'static, ()>; 11] {
     let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
     let restarts = Arc::clone(&core.base.restarts);
+    let raft = core.base.raft.clone();
     let leadership = async move {
         lead.run(&restarts).await;
         // Raft also ends when this peer is stopped, and may be noticed first.
         if !stop.is_cancelled() {
+            let error = observe(&raft, |metrics| metrics.running_state.clone().err());
             tracing::error!(
+                error = error.map(|error| error.to_string()),
                 "raft has stopped: this peer receives no updates until it is restarted"
             );
         }

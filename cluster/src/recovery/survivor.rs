@@ -2,6 +2,8 @@
 //!
 //! It gets a new id, so that lost peers that return with their data do not recognize it, and cannot merge with it.
 
+use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,10 +13,12 @@ use super::backup::Snapshot;
 use crate::common::host::{Host, System};
 use crate::common::secret::{self, Keyring};
 use crate::protocol::types::Peer;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, LogDamage};
 use crate::storage::identity::{self, Identity};
+use crate::storage::last_known::{self, LastKnown};
+use crate::storage::salvage::{self, Salvaged};
 use crate::storage::standalone::ReplayedLog;
-use crate::storage::{self, Backend};
+use crate::storage::{self, Backend, LOG_FOLDER, aside, watermark};
 
 /// Why a survivor cannot go on alone.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +35,30 @@ pub enum Error {
     /// There is nothing to recover.
     #[error("`{}` contains no peer data", .0.display())]
     Empty(PathBuf),
+    /// Not even the first entry or a snapshot is left.
+    #[error(
+        "nothing in `{}` can be read: {cause}. Recover another peer, or empty this directory and \
+         restore a backup",
+        .directory.display()
+    )]
+    Unreadable {
+        /// The data directory.
+        directory: PathBuf,
+        /// What is damaged.
+        cause: String,
+    },
+    /// A backup would silently lack writes.
+    #[error(
+        "{0}, so a backup would lack writes: take it on another peer, or run `pontoon cluster \
+         recover` first, which says what is lost"
+    )]
+    Incomplete(String),
+    /// The identity is lost, and the data does not tell which member it is of.
+    #[error(
+        "{0}, so it is unknown which member this is: recover another peer, or replace that file by \
+         one that holds {{\"name\": \"NAME\"}}"
+    )]
+    Nameless(String),
     /// The store is locked.
     #[error("the peer that uses `{}` is running: stop it first", .0.display())]
     Running(PathBuf),
@@ -43,21 +71,43 @@ pub struct Survivor {
     backend: Arc<dyn Backend>,
     host: Arc<dyn Host>,
     whole: ReplayedLog,
+    /// Why writes may be missing that the peer had.
+    losses: Vec<String>,
+    /// Set if `backend` reads only a copy of the log.
+    original: Option<Original>,
+}
+
+/// The files on disk, which stay untouched until [`Survivor::recover`].
+struct Original {
+    keyring: Arc<Keyring>,
+    lock: Option<File>,
+    is_damaged: bool,
 }
 
 impl Survivor {
-    /// Reads the data of a stopped peer, and changes nothing.
+    /// Reads the data of a stopped peer, as far as it is intact, and changes nothing.
     pub fn open(directory: &Path, secrets: &[String]) -> Result<Self, Error> {
         let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
-        let empty = || Error::Empty(directory.to_owned());
-        // Opening would create a database.
-        Identity::read(directory)?.ok_or_else(empty)?;
-        let backend = match Disk::salvage(directory, &keyring) {
-            Ok(disk) => Arc::new(disk),
-            Err(error) if error.is_locked() => return Err(Error::Running(directory.to_owned())),
-            Err(error) => return Err(error.into()),
-        };
-        Self::open_on(directory, backend, Arc::new(System))
+        if !aside::STORE_FILES.iter().any(|name| directory.join(name).exists()) {
+            // This names the cause if the directory cannot be read.
+            Identity::read(directory)?;
+            return Err(Error::Empty(directory.to_owned()));
+        }
+        let folder = directory.join(LOG_FOLDER);
+        let lock = File::open(folder.join("db")).ok();
+        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+            return Err(Error::Running(directory.to_owned()));
+        }
+        let (disk, damage) = Disk::salvage(directory, Arc::clone(&keyring))?;
+        let mut losses = Vec::new();
+        if damage == Some(LogDamage::Truncated) {
+            losses.push(storage::Error::Damaged { path: folder }.to_string());
+        }
+        let last_known = LastKnown::new(directory, Arc::clone(&keyring));
+        let salvaged = salvage::read(&disk, Some(&last_known), losses)?;
+        let is_damaged = damage.is_some() || !salvaged.losses.is_empty();
+        let survivor = Self::new(directory, Arc::new(disk), Arc::new(System), salvaged)?;
+        Ok(Self { original: Some(Original { keyring, lock, is_damaged }), ..survivor })
     }
 
     /// As [`Self::open`], for the store of a [`Platform`](crate::peer::platform::Platform).
@@ -66,13 +116,30 @@ impl Survivor {
         backend: Arc<dyn Backend>,
         host: Arc<dyn Host>,
     ) -> Result<Self, Error> {
-        let empty = || Error::Empty(directory.to_owned());
-        let identity = Identity::read(directory)?.ok_or_else(empty)?;
-        let whole = ReplayedLog::read(backend.as_ref())?;
-        if whole.last() == 0 {
-            return Err(empty());
+        let salvaged = salvage::read(backend.as_ref(), None, Vec::new())?;
+        Self::new(directory, backend, host, salvaged)
+    }
+
+    fn new(
+        directory: &Path,
+        backend: Arc<dyn Backend>,
+        host: Arc<dyn Host>,
+        Salvaged { log: whole, losses }: Salvaged,
+    ) -> Result<Self, Error> {
+        let directory = directory.to_owned();
+        if whole.last() == 0 && losses.is_empty() {
+            return Err(Error::Empty(directory));
         }
-        Ok(Self { directory: directory.to_owned(), identity, backend, host, whole })
+        if whole.last() == 0 {
+            return Err(Error::Unreadable { directory, cause: losses.join("; ") });
+        }
+        let identity = identity_of(&directory, &whole)?;
+        Ok(Self { directory, identity, backend, host, whole, losses, original: None })
+    }
+
+    /// Why it may lack writes that this peer has acknowledged. It is empty if the data is intact.
+    pub fn losses(&self) -> &[String] {
+        &self.losses
     }
 
     /// Its name.
@@ -108,6 +175,9 @@ impl Survivor {
         if !self.identity.arrived {
             return Err(Error::Empty(self.directory.clone()));
         }
+        if let Some(loss) = self.losses.first() {
+            return Err(Error::Incomplete(loss.clone()));
+        }
         let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
         let mut snapshot =
             Snapshot::new(keyring, &self.whole.replicated, self.name(), self.host.wall_clock_ms());
@@ -115,8 +185,9 @@ impl Survivor {
         Ok(snapshot)
     }
 
-    /// Makes it a cluster of one. Interrupted, it can be done again.
-    pub fn recover(self) -> Result<(), Error> {
+    /// Makes it a cluster of one, and returns where damaged files have been kept. Interrupted, it can be done again.
+    pub fn recover(mut self) -> Result<Option<PathBuf>, Error> {
+        let kept = self.open_original()?;
         let new = Identity::new(&self.identity.name, self.host.random());
         let identity = Identity { boot: self.identity.boot, arrived: true, ..new };
         let members = self.whole.replicated.membership.membership();
@@ -127,6 +198,68 @@ impl Survivor {
         whole.make_standalone(&backend, identity.id, peer, host.random())?;
         identity.save(&directory)?;
         backend.close();
-        Ok(())
+        // It would tell the next start that there are other members.
+        drop(fs::remove_file(directory.join(last_known::FILE)));
+        let names = aside::STORE_FILES.iter().map(|name| directory.join(name));
+        for path in names.chain(kept.clone()) {
+            give_to_owner(&directory, &path);
+        }
+        Ok(kept)
     }
+
+    /// Replaces the copy by the store on disk. A damaged one is moved aside, once a snapshot holds all that could be read.
+    fn open_original(&mut self) -> Result<Option<PathBuf>, Error> {
+        let Some(Original { keyring, lock, is_damaged }) = self.original.take() else {
+            return Ok(None);
+        };
+        let directory = &self.directory;
+        let mut kept = None;
+        if is_damaged {
+            let cause = self.losses.first().map_or("a file of the log is corrupt", String::as_str);
+            let aside = aside::create(directory, cause, self.host.wall_clock_ms())?;
+            for name in [identity::FILE, "state"] {
+                // Either may be missing or unreadable.
+                drop(fs::copy(directory.join(name), aside.join(name)));
+            }
+            self.whole.save(self.backend.as_ref())?;
+            aside::move_files(directory, &aside, &[LOG_FOLDER, watermark::FILE])?;
+            kept = Some(aside);
+        }
+        self.backend.close();
+        if let Some(lock) = lock {
+            drop(lock.unlock());
+        }
+        self.backend = Arc::new(Disk::open(directory, keyring)?);
+        Ok(kept)
+    }
+}
+
+/// Root usually runs the recovery, and the peer's own user must be able to write what it has created.
+fn give_to_owner(directory: &Path, path: &Path) {
+    let Ok(owner) = directory.metadata() else { return };
+    let Ok(file) = path.symlink_metadata() else { return };
+    if file.is_dir() {
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            give_to_owner(directory, &entry.path());
+        }
+    }
+    // A further link could be to a file outside the directory.
+    if file.uid() != owner.uid() && (file.is_dir() || file.nlink() == 1) {
+        drop(lchown(path, Some(owner.uid()), Some(owner.gid())));
+    }
+}
+
+/// The stored identity. If that is damaged, it is the member of the name that the file still shows, or the only member.
+fn identity_of(directory: &Path, whole: &ReplayedLog) -> Result<Identity, Error> {
+    let cause = match Identity::read(directory) {
+        Ok(Some(identity)) => return Ok(identity),
+        Ok(None) => format!("`{}` is missing", directory.join(identity::FILE).display()),
+        Err(error @ identity::Error::Corrupt { .. }) => error.to_string(),
+        Err(error) => return Err(error.into()),
+    };
+    let name = Identity::unverified_name(directory);
+    let members: Vec<_> = whole.replicated.membership.membership().nodes().collect();
+    let is_own = |peer: &Peer| members.len() == 1 || name.as_ref() == Some(&peer.name);
+    let (id, peer) = members.iter().find(|(_, peer)| is_own(peer)).ok_or(Error::Nameless(cause))?;
+    Ok(Identity { id: **id, arrived: true, ..Identity::new(&peer.name, 0) })
 }

@@ -6,10 +6,11 @@
 mod blobs;
 mod database;
 mod keys;
-mod snapshot;
+mod rewrite;
+mod scrub;
+pub(super) mod snapshot;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -19,11 +20,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-pub(crate) use self::database::is_locked;
 use self::database::{BATCHES, OpenStore};
+pub(crate) use self::database::{LogDamage, is_locked};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use self::snapshot::SnapshotFile;
-use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
+use super::{
+    Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file, try_writing,
+};
 use crate::common::secret::Keyring;
 
 const CHUNK_BYTES: usize = 500 << 10;
@@ -63,9 +66,13 @@ impl Disk {
         Ok(Self::with_open(directory, keyring, OpenStore::new(directory)?))
     }
 
-    /// Opens the store of a stopped peer, even if the count of its batches is damaged.
-    pub(crate) fn salvage(directory: &Path, keyring: &Arc<Keyring>) -> Result<Self, Error> {
-        super::watermark::ignoring_damage(directory, || Self::open(directory, Arc::clone(keyring)))
+    /// Reads a copy of the database of a stopped peer, however damaged that is. The caller must hold its lock.
+    pub(crate) fn salvage(
+        directory: &Path,
+        keyring: Arc<Keyring>,
+    ) -> Result<(Self, Option<LogDamage>), Error> {
+        let (copy, damage) = OpenStore::salvage(directory)?;
+        Ok((Self::with_open(directory, keyring, copy), damage))
     }
 
     fn with_open(directory: &Path, keyring: Arc<Keyring>, open: OpenStore) -> Self {
@@ -81,8 +88,8 @@ impl Disk {
         }
     }
 
-    /// Opens it although the disk has no room, or can only be read: that does not keep the peer from what it holds. Such a
-    /// disk may have refused a file already, which is `owed`.
+    /// Opens it although the disk is full, read-only or failing, because the peer can still serve what it holds. Such a disk
+    /// may already have rejected `pending_file`.
     pub(crate) fn open_or_copy(
         directory: &Path,
         keyring: Arc<Keyring>,
@@ -90,7 +97,11 @@ impl Disk {
     ) -> Result<Self, Error> {
         if pending_file.is_none() {
             match Self::open(directory, Arc::clone(&keyring)) {
-                Err(error) if error.is_disk_full() => {}
+                Err(error)
+                    if error.is_transient()
+                        && !error.is_damage()
+                        && !error.is_locked()
+                        && directory.join(LOG_FOLDER).join("db").exists() => {}
                 opened => return opened,
             }
         }
@@ -118,15 +129,19 @@ impl Disk {
         if system.f_bavail.saturating_mul(system.f_frsize) < wanted {
             return Err(file_error("write", directory)(io::ErrorKind::StorageFull.into()));
         }
-        let trial = directory.join("trial");
-        replace_file(&trial, &[&[0; 4096]])?;
-        fs::remove_file(&trial).map_err(file_error("remove", &trial))?;
+        try_writing(directory)?;
         let mut pending_file = self.pending_file.lock();
         if let Some((path, bytes)) = &*pending_file {
             replace_file(path, &[bytes])?;
             *pending_file = None;
         }
-        let mut open = self.open.write();
+        self.replace_open(&mut self.open.write())
+    }
+
+    /// Closes the database, and opens its files again. They must hold every batch that was acknowledged.
+    fn replace_open(&self, open: &mut Option<OpenStore>) -> Result<(), Error> {
+        let directory = &self.directory;
+        let path = directory.join(LOG_FOLDER);
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::Closed);
         }
@@ -185,8 +200,16 @@ impl Disk {
     ) -> Result<T, Error> {
         let guard = self.opened()?;
         let open = guard.as_ref().ok_or(Error::Closed)?;
+        self.guarded(action, || call(open))
+    }
+
+    fn guarded<T>(
+        &self,
+        action: &'static str,
+        call: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Error> {
         let path = self.directory.join(LOG_FOLDER);
-        match catch_unwind(AssertUnwindSafe(|| call(open))) {
+        match catch_unwind(AssertUnwindSafe(call)) {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(Failure::Sled(source))) => Err(Error::Database { action, path, source }),
             Ok(Err(Failure::Io(source))) => Err(Error::File { action, path, source }),
@@ -295,6 +318,11 @@ fn delete(
 impl Disk {
     fn write_batch(&self, steps: &[Step]) -> Result<(), Error> {
         self.with("write", |open| {
+            // A write to a copy in memory must never be acknowledged.
+            let watermark = open
+                .watermark
+                .as_ref()
+                .ok_or(io::Error::from(io::ErrorKind::ReadOnlyFilesystem))?;
             let mut edits = Edits::new();
             let mut purged = *self.purged.lock();
             for step in steps {
@@ -340,7 +368,7 @@ impl Disk {
             open.blobs.sync()?;
             open.database.flush()?;
             open.file.sync_data()?;
-            open.watermark.as_ref().map_or(Ok(()), |watermark| watermark.note(number))?;
+            watermark.note(number)?;
             self.written.store(number, Ordering::Relaxed);
             *self.purged.lock() = purged;
             Ok(())
@@ -430,9 +458,22 @@ impl Backend for Disk {
         self.snapshot().read()
     }
 
+    fn verify_log(&self) -> Result<(), Error> {
+        self.verify()
+    }
+
+    fn rewrite_log(&self, first: u64) -> Result<(), Error> {
+        self.rebuild(first)
+    }
+
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        drop(self.open.write().take());
+        let Some(open) = self.open.write().take() else { return };
+        let file = open.file.try_clone();
+        drop(open);
+        if !self.is_stale() && file.and_then(|file| file.sync_data()).is_ok() {
+            drop(rewrite::note_clean_close(&self.directory));
+        }
     }
 }
 

@@ -23,12 +23,12 @@ use super::writer::Writer;
 use crate::common::host::Host;
 use crate::protocol::codec::proto;
 use crate::protocol::types::Peer;
-use crate::storage::{self, Backend, DAMAGE_REMEDY, Error as StoreError, Step, replace_file};
+use crate::storage::{self, Backend, Error as StoreError, Step, replace_file};
 
 /// Most peers of a cluster.
 pub(crate) const PEERS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 253;
-const FILE: &str = "identity.json";
+pub(crate) const FILE: &str = "identity.json";
 /// Beside the members of an [`Identity`] in its file; not there in those of release 0.1.
 const CHECKSUM: &str = "checksum";
 
@@ -50,6 +50,14 @@ pub enum Error {
         /// Which file.
         path: String,
         /// Why not.
+        reason: String,
+    },
+    /// The identity file is damaged or missing.
+    #[error("the identity in `{path}` is corrupt: {reason}")]
+    Corrupt {
+        /// Which file.
+        path: String,
+        /// What is wrong with it.
         reason: String,
     },
     /// The data directory is of another peer.
@@ -129,32 +137,28 @@ fn check_name(name: &str) -> Result<(), Error> {
 }
 
 impl Identity {
-    /// Takes the identity of the data directory, or makes both; numbers this start. Where there is no room for that number, it
-    /// has to be written before this peer says anything that is remembered.
-    pub(crate) fn open(
+    /// Takes the identity of the data directory, or makes both, and numbers this start. That number has to be saved before this
+    /// peer says anything that is remembered.
+    pub(crate) fn prepare(
         directory: &Path,
         name: &str,
         peers: &BTreeMap<String, String>,
         joins: bool,
         host: &dyn Host,
-    ) -> Result<(Self, Option<PendingFile>), Error> {
+    ) -> Result<Self, Error> {
         check_name(name)?;
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .map_err(|source| Error::Directory { path: directory.display().to_string(), source })?;
-        let known = Self::read(directory)?;
-        let is_known = known.is_some();
-        let mut identity = match known {
+        // On a frozen file system, even an attempt to create an existing directory would hang.
+        if !directory.is_dir() {
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            let path = directory.display().to_string();
+            created.map_err(|source| Error::Directory { path, source })?;
+        }
+        let mut identity = match Self::read(directory)? {
             Some(identity) => identity,
             // With another id it would pass for somebody else, and its vote would be missing for good.
             None if directory.join(storage::LOG_FOLDER).exists() => {
                 let path = directory.join(FILE).display().to_string();
-                return Err(Error::Identity {
-                    path,
-                    reason: format!("it is missing, so the directory is corrupt: {DAMAGE_REMEDY}"),
-                });
+                return Err(Error::Corrupt { path, reason: "it is missing".to_owned() });
             }
             None if joins || peers.contains_key(name) => {
                 peers.keys().try_for_each(|name| check_name(name))?;
@@ -172,25 +176,31 @@ impl Identity {
         // Two starts from copies of the same data must differ: by the clock, or by chance where that is behind the last start.
         let (now, step) = (host.wall_clock_ms(), 1 + host.random() % (1 << 16));
         identity.boot = if now > identity.boot { now } else { identity.boot + step };
-        match identity.save(directory) {
-            Ok(()) => Ok((identity, None)),
-            Err(Error::Store(error)) if is_known && error.is_disk_full() => {
-                let pending_file = (directory.join(FILE), identity.encoded(directory)?);
-                Ok((identity, Some(pending_file)))
-            }
-            Err(error) => Err(error),
-        }
+        Ok(identity)
+    }
+
+    /// What has to be written in place of a [`Self::save`] that has failed.
+    pub(crate) fn pending_file(&self, directory: &Path) -> Result<PendingFile, Error> {
+        Ok((directory.join(FILE), self.encoded(directory)?))
+    }
+
+    /// The name in an identity file whose checksum does not match, if that can be read.
+    pub(crate) fn unverified_name(directory: &Path) -> Option<String> {
+        let members: Members =
+            serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()?;
+        Some(members.get("name")?.as_str()?.to_owned())
     }
 
     /// What a data directory holds; none in a new one.
     pub(crate) fn read(directory: &Path) -> Result<Option<Self>, Error> {
         let path = directory.join(FILE);
         let fail = |reason: String| Error::Identity { path: path.display().to_string(), reason };
+        let corrupt = |reason: String| Error::Corrupt { path: path.display().to_string(), reason };
         match fs::read(&path) {
             Ok(bytes) => match Self::parse(&bytes) {
                 Ok(Some(identity)) => Ok(Some(identity)),
-                Ok(None) => Err(fail(format!("it is corrupt: {DAMAGE_REMEDY}"))),
-                Err(error) => Err(fail(format!("{error}; it is corrupt: {DAMAGE_REMEDY}"))),
+                Ok(None) => Err(corrupt("its checksum does not match".to_owned())),
+                Err(error) => Err(corrupt(error.to_string())),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(fail(error.to_string())),
@@ -384,18 +394,29 @@ mod tests {
         names.iter().map(|name| ((*name).to_owned(), format!("{name}:7300"))).collect()
     }
 
+    fn open_identity(
+        directory: &Path,
+        name: &str,
+        peers: &BTreeMap<String, String>,
+        joins: bool,
+    ) -> Result<Identity, Error> {
+        let identity = Identity::prepare(directory, name, peers, joins, &System)?;
+        identity.save(directory)?;
+        Ok(identity)
+    }
+
     #[test]
     fn identity_stays_with_the_data_and_numbers_the_starts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("data");
-        let first = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
-        let second = Identity::open(&path, "a", &BTreeMap::new(), false, &System).unwrap().0;
+        let first = open_identity(&path, "a", &peers(&["a", "b"]), false).unwrap();
+        let second = open_identity(&path, "a", &BTreeMap::new(), false).unwrap();
         assert!(first.boot < second.boot);
         assert_eq!((first.id, first.incarnation), (second.id, second.incarnation));
-        let error = Identity::open(&path, "b", &peers(&["a", "b"]), false, &System).unwrap_err();
+        let error = open_identity(&path, "b", &peers(&["a", "b"]), false).unwrap_err();
         assert!(matches!(error, Error::OtherName { .. }));
         fs::remove_dir_all(&path).unwrap();
-        let wiped = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
+        let wiped = open_identity(&path, "a", &peers(&["a", "b"]), false).unwrap();
         assert_ne!(wiped.id, first.id, "it has forgotten what it voted");
     }
 
@@ -403,7 +424,7 @@ mod tests {
     #[test]
     fn a_damaged_identity_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Identity::open(directory.path(), "a", &peers(&["a", "b"]), false, &System);
+        let open = || open_identity(directory.path(), "a", &peers(&["a", "b"]), false);
         open().unwrap();
         let file = directory.path().join(FILE);
         let whole = fs::read(&file).unwrap();
@@ -411,8 +432,7 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[place] ^= 1;
             fs::write(&file, &damaged).unwrap();
-            let known =
-                open().map(|(identity, _)| (identity.id, identity.incarnation, identity.boot));
+            let known = open().map(|identity| (identity.id, identity.incarnation, identity.boot));
             fs::write(&file, &whole).unwrap();
             let was = Identity::read(directory.path()).unwrap().unwrap();
             match known {
@@ -435,10 +455,9 @@ mod tests {
     #[test]
     fn a_new_peer_must_be_among_the_initial_ones_or_join() {
         let directory = tempfile::tempdir().unwrap();
-        let error =
-            Identity::open(directory.path(), "c", &peers(&["a", "b"]), false, &System).unwrap_err();
+        let error = open_identity(directory.path(), "c", &peers(&["a", "b"]), false).unwrap_err();
         assert!(matches!(error, Error::NotInitial(_)));
-        Identity::open(directory.path(), "c", &BTreeMap::new(), true, &System).unwrap();
+        open_identity(directory.path(), "c", &BTreeMap::new(), true).unwrap();
     }
 
     #[tokio::test]

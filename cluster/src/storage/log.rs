@@ -29,6 +29,8 @@ const KEPT_BYTES: usize = 32 << 20;
 /// How long the mark of what is committed may wait for a write that takes it along, plus two syncs. After that time what
 /// was committed has been applied and sent, too, so that a large entry need not stay in memory.
 const COMMITTED_DELAY: Duration = Duration::from_millis(20);
+/// Raft asks again at once for entries that could not be read, so the response is delayed by this.
+const UNREADABLE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Cache {
@@ -49,6 +51,8 @@ pub(crate) struct LogStore {
     cache: Arc<Mutex<Cache>>,
     storage: Storage,
     writer: Writer,
+    /// Why entries cannot be read from the store, until its files have been rewritten.
+    damage: watch::Sender<Option<String>>,
 }
 
 fn size(entry: &RaftEntry) -> usize {
@@ -129,21 +133,39 @@ fn decode(index: u64, record: Vec<u8>) -> Result<RaftEntry, Error> {
 }
 
 /// What is stored of a log.
+#[derive(Default)]
 pub(super) struct Stored {
     pub(super) vote: Option<Vote>,
     pub(super) committed: u64,
     pub(super) entries: Vec<RaftEntry>,
 }
 
-/// Reads all of a log at once.
-pub(super) fn stored(store: &dyn Backend) -> Result<Stored, Error> {
-    let records = store.read(0, u64::MAX, usize::MAX)?.into_iter();
-    let committed = read_meta(store, "committed")?.as_ref().map(codec::log_id_of);
-    Ok(Stored {
-        vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
-        committed: committed.map_or(0, |id| id.index),
-        entries: records.map(|(index, record)| decode(index, record)).collect::<Result<_, _>>()?,
-    })
+impl Stored {
+    pub(super) fn without_entries(store: &dyn Backend) -> Result<Self, Error> {
+        let committed = read_meta(store, "committed")?.as_ref().map(codec::log_id_of);
+        Ok(Self {
+            vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
+            committed: committed.map_or(0, |id| id.index),
+            entries: Vec::new(),
+        })
+    }
+}
+
+/// Adds the entries from `first` on to `entries`. Those before an error stay there.
+pub(super) fn read_until_gap(
+    store: &dyn Backend,
+    first: u64,
+    entries: &mut Vec<RaftEntry>,
+) -> Result<(), Error> {
+    for expected in first..u64::MAX {
+        // Records are read one at a time, so that a damaged one does not take its neighbors along.
+        let Some((index, record)) = store.read(expected, u64::MAX, 1)?.pop() else { break };
+        if index != expected {
+            return Err(Error::Corrupt { what: format!("log record {expected}") });
+        }
+        entries.push(decode(index, record)?);
+    }
+    Ok(())
 }
 
 /// The last entry that was deleted because a state snapshot holds it.
@@ -188,7 +210,8 @@ impl LogStore {
             }
         }
         writer.set_durable(next.saturating_sub(1));
-        Ok(Self { cache: Arc::new(Mutex::new(cache)), storage, writer })
+        let cache = Arc::new(Mutex::new(cache));
+        Ok(Self { cache, storage, writer, damage: watch::Sender::default() })
     }
 
     /// The newest entry known to be committed.
@@ -305,7 +328,15 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        self.entries(start, end, READ_BYTES).await
+        // Only replication calls this. An error would stop Raft, whereas no entries only stall the follower that needs them.
+        match self.entries(start, end, READ_BYTES).await {
+            Ok(entries) => Ok(entries),
+            Err(error) => {
+                self.note_damage(Some(error.to_string()));
+                tokio::time::sleep(UNREADABLE_DELAY).await;
+                Ok(Vec::new())
+            }
+        }
     }
 }
 
@@ -328,6 +359,31 @@ impl LogStore {
     /// Why the disk takes nothing, as long as that is so.
     pub(crate) fn trouble(&self) -> watch::Receiver<Option<DiskTrouble>> {
         self.writer.trouble()
+    }
+
+    /// Why entries cannot be read from the store, as long as that is so.
+    pub(crate) fn damage(&self) -> watch::Receiver<Option<String>> {
+        self.damage.subscribe()
+    }
+
+    pub(crate) fn note_damage(&self, cause: Option<String>) {
+        if let Some(cause) = &cause
+            && self.damage.borrow().is_none()
+        {
+            tracing::error!(cause, "cannot read the log: this peer tries to rewrite it");
+        }
+        self.damage.send_replace(cause);
+    }
+
+    /// Replaces the files of the log by new ones with the same entries.
+    pub(crate) async fn rewrite(&self) -> io::Result<()> {
+        let purged = self.cache.lock().purged;
+        // The store must know of the purge before the purged records are left out.
+        self.writer.write(Vec::new()).await?;
+        let first = purged.map_or(0, |id| id.index + 1);
+        let backend = Arc::clone(&self.storage.backend);
+        let rewritten = self.storage.host.run(Work::Sync, move || backend.rewrite_log(first));
+        rewritten.await?.map_err(io::Error::other)
     }
 
     pub(crate) fn has_trouble(&self) -> bool {

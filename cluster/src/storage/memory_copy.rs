@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where memory is a file system; then where a disk of its own may be.
 const DIRECTORIES: [&str; 2] = ["/dev/shm", "/run"];
@@ -15,7 +16,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) struct MemoryCopy {
     pub(super) folder: PathBuf,
     /// The original, so that no other process opens it meanwhile.
-    _locked: File,
+    _locked: Option<File>,
 }
 
 impl Drop for MemoryCopy {
@@ -31,10 +32,26 @@ impl MemoryCopy {
         drop(fs::remove_dir_all(&self.folder));
     }
 
-    /// Copies the database in `folder`; `number` tells apart what runs at one time.
-    pub(super) fn new(folder: &Path, number: u64) -> io::Result<Self> {
+    /// Copies the database in `folder`, and locks the original.
+    pub(super) fn new(folder: &Path) -> io::Result<Self> {
         let locked = File::open(folder.join("db"))?;
         locked.try_lock().map_err(io::Error::from)?;
+        Self::create(Some(folder), Some(&locked))
+    }
+
+    /// Copies a database whose lock this process holds. Nothing may write to it meanwhile.
+    pub(super) fn of_locked_database(folder: &Path) -> io::Result<Self> {
+        Self::create(Some(folder), None)
+    }
+
+    /// An empty folder, in place of a database that is lost.
+    pub(super) fn empty() -> io::Result<Self> {
+        Self::create(None, None)
+    }
+
+    fn create(original: Option<&Path>, locked: Option<&File>) -> io::Result<Self> {
+        static COPIES: AtomicU64 = AtomicU64::new(0);
+        let number = COPIES.fetch_add(1, Ordering::Relaxed);
         let places = DIRECTORIES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for place in places {
@@ -42,8 +59,9 @@ impl MemoryCopy {
             match fs::DirBuilder::new().mode(0o700).create(&copy) {
                 Ok(()) => {
                     // From here on it is removed, whatever happens.
-                    let made = Self { folder: copy, _locked: locked.try_clone()? };
-                    match copy_files(folder, &made.folder) {
+                    let made =
+                        Self { folder: copy, _locked: locked.map(File::try_clone).transpose()? };
+                    match original.map_or(Ok(()), |folder| copy_files(folder, &made.folder)) {
                         Ok(()) => return Ok(made),
                         Err(error) => last = error,
                     }
@@ -64,25 +82,28 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
             fs::create_dir(to.join(&name))?;
             copy_files(&entry.path(), &to.join(name))?;
         } else if entry.file_type()?.is_file() && !unfinished {
-            copy_file(&entry.path(), &to.join(name))?;
+            copy_sparsely(&entry.path(), &to.join(name))?;
         }
     }
     Ok(())
 }
 
 /// Leaves out what is empty: a database has whole segments, of which little may be used.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (File::open(from)?, File::create_new(to)?);
+pub(super) fn copy_sparsely(from: &Path, to: &Path) -> io::Result<File> {
+    let mut from = File::open(from)?;
+    let mut to = File::create(to)?;
+    let zeros = vec![0; PIECE_BYTES];
     let mut piece = vec![0; PIECE_BYTES];
     let mut length = 0;
     loop {
         let read = from.read(&mut piece)?;
         let Some(bytes) = piece.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
-        if bytes.iter().any(|byte| *byte != 0) {
+        if !zeros.starts_with(bytes) {
             to.seek(SeekFrom::Start(length))?;
             to.write_all(bytes)?;
         }
         length += read as u64;
     }
-    to.set_len(length)
+    to.set_len(length)?;
+    Ok(to)
 }

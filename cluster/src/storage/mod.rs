@@ -2,35 +2,34 @@
 //!
 //! [`Backend`] has two implementations: on disk ([`disk`]) and, for tests and the simulation, in memory.
 
+pub(crate) mod aside;
 pub(crate) mod disk;
 #[cfg(test)]
 pub(crate) mod full;
 pub(crate) mod identity;
+pub(crate) mod last_known;
 pub(crate) mod log;
 pub(crate) mod memory;
 mod memory_copy;
+pub(crate) mod replacement;
 pub(crate) mod replicated;
 pub(crate) mod running_hash;
+pub(crate) mod salvage;
 pub(crate) mod standalone;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
-mod watermark;
+pub(crate) mod watermark;
 pub(crate) mod writer;
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::common::secret;
 
 /// The folder of the log in a data directory.
 pub(crate) const LOG_FOLDER: &str = "log";
-
-/// An older copy of the directory is no remedy: the peer would have forgotten votes and acknowledged writes.
-pub(crate) const DAMAGE_REMEDY: &str = "if there are other peers, empty this data directory and start \
-    again: they hold all committed data, and this peer rejoins as a new member. Otherwise try \
-    `pontoon cluster recover`, or restore a backup into a new cluster";
 
 /// A large file is synced in steps: one long sync would delay those of the log.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
@@ -95,16 +94,13 @@ pub enum Error {
         source: sled::Error,
     },
     /// The database is so damaged that its library gave up.
-    #[error(
-        "the database in `{}` is corrupt: {DAMAGE_REMEDY}",
-        .path.display()
-    )]
+    #[error("the database in `{}` is corrupt", .path.display())]
     Damaged {
         /// Where it is.
         path: PathBuf,
     },
     /// A checksum does not match, or a part is missing.
-    #[error("{what} is corrupt: {DAMAGE_REMEDY}")]
+    #[error("{what} is corrupt")]
     Corrupt {
         /// What does not match.
         what: String,
@@ -129,8 +125,29 @@ pub enum Error {
 impl Error {
     /// Another process has the database open.
     pub(crate) fn is_locked(&self) -> bool {
-        let Self::Database { source: sled::Error::Io(error), .. } = self else { return false };
-        error.kind() == std::io::ErrorKind::WouldBlock
+        self.io_kind() == Some(ErrorKind::WouldBlock)
+    }
+
+    fn io_kind(&self) -> Option<ErrorKind> {
+        match self {
+            Self::File { source, .. } | Self::Database { source: sled::Error::Io(source), .. } => {
+                Some(source.kind())
+            }
+            _ => None,
+        }
+    }
+
+    /// The files do not hold what was written to them.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } | Self::Corrupt { .. } => true,
+            Self::Database { source: sled::Error::Io(source), .. } => matches!(
+                source.kind(),
+                ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::NotFound
+            ),
+            Self::Database { .. } => true,
+            Self::File { .. } | Self::Newer(_) | Self::Sealed { .. } | Self::Closed => false,
+        }
     }
 
     /// The disk did not take it, as when it is full: tried again, it may.
@@ -140,14 +157,12 @@ impl Error {
 
     /// There is no room, or the disk can only be read.
     pub(crate) fn is_disk_full(&self) -> bool {
-        use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        use ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
 
-        let (Self::File { source, .. } | Self::Database { source: sled::Error::Io(source), .. }) =
-            self
-        else {
-            return false;
-        };
-        matches!(source.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem | FileTooLarge)
+        matches!(
+            self.io_kind(),
+            Some(StorageFull | QuotaExceeded | ReadOnlyFilesystem | FileTooLarge)
+        )
     }
 
     /// With what led to it.
@@ -164,6 +179,18 @@ impl Error {
 fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
     let path = path.to_owned();
     move |source| Error::File { action, path, source }
+}
+
+/// Fails if no file can be written and synced in `directory`.
+fn try_writing(directory: &Path) -> Result<(), Error> {
+    let trial = directory.join("trial");
+    replace_file(&trial, &[&[0; 4096]])?;
+    fs::remove_file(&trial).map_err(file_error("remove", &trial))
+}
+
+/// Has the next read of `file` return what is on the disk, instead of what the kernel remembers.
+fn evict_from_cache(file: &File) {
+    _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 /// Writes a file so that after a power cut it is the old one or the new one.
@@ -211,6 +238,14 @@ pub trait Backend: Send + Sync + 'static {
     fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error>;
     /// The state, and then each batch of records; nothing if no snapshot was saved.
     fn load_state(&self) -> Result<Batches<'static>, Error>;
+    /// Fails if the files of the log are damaged.
+    fn verify_log(&self) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Writes the files of the log again, without the purged records before `first`.
+    fn rewrite_log(&self, _first: u64) -> Result<(), Error> {
+        Ok(())
+    }
     /// Lets go of all files; every later call fails.
     fn close(&self);
 }

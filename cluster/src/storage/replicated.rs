@@ -131,6 +131,8 @@ pub(crate) struct AppliedState {
     progress: ArcSwap<Progress>,
     /// Changes after the three above.
     applied: watch::Sender<Revision>,
+    /// The progress of the last known state, while readers see that in place of the applied one.
+    last_known: Mutex<Option<Progress>>,
     /// Bytes of commands since the last snapshot.
     pub(crate) unsaved_bytes: AtomicU64,
     /// When a follower last asked for the snapshot, or took a chunk of it.
@@ -145,6 +147,7 @@ impl AppliedState {
             progress: ArcSwap::from_pointee(replicated.progress()),
             applied: watch::Sender::new(replicated.revision()),
             replicated: RwLock::new(replicated),
+            last_known: Mutex::default(),
             unsaved_bytes: AtomicU64::new(0),
             snapshot_sent: Mutex::default(),
         }
@@ -203,13 +206,44 @@ impl AppliedState {
         self.applied.send_replace(revision);
     }
 
+    /// Shows readers the documents and records of `copy` until the log has caught up with it.
+    pub(crate) fn show_last_known(&self, copy: &Replicated) {
+        if copy.revision() > self.progress().revision {
+            *self.last_known.lock() = Some(copy.progress());
+            self.records.store(Arc::new(copy.state.records.clone()));
+            self.documents.store(Arc::new(copy.documents()));
+        }
+    }
+
+    pub(crate) fn shows_last_known(&self) -> bool {
+        self.last_known.lock().is_some()
+    }
+
+    /// The cluster that this peer's data comes from.
+    pub(crate) fn origin(&self) -> ClusterIds {
+        self.last_known.lock().unwrap_or_else(|| self.progress()).cluster
+    }
+
+    /// Shows the applied state even if its revision is lower, as it is after a recovery from older data.
+    pub(crate) fn forget_last_known(&self) {
+        let was_shown = self.last_known.lock().take().is_some();
+        if was_shown {
+            self.publish();
+        }
+    }
+
     pub(crate) fn publish(&self) {
+        // The lock also keeps two callers from publishing out of order.
+        let mut last_known = self.last_known.lock();
         let (records, documents, progress) = {
             let replicated = self.read();
             (replicated.state.records.clone(), replicated.documents(), replicated.progress())
         };
-        self.records.store(Arc::new(records));
-        self.documents.store(Arc::new(documents));
+        if last_known.is_none_or(|known| progress.revision >= known.revision) {
+            *last_known = None;
+            self.records.store(Arc::new(records));
+            self.documents.store(Arc::new(documents));
+        }
         self.progress.store(Arc::new(progress));
         self.applied.send_replace(progress.revision);
     }

@@ -24,15 +24,11 @@ pub(crate) struct ReplayedLog {
 }
 
 impl ReplayedLog {
-    pub(crate) fn read(backend: &dyn Backend) -> Result<Self, Error> {
-        let mut replicated = state_machine::load(backend)?.unwrap_or_default();
-        let Stored { vote, committed, entries } = log::stored(backend)?;
+    pub(super) fn replay(mut replicated: Replicated, stored: Stored) -> Result<Self, Error> {
+        let Stored { vote, committed, entries } = stored;
         let mut confirmed = replicated.revision();
         for entry in entries {
             let index = entry.log_id.index;
-            if replicated.applied.is_some_and(|applied| index <= applied.index) {
-                continue;
-            }
             let taken = replicated.take(&entry);
             taken.map_err(|error| match error {
                 codec::Error::Level(_) | codec::Error::Newer => Error::Newer(error.to_string()),
@@ -53,6 +49,11 @@ impl ReplayedLog {
 
     pub(crate) fn last(&self) -> u64 {
         self.replicated.applied.map_or(0, |id| id.index)
+    }
+
+    /// Replaces the state snapshot by all that has been replayed.
+    pub(crate) fn save(&self, backend: &dyn Backend) -> Result<(), Error> {
+        state_machine::save(backend, &self.replicated)
     }
 
     /// Stores all of it as a state snapshot in which `id` is the only member, and empties the log. It can be repeated when it

@@ -22,7 +22,7 @@ use crate::common::host::Work;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::snapshot_data::SnapshotData;
 use crate::protocol::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
-use crate::storage::{self, Backend};
+use crate::storage::{self, Backend, Batches};
 
 /// Entries that are applied before readers and other tasks get a turn.
 const APPLY_BATCH_ENTRIES: usize = 256;
@@ -48,6 +48,8 @@ struct Saved {
     meta: SnapshotMeta,
     /// Most of them are shared with the state; reading them from the store would hold each twice.
     records: Records,
+    /// The checksum of the rest, by which an older file in its place is noticed.
+    head_checksum: u32,
 }
 
 fn meta_of(replicated: &Replicated) -> SnapshotMeta {
@@ -78,25 +80,47 @@ pub(crate) fn decode(data: SnapshotData) -> Result<Replicated, codec::Error> {
     Ok(Replicated { applied, membership, state, hashes })
 }
 
-/// The snapshot of a store, if there is one. The log must go on where it ends: it begins later only where a file was lost,
-/// or put back from an old copy.
-pub(super) fn load(backend: &dyn Backend) -> Result<Option<Replicated>, storage::Error> {
+/// Decodes the parts of a snapshot file. `None` if there are none.
+pub(super) fn from_parts(mut parts: Batches<'_>) -> Result<Option<Replicated>, storage::Error> {
     let unreadable = |error| match error {
         codec::Error::Level(_) | codec::Error::Newer => storage::Error::Newer(error.to_string()),
         _ => storage::Error::Corrupt { what: format!("the state snapshot ({error})") },
     };
-    let mut parts = backend.load_state()?;
     let (head, mut records) = (parts.next().transpose()?, Records::default());
     for batch in parts {
         codec::records::load(&mut records, batch?.into()).map_err(unreadable)?;
     }
     let decoded = head.map(|head| decode(SnapshotData { head: head.into(), records }));
-    let replicated = decoded.transpose().map_err(unreadable)?;
+    decoded.transpose().map_err(unreadable)
+}
+
+/// The snapshot of a store with the checksum of its head, if there is one. The log must go on where it ends: it begins later only
+/// where a file was lost, or put back from an old copy.
+fn load(backend: &dyn Backend) -> Result<(Option<Replicated>, u32), storage::Error> {
+    let mut parts = backend.load_state()?.peekable();
+    let head_checksum =
+        parts.peek().and_then(|head| head.as_ref().ok()).map_or(0, |head| crc32fast::hash(head));
+    let replicated = from_parts(Box::new(parts))?;
     if log::purged(backend)? > replicated.as_ref().and_then(|replicated| replicated.applied) {
         let what = "the state snapshot (it is missing, or older than the log)".to_owned();
         return Err(storage::Error::Corrupt { what });
     }
-    Ok(replicated)
+    Ok((replicated, head_checksum))
+}
+
+/// The head of the snapshot that `saved` describes, and the batches of its records.
+fn reread(
+    backend: &dyn Backend,
+    saved: &Saved,
+) -> Result<(Vec<u8>, Batches<'static>), storage::Error> {
+    let mut parts = backend.load_state()?;
+    match parts.next().transpose()? {
+        Some(head) if crc32fast::hash(&head) == saved.head_checksum => Ok((head, parts)),
+        _ => {
+            let what = "the state snapshot (it is missing, or has been replaced)".to_owned();
+            Err(storage::Error::Corrupt { what })
+        }
+    }
 }
 
 /// Stores a snapshot.
@@ -114,9 +138,12 @@ impl StateMachine {
         storage: Storage,
         durable: watch::Receiver<u64>,
     ) -> Result<(Self, Arc<AppliedState>), storage::Error> {
-        let replicated = load(storage.backend.as_ref())?;
-        let saved =
-            |it: &Replicated| Saved { meta: meta_of(it), records: it.state.records.clone() };
+        let (replicated, head_checksum) = load(storage.backend.as_ref())?;
+        let saved = |it: &Replicated| Saved {
+            meta: meta_of(it),
+            records: it.state.records.clone(),
+            head_checksum,
+        };
         let current = Arc::new(Mutex::new(replicated.as_ref().map(saved)));
         let shared = Arc::new(AppliedState::new(replicated.unwrap_or_default()));
         Ok((Self { shared: Arc::clone(&shared), storage, durable, current }, shared))
@@ -127,23 +154,13 @@ impl StateMachine {
     pub(super) async fn save(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
         let mut told = false;
         loop {
-            let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
-            let (meta, data) = (meta.clone(), data.clone());
-            let save = move || {
-                let mut current = current.lock();
-                if current.as_ref().is_none_or(|known| known.meta.last_log_id <= meta.last_log_id) {
-                    write(backend.as_ref(), &data)?;
-                    *current = Some(Saved { meta, records: data.records });
-                }
-                Ok::<(), storage::Error>(())
-            };
-            match self.storage.host.run(Work::Sync, save).await? {
+            match self.save_once(meta.clone(), data.clone()).await? {
                 Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut told, true) {
                         let error = error.with_sources();
                         tracing::error!(
                             error,
-                            "no disk space for a state snapshot: the log keeps growing"
+                            "cannot write a state snapshot, so the log keeps growing: check the disk space"
                         );
                     }
                 }
@@ -151,6 +168,51 @@ impl StateMachine {
             }
             sleep(DISK_RETRY_INTERVAL).await;
         }
+    }
+
+    async fn save_once(
+        &self,
+        meta: SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<Result<(), storage::Error>> {
+        let backend = Arc::clone(&self.storage.backend);
+        let current = Arc::clone(&self.current);
+        let save = move || {
+            let mut current = current.lock();
+            if current.as_ref().is_none_or(|known| known.meta.last_log_id <= meta.last_log_id) {
+                write(backend.as_ref(), &data)?;
+                let head_checksum = crc32fast::hash(&data.head);
+                *current = Some(Saved { meta, records: data.records, head_checksum });
+            }
+            Ok(())
+        };
+        self.storage.host.run(Work::Sync, save).await
+    }
+
+    async fn snapshot_from_memory(&self) -> io::Result<Snapshot> {
+        let replicated = self.shared.read().clone();
+        let meta = meta_of(&replicated);
+        let snapshot = self.storage.host.run(Work::Compute, move || encode(&replicated)).await?;
+        Ok(Snapshot { meta, snapshot })
+    }
+
+    /// Reads all of the snapshot in the store, and returns its size.
+    pub(crate) async fn verify(&self) -> Result<usize, storage::Error> {
+        let backend = Arc::clone(&self.storage.backend);
+        let current = Arc::clone(&self.current);
+        let read = move || {
+            let current = current.lock();
+            let Some(saved) = current.as_ref() else { return Ok(0) };
+            let (head, mut batches) = reread(backend.as_ref(), saved)?;
+            batches.try_fold(head.len(), |bytes, batch| Ok(bytes + batch?.len()))
+        };
+        self.storage.host.run(Work::Read, read).await.unwrap_or(Err(storage::Error::Closed))
+    }
+
+    /// Replaces the snapshot in the store by the current state.
+    pub(crate) async fn rewrite(&self) -> io::Result<()> {
+        let Snapshot { meta, snapshot } = self.snapshot_from_memory().await?;
+        self.save_once(meta, snapshot).await?.map_err(io::Error::other)
     }
 
     fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
@@ -177,10 +239,8 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let start = Instant::now();
-        let replicated = self.shared.read().clone();
         self.shared.unsaved_bytes.store(0, Ordering::Relaxed);
-        let meta = meta_of(&replicated);
-        let snapshot = self.storage.host.run(Work::Compute, move || encode(&replicated)).await?;
+        let Snapshot { meta, snapshot } = self.snapshot_from_memory().await?;
         self.save(&meta, &snapshot).await?;
         self.storage.counters.state_snapshot.record(start.elapsed());
         Ok(Snapshot { meta, snapshot })
@@ -246,13 +306,19 @@ impl RaftStateMachine<Types> for StateMachine {
         let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
         let load = move || {
             let current = current.lock();
-            let Some(Saved { meta, records }) = current.clone() else { return Ok(None) };
-            let head = backend.load_state().and_then(|mut parts| parts.next().transpose());
-            let data = head
-                .map_err(io::Error::other)?
-                .map(|head| SnapshotData { head: head.into(), records });
-            Ok(data.map(|snapshot| Snapshot { meta, snapshot }))
+            let Some(saved) = current.as_ref() else { return Ok(None) };
+            let (head, _) = reread(backend.as_ref(), saved)?;
+            let snapshot = SnapshotData { head: head.into(), records: saved.records.clone() };
+            Ok::<_, storage::Error>(Some(Snapshot { meta: saved.meta.clone(), snapshot }))
         };
-        self.storage.host.run(Work::Read, load).await?
+        match self.storage.host.run(Work::Read, load).await? {
+            Ok(snapshot) => Ok(snapshot),
+            // An error would stop Raft. The next check of the files rewrites this one, and reports it.
+            Err(error) => {
+                let error = error.with_sources();
+                tracing::warn!(error, "cannot read the state snapshot: sending one from memory");
+                self.snapshot_from_memory().await.map(Some)
+            }
+        }
     }
 }

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use futures_util::stream;
-use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
+use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftSnapshotBuilder as _, StorageError};
 use tokio::sync::watch;
 
-use super::Backend;
 use super::disk::Disk;
 use super::log::LogStore;
 use super::memory::Memory;
-use super::standalone::ReplayedLog;
+use super::salvage;
 use super::state_machine::StateMachine;
 use super::writer::{Storage, Writer};
+use super::{Backend, Step};
 use crate::common::secret::{self, Keyring};
 use crate::protocol::types::{RaftEntry, Types, Vote, log_id};
 
@@ -80,10 +80,40 @@ async fn a_log_without_the_state_before_it_is_refused() {
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     let opened =
         StateMachine::open(Storage::of(Arc::clone(&backend)), all_durable()).err().unwrap();
-    let recovered = ReplayedLog::read(backend.as_ref()).err().unwrap();
-    for error in [opened, recovered] {
-        assert!(error.to_string().starts_with("the state snapshot (it is missing"), "{error}");
-    }
+    assert!(opened.to_string().starts_with("the state snapshot (it is missing"), "{opened}");
+    let salvaged = salvage::read(backend.as_ref(), None, Vec::new()).unwrap();
+    assert_eq!(salvaged.log.last(), 0);
+    assert_eq!(salvaged.losses, ["the state snapshot is missing, or older than the log"]);
+}
+
+#[tokio::test]
+async fn a_log_is_salvaged_up_to_its_first_unreadable_entry() {
+    let backend: Arc<dyn Backend> = Arc::new(Memory::default());
+    let (mut log, _machine) = stores(Arc::clone(&backend));
+    let blank = |index| RaftEntry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank };
+    log.blocking_append((0..9).map(blank).collect::<Vec<_>>()).await.unwrap();
+    let salvaged = salvage::read(backend.as_ref(), None, Vec::new()).unwrap();
+    assert_eq!((salvaged.log.last(), salvaged.losses.len()), (8, 0));
+
+    backend.write(&[Step::Append { index: 5, record: vec![0xff] }]).unwrap();
+    let salvaged = salvage::read(backend.as_ref(), None, Vec::new()).unwrap();
+    assert_eq!(salvaged.log.last(), 4);
+    assert_eq!(salvaged.losses, ["log record 5 is corrupt"]);
+}
+
+/// An error would stop Raft on the leader, whose state in memory is intact.
+#[tokio::test]
+async fn a_snapshot_that_cannot_be_read_is_sent_from_memory() {
+    let backend: Arc<dyn Backend> = Arc::new(Memory::default());
+    let (_log, mut machine) = stores(Arc::clone(&backend));
+    apply_blanks(&mut machine, 3).await;
+    let built = machine.build_snapshot().await.unwrap();
+    backend.save_state(b"something else", Box::new(std::iter::empty())).unwrap();
+    assert!(machine.verify().await.unwrap_err().is_damage());
+    let sent = machine.get_current_snapshot().await.unwrap().unwrap();
+    assert_eq!((sent.meta, sent.snapshot.head), (built.meta, built.snapshot.head));
+    machine.rewrite().await.unwrap();
+    machine.verify().await.unwrap();
 }
 
 /// A state snapshot that was being made while the leader sent a newer one took its place in the store. The log between

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::replace_file;
 use super::{Error, file_error};
 
-pub(super) const FILE: &str = "written";
+pub(crate) const FILE: &str = "written";
 const BYTES: usize = 12;
 
 pub(super) struct Watermark {
@@ -33,24 +33,6 @@ fn decode(bytes: &[u8]) -> Option<u64> {
     (encode(batches) == bytes).then_some(batches)
 }
 
-/// Calls `open` as if a damaged or missing file had counted nothing. The file stays damaged until the next batch is written, so
-/// that merely reading the database does not let the peer start on it.
-pub(super) fn ignoring_damage<T>(
-    directory: &Path,
-    open: impl Fn() -> Result<T, Error>,
-) -> Result<T, Error> {
-    let path = directory.join(FILE);
-    let is_damaged = || fs::read(&path).ok().and_then(|bytes| decode(&bytes)).is_none();
-    match open() {
-        Err(Error::Damaged { .. }) if is_damaged() => {}
-        opened => return opened,
-    }
-    fs::write(&path, encode(0)).map_err(file_error("write", &path))?;
-    let opened = open();
-    fs::write(&path, []).map_err(file_error("write", &path))?;
-    opened
-}
-
 impl Watermark {
     /// Compares what stands in the file at `path` with the newest batch that the database has; 0: it knows none, since it is new
     /// or of a release that did not count. `database` is where it lies.
@@ -63,6 +45,16 @@ impl Watermark {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged()),
             Err(error) => Err(file_error("read", path)(error)),
         }
+    }
+
+    /// The number in the file at `path`, unless that is damaged or missing.
+    pub(super) fn read(path: &Path) -> Option<u64> {
+        decode(&fs::read(path).ok()?)
+    }
+
+    /// Forgets the number, for a caller that compares the database with what it has written itself.
+    pub(super) fn reset(path: &Path) -> Result<(), Error> {
+        replace_file(path, &[&encode(0)])
     }
 
     /// Compares, and goes on from there.

@@ -27,7 +27,9 @@ const STALL_BYTES: usize = 2 << 20;
 /// Why the disk takes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DiskTrouble {
-    /// Writes fail, as on a full disk.
+    /// The disk is full or read-only.
+    Full(String),
+    /// Writes fail for another reason.
     Failing(String),
     /// A write does not return.
     Hanging,
@@ -190,12 +192,13 @@ impl Task {
                 );
                 return Err(error);
             }
-            let before = self.trouble.send_replace(Some(DiskTrouble::Failing(whole.clone())));
-            if !matches!(before, Some(DiskTrouble::Failing(_))) {
+            let kind = if error.is_disk_full() { DiskTrouble::Full } else { DiskTrouble::Failing };
+            let before = self.trouble.send_replace(Some(kind(whole.clone())));
+            if matches!(before, None | Some(DiskTrouble::Hanging)) {
                 tracing::error!(
                     error = whole,
                     "cannot write to the store: this peer receives no updates until there is free \
-                     disk space"
+                     disk space, and the disk accepts writes"
                 );
             }
             sleep(DISK_RETRY_INTERVAL).await;
@@ -244,7 +247,7 @@ mod tests {
         let writing = writer.write(vec![step]);
         let told = async {
             let reason = trouble.wait_for(Option::is_some).await.unwrap().clone();
-            let Some(DiskTrouble::Failing(reason)) = reason else { panic!("{reason:?}") };
+            let Some(DiskTrouble::Full(reason)) = reason else { panic!("{reason:?}") };
             assert!(reason.contains("no storage space"), "it says why");
             assert_eq!(backend.last().unwrap(), None);
             trouble.wait_for(Option::is_none).await.unwrap();

@@ -4,6 +4,7 @@
 
 mod members;
 mod records;
+mod scrub;
 mod succession;
 #[path = "../../../tests/it/support/waits.rs"]
 #[expect(dead_code, reason = "only the black-box tests need frequent probes")]
@@ -98,6 +99,7 @@ impl Peers {
             is_orchestrated: false,
             hold_level: None,
             snapshot_threshold: 20,
+            scrub_interval: Duration::from_secs(30),
             release: "test".to_owned(),
         }
     }

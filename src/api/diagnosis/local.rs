@@ -175,6 +175,7 @@ impl Inspector {
         all.extend(providers::unusable(plane));
         all.extend(engines::inspect(plane));
         all.extend(peers::of_backups(plane));
+        all.extend(peers::of_repair(plane));
         all.extend(process::inspect(plane));
         all.extend(features::inspect(plane));
         all.extend(state.failed_watches.inspect(plane));

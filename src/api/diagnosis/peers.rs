@@ -9,6 +9,8 @@ use crate::certificates::now;
 
 /// Seconds for which a peer may start or drain before that is a problem.
 const START_GRACE_SECONDS: i64 = 6;
+/// A repair needs no action at once, but an operator who looks once a day should learn of it.
+const REPAIR_SHOWN_SECONDS: i64 = 86_400;
 
 /// The newest revision that a peer proxies by.
 pub(super) fn newest(status: &Status) -> Revision {
@@ -80,6 +82,32 @@ pub(super) fn of_problem(problem: PeerProblem) -> Finding {
         grace_seconds: i64::try_from(kind.grace().as_secs()).unwrap_or(0),
         ..finding
     }
+}
+
+/// Damage that this peer has repaired by itself. It blocks.
+pub(super) fn of_repair(plane: &ControlPlane) -> Option<Finding> {
+    let repair = plane.store.cluster()?.last_repair()?;
+    let at = i64::try_from(repair.at_ms / 1000).ok()?;
+    if now() - at > REPAIR_SHOWN_SECONDS {
+        return None;
+    }
+    let title = format!("{} has repaired its store", plane.name());
+    let (action, hint) = match repair.directory {
+        Some(directory) => (
+            "It has replaced the damaged files",
+            format!(
+                "Check its disk. Then delete {}, which ends this warning.",
+                directory.display()
+            ),
+        ),
+        None => (
+            "It has rewritten the file from memory",
+            "Check its disk. This warning ends after a day, or with a restart.".to_owned(),
+        ),
+    };
+    let detail = format!("{action}, because {}.", repair.cause);
+    let finding = Finding::new(Severity::Warn, "peers", plane.name(), "store_repaired");
+    Some(finding.with_text(title, detail, hint))
 }
 
 pub(super) fn of_backups(plane: &ControlPlane) -> Option<Finding> {

@@ -27,6 +27,9 @@ impl Joiner {
         if self.shared.progress().cluster.exclude(theirs) {
             return response(ArriveResult::OtherCluster, String::new());
         }
+        if self.is_new() && self.is_repairing {
+            return response(ArriveResult::Later, String::new());
+        }
         if self.is_new() {
             self.contacts.note_name(&peer);
             let initial = self.founders();

@@ -2,12 +2,14 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::blobs::Blobs;
 use super::keys::{check, meta_key};
+use super::rewrite;
 use crate::storage::memory_copy::MemoryCopy;
 use crate::storage::watermark::{self, Watermark};
 use crate::storage::{Error, LOG_FOLDER, file_error, replace_file_with};
@@ -17,6 +19,15 @@ const SEGMENT_BYTES: usize = 8 << 20;
 const CACHE_BYTES: u64 = 8 << 20;
 /// The number of the newest batch, among what is not of the log.
 pub(super) const BATCHES: &str = "batches";
+
+/// What is wrong with a database that is salvaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogDamage {
+    /// A file beside the records is damaged, and nothing suggests that a record is missing.
+    Repairable,
+    /// It lacks batches that it had.
+    Truncated,
+}
 
 pub(super) struct OpenStore {
     pub(super) database: sled::Db,
@@ -83,6 +94,10 @@ pub(crate) fn is_locked(folder: &Path) -> bool {
 impl OpenStore {
     pub(super) fn new(directory: &Path) -> Result<Self, Error> {
         let path = directory.join(LOG_FOLDER);
+        if is_locked(&path) {
+            return Err(file_error("open", &path)(io::ErrorKind::WouldBlock.into()));
+        }
+        rewrite::unless_closed_cleanly(directory)?;
         let (database, batches) = open_database(&path)?;
         let file = path.join("db");
         let file = File::open(&file).map_err(file_error("open", &file))?;
@@ -117,18 +132,24 @@ impl OpenStore {
         })
     }
 
-    /// The free space that [`Self::release_file`] needs. It includes room for large pages, because each stuck database leaks
-    /// its buffers.
+    fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Acquire)
+    }
+
+    /// The free space that reopening needs, for a copy of the file. A stuck database also needs room for large pages, because
+    /// each one leaks its buffers.
     pub(super) fn release_bytes(&self) -> u64 {
-        if !self.is_stuck.load(Ordering::Acquire) {
-            return 0;
+        let Ok(metadata) = self.file.metadata() else { return 0 };
+        if self.is_stuck() {
+            metadata.len() + 4 * SEGMENT_BYTES as u64
+        } else {
+            metadata.blocks() * 512
         }
-        self.file.metadata().map_or(0, |file| file.len()) + 4 * SEGMENT_BYTES as u64
     }
 
     /// A stuck database keeps its file locked, so this replaces the file by a copy. Nothing may be read afterwards.
     pub(super) fn release_file(&self, directory: &Path) -> Result<(), Error> {
-        if !self.is_stuck.load(Ordering::Acquire) {
+        if !self.is_stuck() {
             return Ok(());
         }
         let path = directory.join(LOG_FOLDER).join("db");
@@ -152,12 +173,59 @@ impl OpenStore {
 
     /// A copy that can only be read.
     pub(super) fn copy(directory: &Path) -> Result<Self, Error> {
-        static COPIES: AtomicU64 = AtomicU64::new(0);
         let path = directory.join(LOG_FOLDER);
-        let memory_copy = MemoryCopy::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
-        let memory_copy = memory_copy.map_err(file_error("copy to memory", &path))?;
-        let (database, batches) = open_database(&memory_copy.folder)?;
+        let memory_copy = MemoryCopy::new(&path).map_err(file_error("copy to memory", &path))?;
+        let copy = Self::in_memory(memory_copy).map_err(|error| match error {
+            Error::Damaged { .. } => Error::Damaged { path: path.clone() },
+            error => error,
+        })?;
+        let batches = copy.batches.load(Ordering::Relaxed);
         Watermark::compare(&directory.join(watermark::FILE), batches, &path)?;
+        Ok(copy)
+    }
+
+    /// A copy of as much as can be read, and what is wrong with it. The caller must hold the lock of the original.
+    pub(super) fn salvage(directory: &Path) -> Result<(Self, Option<LogDamage>), Error> {
+        let path = directory.join(LOG_FOLDER);
+        let written = Watermark::read(&directory.join(watermark::FILE));
+        let mut best: Option<Self> = None;
+        // sled can do without its configuration and its index, so damage in those files costs nothing.
+        for is_bare in [false, true] {
+            let memory_copy = match MemoryCopy::of_locked_database(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                copied => copied.map_err(file_error("copy to memory", &path))?,
+            };
+            if is_bare {
+                remove_derived_files(&memory_copy.folder);
+            }
+            let mut copy = match Self::in_memory(memory_copy) {
+                Err(error) if error.is_damage() => continue,
+                opened => opened?,
+            };
+            let batches = *copy.batches.get_mut();
+            let damage = match written {
+                Some(written) if batches < written => Some(LogDamage::Truncated),
+                // Release 0.1 counted no batches.
+                None if batches == 0 && !directory.join(watermark::FILE).exists() => None,
+                None => Some(LogDamage::Repairable),
+                Some(_) => is_bare.then_some(LogDamage::Repairable),
+            };
+            if damage != Some(LogDamage::Truncated) {
+                return Ok((copy, damage));
+            }
+            if best.as_mut().is_none_or(|best| *best.batches.get_mut() <= batches) {
+                best = Some(copy);
+            }
+        }
+        let copy = match best {
+            Some(copy) => copy,
+            None => Self::in_memory(MemoryCopy::empty().map_err(file_error("create", &path))?)?,
+        };
+        Ok((copy, Some(LogDamage::Truncated)))
+    }
+
+    fn in_memory(memory_copy: MemoryCopy) -> Result<Self, Error> {
+        let (database, batches) = open_database(&memory_copy.folder)?;
         let file = memory_copy.folder.join("db");
         let file = File::open(&file).map_err(file_error("open", &file))?;
         // What is open stays readable, and a peer that is killed leaves nothing behind. But sled opens the files of large
@@ -176,6 +244,15 @@ impl OpenStore {
             is_stuck: AtomicBool::new(false),
             _memory_copy: Some(memory_copy),
         })
+    }
+}
+
+fn remove_derived_files(folder: &Path) {
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if name == "conf" || name.to_string_lossy().starts_with("snap.") {
+            drop(std::fs::remove_file(entry.path()));
+        }
     }
 }
 

@@ -8,15 +8,18 @@ use std::sync::Arc;
 
 use crate::common::frames;
 use crate::common::secret::{self, Keyring};
-use crate::storage::{Batches, Error, file_error, replace_file, replace_file_with};
+use crate::storage::{
+    Batches, Error, evict_from_cache, file_error, replace_file, replace_file_with,
+};
 
 const WHOLE: &[u8; 16] = b"pontoon state 1\n";
 const FRAMED: &[u8; 16] = b"pontoon state 2\n";
 const DESCRIPTION: &str = "the state snapshot";
 
-pub(super) struct SnapshotFile {
-    pub(super) path: PathBuf,
-    pub(super) keyring: Arc<Keyring>,
+#[derive(Clone)]
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
+    pub(crate) keyring: Arc<Keyring>,
 }
 
 fn sealed_error(source: secret::Error) -> Error {
@@ -34,7 +37,7 @@ fn read_error(path: PathBuf, error: frames::Error) -> Error {
 }
 
 impl SnapshotFile {
-    pub(super) fn save(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
+    pub(crate) fn save(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
         let mut records = records.peekable();
         if records.peek().is_none() {
             let sealed = self.keyring.seal(WHOLE, state).map_err(sealed_error)?;
@@ -46,13 +49,14 @@ impl SnapshotFile {
     }
 
     /// The state, and then the batches of records. Nothing if there is no file.
-    pub(super) fn read(&self) -> Result<Batches<'static>, Error> {
+    pub(crate) fn read(&self) -> Result<Batches<'static>, Error> {
         let file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Box::new(std::iter::empty()));
             }
             file => file.map_err(file_error("read", &self.path))?,
         };
+        evict_from_cache(&file);
         self.open(file).map_err(|error| read_error(self.path.clone(), error))
     }
 
@@ -79,7 +83,7 @@ impl SnapshotFile {
     }
 
     /// Encrypts it with the first secret, if it was encrypted with another.
-    pub(super) fn reseal(&self) -> Result<(), Error> {
+    pub(crate) fn reseal(&self) -> Result<(), Error> {
         let start = File::open(&self.path).and_then(|mut file| frames::read_array::<48>(&mut file));
         let Ok(start) = start else { return Ok(()) };
         let before = if start.starts_with(FRAMED) { frames::BYTES_BEFORE_CIPHERTEXT } else { 4 };

@@ -1,5 +1,7 @@
 //! The disk store across restarts, new secrets and damage.
 
+use std::fs;
+
 use super::database::open_database;
 use super::*;
 use crate::common::secret;

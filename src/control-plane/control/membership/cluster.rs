@@ -24,6 +24,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a peer that leaves the cluster goes on asking to.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LEAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Damage should be found long before a second disk fails, and an idle peer should read little.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Where a peer without others listens, and is.
 const NO_ADDRESS: &str = "127.0.0.1:0";
@@ -149,6 +151,7 @@ fn translated(options: &startup::Cluster) -> Result<Options, Error> {
         election_timeout: options.election_timeout.map(Into::into),
         request_timeout: options.request_timeout.into(),
         snapshot_threshold: options.snapshot_threshold,
+        scrub_interval: SCRUB_INTERVAL,
         release: env!("CARGO_PKG_VERSION").to_owned(),
     })
 }

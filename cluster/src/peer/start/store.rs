@@ -1,0 +1,181 @@
+//! Opens the store at a start, or puts a [`Replacement`] in its place if it is damaged and other peers have the data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Error;
+use crate::common::host::{Host, System, Work};
+use crate::common::metrics::Counters;
+use crate::common::options::Options;
+use crate::common::secret::Keyring;
+use crate::common::timing::Timing;
+use crate::storage::disk::{Disk, PendingFile};
+use crate::storage::identity::{self, Identity, KnownPeers};
+use crate::storage::last_known::LastKnown;
+use crate::storage::log::LogStore;
+use crate::storage::replacement::{CreateBackend, Replacement};
+use crate::storage::replicated::AppliedState;
+use crate::storage::state_machine::StateMachine;
+use crate::storage::writer::{Storage, Writer};
+use crate::storage::{self, Backend, LOG_FOLDER};
+
+/// The previous process has closed the store, but a thread of sled may hold its lock for some seconds longer.
+const LOCK_RETRIES_MAX: u32 = 250;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// If the first write takes longer, the disk counts as hung, and the peer starts from a copy of its log in memory.
+const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An open store, which has not been read yet.
+pub(super) struct Opened {
+    pub(super) identity: Identity,
+    pub(super) backend: Arc<dyn Backend>,
+    /// The store could only be opened for reading.
+    pub(super) is_read_only: bool,
+}
+
+/// A store that has been read.
+pub(super) struct Loaded {
+    pub(super) opened: Opened,
+    pub(super) log: LogStore,
+    pub(super) machine: StateMachine,
+    pub(super) shared: Arc<AppliedState>,
+    pub(super) known_peers: KnownPeers,
+    pub(super) replacement: Option<Arc<Replacement>>,
+}
+
+/// Takes the identity of the data directory. If a member cannot store the number of this start, the file stays pending.
+pub(super) async fn open_identity(
+    options: &Options,
+    host: &Arc<dyn Host>,
+) -> Result<(Identity, Option<PendingFile>), Error> {
+    let Options { data_dir, name, initial_peers, join, .. } = options;
+    let identity =
+        Identity::prepare(data_dir, name, initial_peers, !join.is_empty(), host.as_ref())?;
+    if !data_dir.join(LOG_FOLDER).exists() {
+        identity.save(data_dir)?;
+        return Ok((identity, None));
+    }
+    let saving = host.run(Work::Sync, {
+        let identity = identity.clone();
+        let data_dir = data_dir.clone();
+        move || identity.save(&data_dir)
+    });
+    let pending_file = match timeout(FIRST_WRITE_TIMEOUT, saving).await {
+        Ok(Ok(Ok(()))) => None,
+        _ => Some(identity.pending_file(data_dir)?),
+    };
+    Ok((identity, pending_file))
+}
+
+pub(super) async fn open_disk(
+    options: &Options,
+    keyring: &Arc<Keyring>,
+    has_predecessor: bool,
+) -> Result<Opened, Error> {
+    let directory = &options.data_dir;
+    let host: Arc<dyn Host> = Arc::new(System);
+    // Release 0.1, whose identity has `initial`, counted as a member before it had created its log.
+    if Identity::read(directory)?.is_some_and(|it| it.arrived && it.initial.is_empty())
+        && !directory.join(LOG_FOLDER).join("db").exists()
+    {
+        return Err(storage::Error::Damaged { path: directory.join(LOG_FOLDER) }.into());
+    }
+    let (identity, pending_file) = open_identity(options, &host).await?;
+    let mut retries = if has_predecessor { LOCK_RETRIES_MAX } else { 0 };
+    let disk = loop {
+        match Disk::open_or_copy(directory, Arc::clone(keyring), pending_file.clone()) {
+            Err(error) if error.is_locked() && retries > 0 => retries -= 1,
+            opened => break opened?,
+        }
+        sleep(LOCK_RETRY_DELAY).await;
+    };
+    let is_read_only = disk.is_stale();
+    if !is_read_only {
+        disk.reseal()?;
+    }
+    Ok(Opened { identity, backend: Arc::new(disk), is_read_only })
+}
+
+pub(super) struct Loader<'a> {
+    pub(super) options: &'a Options,
+    pub(super) host: &'a Arc<dyn Host>,
+    pub(super) counters: &'a Arc<Counters>,
+    pub(super) timing: &'a Arc<Timing>,
+    pub(super) last_known: &'a LastKnown,
+}
+
+impl Loader<'_> {
+    pub(super) fn load_or_replace(
+        &self,
+        opened: Result<Opened, Error>,
+        create: CreateBackend,
+    ) -> Result<Loaded, Error> {
+        let loaded = opened.and_then(|opened| {
+            let backend = Arc::clone(&opened.backend);
+            self.load(opened).inspect_err(|_| backend.close())
+        });
+        let loaded = match loaded {
+            Ok(loaded) => loaded,
+            Err(error) => self.replace(error, create)?,
+        };
+        // This also covers a restart in the middle of a repair.
+        if !loaded.opened.identity.arrived
+            && let Some(last_known) = self.last_known.load()
+        {
+            loaded.shared.show_last_known(&last_known);
+        }
+        Ok(loaded)
+    }
+
+    fn load(&self, opened: Opened) -> Result<Loaded, Error> {
+        let storage = Storage {
+            backend: Arc::clone(&opened.backend),
+            host: Arc::clone(self.host),
+            counters: Arc::clone(self.counters),
+        };
+        let writer = Writer::start(storage.clone(), Arc::clone(self.timing));
+        let log = LogStore::open(storage.clone(), writer.clone())?;
+        let (machine, shared) = StateMachine::open(storage, writer.durable())?;
+        let backend = opened.backend.as_ref();
+        let known_peers = KnownPeers::open(&opened.identity, Arc::clone(&shared), backend, writer)?;
+        Ok(Loaded { opened, log, machine, shared, known_peers, replacement: None })
+    }
+
+    fn replace(&self, error: Error, create: CreateBackend) -> Result<Loaded, Error> {
+        let Some(cause) = self.replaceable(&error) else { return Err(error) };
+        let mut identity = Identity::new(&self.options.name, self.host.random());
+        identity.boot = self.host.wall_clock_ms();
+        let directory = self.options.data_dir.clone();
+        let host = Arc::clone(self.host);
+        let replacement =
+            Arc::new(Replacement::new(directory, identity.clone(), cause, host, create));
+        tracing::error!(trouble = replacement.trouble(), "this peer is not ready");
+        let backend = Arc::clone(&replacement);
+        let loaded = self.load(Opened { identity, backend, is_read_only: false })?;
+        Ok(Loaded { replacement: Some(replacement), ..loaded })
+    }
+
+    /// The cause, if a new store would help and other peers can fill it. Mistakes in the configuration still end the start.
+    fn replaceable(&self, error: &Error) -> Option<String> {
+        let Options { join, advertise, initial_peers, data_dir, .. } = self.options;
+        let has_others = self.last_known.exists()
+            || initial_peers.len() > 1
+            || join.iter().any(|address| address != advertise);
+        let cause = match error {
+            Error::Damaged(cause) if has_others => return Some(cause.clone()),
+            Error::Store(error) if error.is_transient() && !error.is_locked() => {
+                error.with_sources()
+            }
+            Error::Membership(error @ identity::Error::Identity { .. }) => error.to_string(),
+            _ => return None,
+        };
+        // A peer that has never joined has nothing to serve, and an unusable directory is then a mistake in its set-up.
+        let was_member = Identity::read(data_dir).map_or_else(
+            |_| data_dir.join(LOG_FOLDER).exists(),
+            |identity| identity.is_some_and(|identity| identity.arrived),
+        );
+        (has_others && was_member).then_some(cause)
+    }
+}

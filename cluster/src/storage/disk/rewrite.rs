@@ -1,0 +1,63 @@
+//! Replaces the files of the database by synced copies, unless they are known to be on disk.
+//!
+//! After a failed sync, Linux keeps the unwritten pages in its cache and marks them as clean. They can still be read, also by the
+//! next process, but they are never written. sled would append behind them, and a reboot would then leave a hole in its log.
+//! Writing the same pages again does not help on ext4, which may keep their extent marked as unwritten. Only a new file does.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use crate::storage::memory_copy::copy_sparsely;
+use crate::storage::{Error, LOG_FOLDER, file_error, watermark};
+
+/// A copy of the watermark, which says that the database was closed at that batch without any failure.
+const CLOSED: &str = "closed";
+/// It is outside the database's folder, because sled rejects files that it does not know.
+const TEMPORARY: &str = "copy.new";
+
+/// Lets the next start skip the copies. The database must be closed, and its last sync must have succeeded.
+pub(super) fn note_clean_close(directory: &Path) -> io::Result<()> {
+    // It needs no sync: after a reboot, the cache holds nothing that the disk lacks.
+    fs::write(directory.join(CLOSED), fs::read(directory.join(watermark::FILE))?)
+}
+
+/// Ensures that all bytes which can be read from the closed database are on disk.
+pub(super) fn unless_closed_cleanly(directory: &Path) -> Result<(), Error> {
+    let marker = directory.join(CLOSED);
+    if let Ok(closed_at) = fs::read(&marker) {
+        fs::remove_file(&marker).map_err(file_error("remove", &marker))?;
+        // An earlier release may have used the database since, and it leaves the marker in place.
+        if fs::read(directory.join(watermark::FILE)).is_ok_and(|written| written == closed_at) {
+            return Ok(());
+        }
+    }
+    let folder = directory.join(LOG_FOLDER);
+    if !folder.exists() {
+        return Ok(());
+    }
+    replace_all(&folder, &directory.join(TEMPORARY)).map_err(file_error("write", &folder))
+}
+
+fn replace_all(folder: &Path, temporary: &Path) -> io::Result<()> {
+    // The names are collected first, because a listing may return a replaced file again.
+    let entries: Vec<_> = fs::read_dir(folder)?.collect::<Result<_, _>>()?;
+    for entry in entries {
+        let path = entry.path();
+        if entry.file_type()?.is_dir() {
+            replace_all(&path, temporary)?;
+            continue;
+        }
+        let replaced = copy_sparsely(&path, temporary)
+            .and_then(|copy| copy.sync_all())
+            .and_then(|()| fs::rename(temporary, &path));
+        if let Err(error) = replaced {
+            drop(fs::remove_file(temporary));
+            // sled deletes obsolete files in the background, also shortly after it was closed.
+            if path.exists() {
+                return Err(error);
+            }
+        }
+    }
+    File::open(folder)?.sync_all()
+}

@@ -1,0 +1,102 @@
+//! A second copy of what a peer serves, for the time in which its store is damaged and no leader responds.
+//!
+//! The readable part of a damaged log is not fit to be served, because a route's guard may have been added after it. For the same
+//! reason this file is emptied as soon as a document changes, and written again a little later. It exists, even if empty, exactly
+//! while the cluster has other members.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use pontoon_state::command::Revision;
+use pontoon_state::records::{Kind, Records};
+
+use super::disk::snapshot::SnapshotFile;
+use super::replicated::Replicated;
+use super::{Error, file_error, state_machine};
+use crate::common::secret::Keyring;
+use crate::protocol::codec;
+
+pub(crate) const FILE: &str = "last-known";
+
+/// These documents hold counters and sticky sessions. They change every few seconds, and no route or guard depends on them.
+const VOLATILE_DOCUMENTS: [&str; 4] = [".budgets", ".leases", ".rates", ".sessions"];
+/// The records that are copied. Older ones are better than none, unlike logins, where an old copy would undo a logout.
+pub(crate) const KINDS: [Kind; 5] =
+    [Kind::Chains, Kind::Certificates, Kind::AllowedNames, Kind::Bans, Kind::Decisions];
+
+/// What decides whether a copy is current.
+pub(crate) struct Contents {
+    revisions: BTreeMap<String, Revision>,
+    records: Records,
+    pub(crate) has_other_members: bool,
+}
+
+impl Contents {
+    pub(crate) fn of(replicated: &Replicated) -> Self {
+        let documents = replicated.state.store.documents.iter();
+        let revisions = documents
+            .filter(|(name, _)| !VOLATILE_DOCUMENTS.contains(&name.as_str()))
+            .map(|(name, document)| (name.clone(), document.revision))
+            .collect();
+        Self {
+            revisions,
+            records: replicated.state.records.only(&KINDS),
+            has_other_members: replicated.membership.membership().nodes().count() > 1,
+        }
+    }
+
+    /// Whether a copy with these contents may be served in place of `current`.
+    pub(crate) fn is_valid_for(&self, current: &Self) -> bool {
+        self.revisions == current.revisions && self.has_other_members == current.has_other_members
+    }
+
+    pub(crate) fn has_records_of(&self, current: &Self) -> bool {
+        self.records.shares(&KINDS, &current.records)
+    }
+}
+
+/// Its methods block.
+#[derive(Clone)]
+pub(crate) struct LastKnown(SnapshotFile);
+
+impl LastKnown {
+    pub(crate) fn new(directory: &Path, keyring: Arc<Keyring>) -> Self {
+        Self(SnapshotFile { path: directory.join(FILE), keyring })
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.0.path.exists()
+    }
+
+    /// `None` if it is outdated, damaged or missing.
+    pub(crate) fn load(&self) -> Option<Replicated> {
+        state_machine::from_parts(self.0.read().ok()?).ok()?
+    }
+
+    /// Returns the size of the file.
+    pub(crate) fn save(&self, mut replicated: Replicated) -> Result<u64, Error> {
+        replicated.state.records = replicated.state.records.only(&KINDS);
+        replicated.state.sessions = Default::default();
+        let data = state_machine::encode(&replicated);
+        self.0.save(&data.head, Box::new(codec::records::batches(&data.records).map(Ok)))?;
+        Ok(fs::metadata(&self.0.path).map_or(0, |metadata| metadata.len()))
+    }
+
+    /// Empties the file. For a peer without other members, it deletes it.
+    pub(crate) fn invalidate(&self, has_other_members: bool) -> Result<(), Error> {
+        let path = &self.0.path;
+        let result = if has_other_members {
+            // Deleting needs no room, and no permission on the file itself.
+            File::create(path).and_then(|file| file.sync_all()).or_else(|_| fs::remove_file(path))
+        } else {
+            fs::remove_file(path)
+        };
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(file_error("write", path)),
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The store of a peer whose own is damaged. It is empty, and touches no file until its first write.
+//!
+//! Such a peer has forgotten its votes, so it runs under a new id and asks to be added, like one with an empty data directory.
+//! Nobody knows that id until a leader with a quorum adds it, and the peer founds no cluster. So the first write comes from such a
+//! leader, which has every acknowledged write. Only then are the damaged files moved aside.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::identity::{self, Identity};
+use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, aside, file_error, try_writing};
+use crate::common::host::Host;
+
+/// This many repairs in a row begin at once. Further ones wait, twice as long each time, because the disk is probably failing.
+const PROMPT_REPAIRS: u32 = 5;
+const BACKOFF_MAX: Duration = Duration::from_hours(1);
+
+/// Creates an empty store in place of the one that has been moved aside.
+pub type CreateBackend = Box<dyn Fn() -> Result<Arc<dyn Backend>, Error> + Send + Sync>;
+
+#[derive(Default)]
+struct Progress {
+    /// The damaged database, locked so that `pontoon cluster recover` sees a running peer.
+    lock: Option<File>,
+    aside: Option<PathBuf>,
+    is_moved: bool,
+    is_closed: bool,
+}
+
+pub(crate) struct Replacement {
+    directory: PathBuf,
+    identity: Identity,
+    /// What is wrong with the old store.
+    cause: String,
+    host: Arc<dyn Host>,
+    create: CreateBackend,
+    /// The end of the backoff.
+    not_before: Instant,
+    /// Why the directory could not be written at the last attempt. It is unset before the first.
+    write_failure: Mutex<Option<Result<(), String>>>,
+    progress: Mutex<Progress>,
+    store: OnceLock<Arc<dyn Backend>>,
+}
+
+fn backoff(earlier_repairs: u32) -> Duration {
+    let Some(excess) = earlier_repairs.checked_sub(PROMPT_REPAIRS) else { return Duration::ZERO };
+    Duration::from_secs(2_u64.saturating_pow(excess.saturating_add(1))).min(BACKOFF_MAX)
+}
+
+impl Replacement {
+    pub(crate) fn new(
+        directory: PathBuf,
+        identity: Identity,
+        cause: String,
+        host: Arc<dyn Host>,
+        create: CreateBackend,
+    ) -> Self {
+        let database = File::open(directory.join(LOG_FOLDER).join("db")).ok();
+        let lock = database.filter(|file| file.try_lock().is_ok());
+        let not_before = Instant::now() + backoff(aside::series(&directory, host.wall_clock_ms()));
+        Self {
+            directory,
+            identity,
+            cause,
+            host,
+            create,
+            not_before,
+            write_failure: Mutex::default(),
+            progress: Mutex::new(Progress { lock, ..Progress::default() }),
+            store: OnceLock::new(),
+        }
+    }
+
+    /// The new store does not exist yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.store.get().is_none()
+    }
+
+    /// Whether the peer may ask to be added. A leader must not gain a member that cannot store anything. It blocks.
+    pub(crate) fn may_begin(&self) -> bool {
+        if Instant::now() < self.not_before {
+            return false;
+        }
+        if *self.write_failure.lock() == Some(Ok(())) {
+            return true;
+        }
+        let tried = try_writing(&self.directory).map_err(|error| error.with_sources());
+        self.write_failure.lock().insert(tried).is_ok()
+    }
+
+    /// What is wrong and what the peer waits for, until the new store exists.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        if !self.is_pending() {
+            return None;
+        }
+        let next = if Instant::now() < self.not_before {
+            "It has repaired itself too often, so it waits before it does so again: replace its disk"
+                .to_owned()
+        } else if let Some(Err(failure)) = &*self.write_failure.lock() {
+            format!("It repairs itself once its data directory can be written: {failure}")
+        } else {
+            "It repairs itself once a leader with a quorum responds, so start the other peers. If \
+             most of them are lost or damaged too, stop all, and run `pontoon cluster recover` on \
+             the one with the newest data"
+                .to_owned()
+        };
+        Some(format!("it cannot use its store, and receives no updates: {}. {next}", self.cause))
+    }
+
+    /// The new store, which the first call creates. A call that fails can be repeated.
+    fn writable(&self) -> Result<&Arc<dyn Backend>, Error> {
+        let mut progress = self.progress.lock();
+        if let Some(store) = self.store.get() {
+            return Ok(store);
+        }
+        if progress.is_closed {
+            return Err(Error::Closed);
+        }
+        if !progress.is_moved {
+            let aside = match progress.aside.clone() {
+                Some(aside) => aside,
+                None => aside::create(&self.directory, &self.cause, self.host.wall_clock_ms())?,
+            };
+            progress.aside = Some(aside.clone());
+            aside::move_files(&self.directory, &aside, &aside::STORE_FILES)?;
+            progress.is_moved = true;
+            progress.lock = None;
+            tracing::warn!(
+                files = %aside.display(),
+                "moved the damaged store aside: this peer fetches the state from the leader"
+            );
+        }
+        // The operator may have deleted the directory meanwhile.
+        fs::metadata(&self.directory).map_err(file_error("open", &self.directory))?;
+        self.identity.save(&self.directory).map_err(|error| match error {
+            identity::Error::Store(error) => error,
+            error => file_error("write", &self.directory)(std::io::Error::other(error)),
+        })?;
+        let store = (self.create)()?;
+        Ok(self.store.get_or_init(|| store))
+    }
+}
+
+impl Backend for Replacement {
+    fn write(&self, steps: &[Step]) -> Result<(), Error> {
+        self.writable()?.write(steps)
+    }
+
+    fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Record>, Error> {
+        self.store.get().map_or(Ok(Vec::new()), |store| store.read(from, to, bytes_max))
+    }
+
+    fn last(&self) -> Result<Option<u64>, Error> {
+        self.store.get().map_or(Ok(None), |store| store.last())
+    }
+
+    fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        self.store.get().map_or(Ok(None), |store| store.meta(name))
+    }
+
+    fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
+        self.writable()?.save_state(state, records)
+    }
+
+    fn load_state(&self) -> Result<Batches<'static>, Error> {
+        match self.store.get() {
+            Some(store) => store.load_state(),
+            None => Ok(Box::new(std::iter::empty())),
+        }
+    }
+
+    fn verify_log(&self) -> Result<(), Error> {
+        self.store.get().map_or(Ok(()), |store| store.verify_log())
+    }
+
+    fn rewrite_log(&self, first: u64) -> Result<(), Error> {
+        self.store.get().map_or(Ok(()), |store| store.rewrite_log(first))
+    }
+
+    fn close(&self) {
+        let mut progress = self.progress.lock();
+        progress.is_closed = true;
+        progress.lock = None;
+        if let Some(store) = self.store.get() {
+            store.close();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repairs_in_a_row_wait_longer_each_time_up_to_a_limit() {
+        let seconds = [0, 4, 5, 6, 10, 30, u32::MAX].map(|earlier| backoff(earlier).as_secs());
+        assert_eq!(seconds, [0, 0, 2, 4, 64, 3600, 3600]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Reads as much as possible from the store of a stopped peer, for a recovery or a backup.
+
+use super::last_known::{self, LastKnown};
+use super::log::{self, Stored};
+use super::replicated::Replicated;
+use super::standalone::ReplayedLog;
+use super::{Backend, Error, state_machine};
+use pontoon_state::records::Kind;
+
+/// What a store still holds.
+pub(crate) struct Salvaged {
+    pub(crate) log: ReplayedLog,
+    /// Why writes may be missing that the peer had.
+    pub(crate) losses: Vec<String>,
+}
+
+/// Passes on the errors that are not damage, such as a wrong secret, because salvaging would then discard intact data.
+fn tolerate<T>(result: Result<T, Error>, losses: &mut Vec<String>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is_damage() => {
+            losses.push(error.with_sources());
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The snapshot with the entries that follow it without a gap. If the last known copy is newer, its contents take their place.
+pub(crate) fn read(
+    backend: &dyn Backend,
+    last_known: Option<&LastKnown>,
+    mut losses: Vec<String>,
+) -> Result<Salvaged, Error> {
+    let snapshot = backend.load_state().and_then(state_machine::from_parts);
+    let mut snapshot_losses = Vec::new();
+    let snapshot = tolerate(snapshot, &mut snapshot_losses)?.flatten().unwrap_or_default();
+    let first = snapshot.applied.map_or(0, |applied| applied.index + 1);
+    let mut stored = tolerate(Stored::without_entries(backend), &mut losses)?.unwrap_or_default();
+    tolerate(log::read_until_gap(backend, first, &mut stored.entries), &mut losses)?;
+    // A damaged snapshot costs nothing while the log still begins with its first entry.
+    if stored.entries.is_empty() {
+        losses.append(&mut snapshot_losses);
+    }
+    let purged = tolerate(log::purged(backend), &mut losses)?.flatten();
+    if losses.is_empty() && stored.entries.is_empty() && purged > snapshot.applied {
+        losses.push("the state snapshot is missing, or older than the log".to_owned());
+    }
+    let mut log = ReplayedLog::replay(snapshot, stored)?;
+    if !losses.is_empty()
+        && let Some(copy) = last_known.and_then(LastKnown::load)
+        && copy.index() > log.last()
+    {
+        log.committed = copy.revision();
+        log.replicated = with_other_records(copy, &log.replicated);
+        losses.push(
+            "the configuration and the certificates come from the file `last-known`, which lacks \
+             the latest logins, sessions and counters"
+                .to_owned(),
+        );
+    }
+    losses.dedup();
+    Ok(Salvaged { log, losses })
+}
+
+/// Adds the kinds of records that the copy does not hold. Logins and purges stay out, as in a restore.
+fn with_other_records(mut copy: Replicated, older: &Replicated) -> Replicated {
+    let is_wanted = |kind: &Kind| kind.is_restored() && !last_known::KINDS.contains(kind);
+    for kind in Kind::ALL.into_iter().filter(is_wanted) {
+        for (key, record) in older.state.records.of(kind).records() {
+            copy.state.records.load(kind, key, record.clone());
+        }
+    }
+    copy
+}
