@@ -170,6 +170,7 @@ impl Inspector {
                 state.sampled = Some(Instant::now());
             }
             all.extend(peers::inspect(&status, state.revisions[0]));
+            all.extend(peers::of_outsider(&status, cluster.trouble()));
         }
         all.extend(providers::inspect(&plane.store, &source_errors::now()));
         all.extend(providers::unusable(plane));

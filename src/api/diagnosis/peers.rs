@@ -57,6 +57,18 @@ pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
     found
 }
 
+/// The trouble of this peer while it knows of no members, as when its store is damaged. [`inspect`] covers that of members.
+pub(super) fn of_outsider(status: &Status, trouble: Option<String>) -> Option<Finding> {
+    let trouble = trouble?;
+    if !status.peers.is_empty() {
+        return None;
+    }
+    let title = format!("{} has failed", status.name);
+    let hint = format!("Check the disk of {}.", status.name);
+    let finding = Finding::new(Severity::Bad, "peers", &status.name, "peer_failed");
+    Some(finding.with_text(title, trouble, hint))
+}
+
 fn peer_finding(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
     Finding::new(severity, "peers", &peer.name, what)
 }

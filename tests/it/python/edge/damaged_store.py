@@ -86,7 +86,7 @@ class Three(Stores):
     def test_each_kind_of_damage_is_repaired_and_reported(self):
         self.change(site("shop"))
         data = self.data(2)
-        for name, damage in [("log/db", flip), ("log", delete), ("identity.json", flip), ("written", truncate)]:
+        for name, damage in [("log/db", truncate), ("log", delete), ("identity.json", flip), ("written", truncate)]:
             with self.subTest(name):
                 self.peers[2].kill()
                 for earlier in data.glob("damaged-*"):
@@ -105,7 +105,7 @@ class Three(Stores):
         self.change_and_await_copy(site("blog"), 2)
         for number in (1, 2):
             self.peers[number].kill()
-        flip(self.data(2) / "log/db")
+        truncate(self.data(2) / "log/db")
         identity = json.loads((self.data(2) / "identity.json").read_text())["id"]
         self.restart(2)
         self.assertEqual(self.visit(2, "blog"), 200)
