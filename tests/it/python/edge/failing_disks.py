@@ -115,6 +115,82 @@ class Case(harness.Case):
 
 
 @needs("strace, mkfs.ext4", given="root", unshare="--mount")
+class ThreeLogs(Case):
+    PEERS = 3
+
+    def reject_a_write(self, before_recovery):
+        self.write_some()
+        with ExitStack() as disks:
+            for peer in self.peers:
+                disks.enter_context(peer.disk.rejecting())
+            self.assertFalse(self.write(40_000))
+            before_recovery()
+
+    def test_writes_after_a_failed_sync_survive_a_reboot(self):
+        self.reject_a_write(lambda: None)
+        self.write_some()
+        self.restart(Disk.reboot)
+        self.assert_nothing_lost()
+
+    def test_so_do_those_of_a_new_process_that_finds_the_unwritten_pages(self):
+        self.reject_a_write(lambda: [peer.kill() for peer in self.peers])
+        self.start(*self.peers)
+        self.write_some()
+        self.restart(Disk.reboot)
+        self.assert_nothing_lost()
+
+    def test_a_vote_that_is_not_on_disk_elects_nobody(self):
+        self.write_some()
+        leader = self.api("GET", "cluster").json["leader"]
+        (old,) = [peer for peer in self.peers if peer.home.name == leader]
+        healthy, troubled = [peer for peer in self.peers if peer is not old]
+        number = self.peers.index(healthy)
+
+        def new_leader():
+            return self.api("GET", "cluster", peer=number).json.get("leader") not in (None, leader)
+
+        with failing(troubled.process.pid, "fsync,fdatasync"):
+            old.kill()
+            eventually(lambda: "Input/output error" in troubled.log(), PATIENCE)
+            self.assertFalse(self.write(peer=number))
+            self.assertFalse(new_leader())
+        eventually(lambda: self.write(peer=number), PATIENCE)
+        self.restart(Disk.cut_power)
+        self.assert_nothing_lost()
+
+
+@needs("strace, mkfs.ext4", given="root", unshare="--mount")
+class OnlyLog(Case):
+    """No other peer has a copy."""
+
+    def fail_a_write(self, calls):
+        self.write_some()
+        with failing(self.peer.process.pid, calls):
+            self.assertFalse(self.write(40_000))
+        self.write_some()
+        self.restart(Disk.cut_power)
+        self.assert_nothing_lost()
+
+    def test_a_failed_write_is_not_acknowledged_and_later_ones_are_kept(self):
+        self.fail_a_write("pwrite64")
+
+    def test_a_failed_sync_is_not_acknowledged_and_later_writes_are_kept(self):
+        self.fail_a_write("fsync,fdatasync")
+
+    def test_nothing_is_built_on_unwritten_pages_while_their_file_cannot_be_replaced(self):
+        self.write_some()
+        with failing(self.peer.process.pid, "/^rename"):
+            with self.disk.rejecting():
+                self.assertFalse(self.write(40_000))
+            # These may fail. If they are acknowledged, they must be kept.
+            self.write()
+            self.write()
+        self.write_some()
+        self.restart(Disk.reboot)
+        self.assert_nothing_lost()
+
+
+@needs("strace, mkfs.ext4", given="root", unshare="--mount")
 class Snapshot(Case):
     CLUSTER = {"snapshotThreshold": 10}
 
