@@ -123,14 +123,33 @@ def data_lost_while_cut_off(world: World, victim: Host) -> None:
         require(not victim.is_ready(), "an empty peer is ready without its cluster")
 
 
-@drill("Damaged")
+@drill("Damaged or outdated")
 def data_damaged(world: World, victim: Host) -> None:
+    copy = victim.path(f"{DATA}/last-known")
+    wait("the peer has a copy of its documents", lambda: copy.exists() and copy.stat().st_size)
+    victim.stop()
+    victim.run(f"find {DATA} -type f -size +1 ! -name last-known -exec truncate --size=100 {{}} +")
+    with world.behind(victim), world.isolated(victim):
+        victim.launch()
+        world.wait_served("files", "password", "api", "http", "redis", at=[victim])
+        victim.wait_unready()
+        victim.wait_message("damaged|corrupt")
+        require(not any(victim.path(DATA).glob("damaged-*")), "a peer without a leader has given up its files")
+    world.wait_members()
+    victim.wait_problem("damaged-")
+    victim.run(f"rm -r {DATA}/damaged-*")
+    victim.wait_resolved("damaged-")
+
+
+@drill("Damaged or outdated")
+def all_data_damaged(world: World, victim: Host) -> None:
+    """The copy of the last known documents is damaged too."""
     victim.stop()
     victim.run(f"find {DATA} -type f -size +1 -exec truncate --size=100 {{}} +")
-    victim.launch()
-    wait("the peer refuses to start", lambda: not victim.is_running())
-    victim.wait_message("corrupt.*(remove|empty|delete)")
-    data_lost(world, victim)
+    victim.start()
+    world.wait_members()
+    victim.wait_problem("damaged-")
+    victim.run(f"rm -r {DATA}/damaged-*")
 
 
 def publish_padding(world: World, size: int) -> None:

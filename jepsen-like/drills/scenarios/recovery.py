@@ -119,7 +119,7 @@ def bad_change(world: World, victim: Host) -> None:
         world.watch(2)
 
 
-@drill("Damaged", setup=setups.write_by_hand)
+@drill("Damaged data", setup=setups.write_by_hand)
 def only_peer_damaged(world: World, victim: Host) -> None:
     victim.configure("cluster", initialPeers={victim.name: f"{victim.private}:7300"})
     victim.start()
@@ -129,6 +129,7 @@ def only_peer_damaged(world: World, victim: Host) -> None:
     victim.launch()
     wait("the peer refuses to start", lambda: not victim.is_running())
     victim.wait_message("pontoon cluster recover")
+    require(not any(victim.path(DATA).glob("damaged-*")), "the only peer has given up its files")
     follow("A lost majority", {"edge-1": victim})
     for host in world.others(victim):
         host.reinstall()
