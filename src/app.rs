@@ -37,6 +37,7 @@ use pontoon_compile::{Compiled, Settings};
 use pontoon_control as control;
 use pontoon_control::documents::Store;
 use pontoon_control::monitoring::metrics::MetricsSource;
+use pontoon_control::overlay::{self, Overlay};
 use pontoon_control::plan::follow::{self, Follower};
 use pontoon_control::tls::acme::ChallengeResponses;
 use pontoon_control::tls::{ocsp, tickets};
@@ -73,8 +74,10 @@ const CONTROL_THREADS: usize = 2;
 /// Longest wait for the control plane's tasks at the end.
 const CONTROL_GRACE: Duration = Duration::from_secs(5);
 
-/// Longest wait for a provider's first document before a peer that is alone begins to accept.
+/// Longest wait for a provider's first document before a peer that is alone, or cannot use its store, begins to accept.
 const FIRST_DOCUMENT_MAX: Duration = Duration::from_secs(2);
+/// For at least this long, a peer without the cluster's state ignores visitors instead of refusing them.
+const JOIN_TIME: Duration = Duration::from_secs(5);
 
 /// What is run.
 pub(crate) struct Start<'a> {
@@ -212,6 +215,7 @@ async fn start_serving<'a>(
 ) -> Result<Ports<'a>> {
     let startup = components.startup();
     let prepared = components.prepare(startup.clone())?;
+    close_gate_if_blank(components);
     let bound = entry_points.prepare(&startup.entry_points, &prepared.shared)?;
     entrypoint::warn_unused_sockets();
     let resolvers = components.commit(prepared);
@@ -224,7 +228,8 @@ async fn start_serving<'a>(
     follow_identity(&startup, &settings, tasks);
     share_sessions(&startup, store, &settings.sessions, tasks).await;
     let answers = ChallengeResponses::new(components.challenges.clone());
-    let outputs = follow::Outputs { plan: components.plan.clone(), shown, answers };
+    let gate = components.gate().clone();
+    let outputs = follow::Outputs { plan: components.plan.clone(), gate, shown, answers };
     let settings = components.settings.subscribe();
     tasks.spawn(control::plan::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
     let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
@@ -236,7 +241,9 @@ async fn start_serving<'a>(
     }
     relay::serve(view, tasks);
     let providers = start_control_loops(components);
-    if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
+    if view.load().overlay.is_detached() {
+        wait_for_own_sources(view, &providers).await;
+    } else if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(store, view, &providers).await;
     }
     let mut ports =
@@ -246,6 +253,21 @@ async fn start_serving<'a>(
     }
     ports.commit(bound).await?;
     Ok(ports)
+}
+
+/// Keeps visitors from a peer that has never had the cluster's state. Its plans open the gate again.
+fn close_gate_if_blank(components: &Components) {
+    let mut overlay = components.base.plane.store.overlay().subscribe();
+    if !overlay.borrow().is_blank {
+        return;
+    }
+    let gate = components.gate().clone();
+    gate.close();
+    components.base.tasks.spawn_until_stopped(async move {
+        tokio::time::sleep(JOIN_TIME).await;
+        drop(overlay.wait_for(Overlay::is_detached).await);
+        gate.refuse();
+    });
 }
 
 /// Starts what looks after logs, metrics, problems and free memory.
@@ -318,6 +340,9 @@ async fn store(
         }
         (None, None) => (Store::alone(), None),
     };
+    if let Some(options) = &startup.cluster {
+        overlay::open(&store, options, tasks).await;
+    }
     if let Some(routes) = routes {
         store.replace("file", routes).await?;
     }
@@ -396,6 +421,16 @@ async fn wait_for_providers(store: &Store, view: &follow::View, providers: &[&st
     };
     // One that hears nothing of its source must not keep the others waiting.
     drop(tokio::time::timeout(FIRST_DOCUMENT_MAX, all_in_force).await);
+}
+
+/// A peer that cannot write to its disk may have served guards that only its sources still have.
+async fn wait_for_own_sources(view: &follow::View, providers: &[&str]) {
+    let mut plans = view.changed();
+    let has_read_all = plans.wait_for(|_| {
+        let overlay = &view.load().overlay;
+        !overlay.is_detached() || providers.iter().all(|name| overlay.has_read(name))
+    });
+    drop(tokio::time::timeout(FIRST_DOCUMENT_MAX, has_read_all).await);
 }
 
 /// Tells metrics of each plan, so that series of vanished objects end.

@@ -7,8 +7,11 @@ use std::sync::{Arc, OnceLock};
 use http::StatusCode;
 use pontoon_async_methods::async_methods;
 use pontoon_cluster::{Cluster, Standing, Start};
+use pontoon_control::overlay::Mode;
 use pontoon_control::plan::follow::{ActivePlan, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler, plain_text};
+
+const NOTHING_RECEIVED: &str = "nothing has been received from the cluster yet";
 
 /// Set once, when shutdown begins.
 #[derive(Clone, Default)]
@@ -74,6 +77,9 @@ impl Readiness {
             return Err(trouble.into());
         }
         self.check_standing(cluster, &now)?;
+        if now.is_partial {
+            return Err(NOTHING_RECEIVED.into());
+        }
         match cluster.start_state() {
             Start::Asking if now.revision.0 > 0 => {
                 Err("just started; requesting the latest revision".into())
@@ -103,7 +109,7 @@ impl Readiness {
                     && (self.has_providers.load(Ordering::Relaxed)
                         || now.revision < cluster.status().committed) =>
             {
-                Err("nothing has been received from the cluster yet".into())
+                Err(NOTHING_RECEIVED.into())
             }
             Standing::Member | Standing::Outside(_) => Ok(()),
         }
@@ -119,9 +125,15 @@ impl Handler for Readiness {
         {
             return fitness.handle(request).await;
         }
+        let note = match &self.view.load().overlay.mode {
+            Mode::Detached(reason) => {
+                format!("it follows its own sources instead of the cluster's log: {reason}\n")
+            }
+            Mode::Starting | Mode::Following => String::new(),
+        };
         Ok(match self.check() {
-            Ok(()) => plain_text(StatusCode::OK, "ready\n"),
-            Err(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+            Ok(()) => plain_text(StatusCode::OK, format!("ready\n{note}")),
+            Err(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n{note}")),
         })
     }
 }

@@ -11,8 +11,8 @@ use pontoon_api::parts::DeferredSettings;
 use pontoon_base::task::Group;
 use pontoon_compile::Settings;
 use pontoon_control::tls::acme::{self, Resolvers};
-use pontoon_entrypoint::Shared;
 use pontoon_entrypoint::host_resolver::HostResolver;
+use pontoon_entrypoint::{Gate, Shared};
 use pontoon_http::SharedHandler;
 use pontoon_limits::rate::Checkpoints;
 use pontoon_observe::{self as observe, Observer, Observers, log};
@@ -117,6 +117,10 @@ impl Components {
                 errors: Vec::new(),
             },
         })
+    }
+
+    pub(super) fn gate(&self) -> &Gate {
+        self.shared.gate()
     }
 
     pub(super) fn startup(&self) -> Arc<Startup> {

@@ -13,7 +13,7 @@ use crate::storage::{LOG_FOLDER, last_known};
 
 const ARCHIVE: &str = "before-join";
 /// What belongs to the node's own history. Other files stay, because the directory is also the service's working directory.
-const STATE: [&str; 11] = [
+const STATE: [&str; 13] = [
     last_known::FILE,
     "identity.json",
     LOG_FOLDER,
@@ -22,6 +22,8 @@ const STATE: [&str; 11] = [
     "secret",
     "artifacts",
     "files.json",
+    "overlay-0",
+    "overlay-1",
     "plan-last-good",
     "plan-marker",
     "pending-maintenance",

@@ -88,6 +88,7 @@ def quorum_lost(world: World, victim: Host) -> None:
     victim.fails("pontoon cluster status", "quorum")
     victim.fails("pontoon config delete http/routers/api", "quorum|leader")
     require(victim.is_ready(), "a peer without a quorum must stay ready")
+    world.edit("http", "redis", at=[victim])
     for host in world.others(victim):
         host.start()
         world.edit("api")

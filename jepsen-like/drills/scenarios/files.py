@@ -49,7 +49,7 @@ def file_edited_without_quorum(world: World, victim: Host) -> None:
         host.kill()
     world.expect("files")
     world.deploy(victim)
-    world.watch()
+    world.wait_served("files", at=[victim])
     world.start(world.others(victim))
     world.wait_served()
     world.deploy(*world.hosts)

@@ -174,6 +174,7 @@ impl Inspector {
         }
         all.extend(providers::inspect(&plane.store, &source_errors::now()));
         all.extend(providers::unusable(plane));
+        all.extend(providers::own_sources(plane));
         all.extend(engines::inspect(plane));
         all.extend(peers::of_backups(plane));
         all.extend(peers::of_repair(plane));

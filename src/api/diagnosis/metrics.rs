@@ -13,7 +13,7 @@ const CORE_KINDS: &str = "\
     object_error object_over_budget object_unreadable object_unusable orders_blocked peer_behind peer_failed peer_not_ready \
     peer_unreachable plan_stale provider_error provider_silent records_full routes_retained server_failing \
     servers_unhealthy site_failing state_volatile tls_error weak_protection \
-    certificate_overdue provider_unusable site_tls_failing site_unreachable store_repaired";
+    certificate_overdue own_sources provider_unusable site_tls_failing site_unreachable store_repaired";
 
 pub(super) struct Metrics {
     counts: BTreeMap<String, usize>,

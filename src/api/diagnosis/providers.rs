@@ -1,9 +1,11 @@
 //! Providers whose sources, or parts of them, cannot be used.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_base::date;
 use pontoon_control::documents::Store;
+use pontoon_control::overlay::Mode;
 use pontoon_provider::source_errors::{Retained, SourceErrors};
 
 use super::finding::{Finding, Severity, place_in};
@@ -57,9 +59,42 @@ pub(super) fn unusable(plane: &ControlPlane) -> Vec<Finding> {
     findings.collect()
 }
 
+/// This peer follows its own sources, or still serves what it has read from them.
+pub(super) fn own_sources(plane: &ControlPlane) -> Option<Finding> {
+    let overlay = &plane.readiness.view.load().overlay;
+    let changed = overlay.providers().collect::<Vec<_>>().join(", ");
+    let has_providers = plane.readiness.has_providers.load(Relaxed);
+    let (cause, hint) = match &overlay.mode {
+        Mode::Detached(reason) if has_providers || !changed.is_empty() => (
+            format!("It cannot follow the cluster's log: {reason}."),
+            "Remove the cause, and it returns by itself. Until then, make each edit of a route file on all peers.",
+        ),
+        Mode::Starting | Mode::Following if !changed.is_empty() => (
+            "It has read changes that the cluster has not published yet.".to_owned(),
+            "If this persists, check that the leader can read these sources.",
+        ),
+        Mode::Detached(_) | Mode::Starting | Mode::Following => return None,
+    };
+    let mut sentences = vec![cause];
+    if overlay.is_blank {
+        let effect = "It has never had the cluster's state, so it refuses visitors or responds with 503 for other sites.";
+        sentences.push(effect.to_owned());
+    }
+    if !changed.is_empty() {
+        sentences.push(format!("It serves its own version of: {changed}."));
+    }
+    if overlay.is_unsaved {
+        let risk = "It cannot save that in `dataDir`, so after a restart it needs these sources.";
+        sentences.push(risk.to_owned());
+    }
+    let title = format!("{} follows its own sources", plane.name());
+    let finding = Finding::new(Severity::Warn, "peers", plane.name(), "own_sources");
+    Some(finding.with_text(title, sentences.join(" "), hint.to_owned()))
+}
+
 /// What the failure of a provider means for visitors.
 fn effect(store: &Store, provider: &str) -> (Severity, &'static str) {
-    let document = store.document(provider).unwrap_or_default();
+    let document = store.served_document(provider).unwrap_or_default();
     if document.entries.keys().all(|key| pontoon_cluster::is_internal(key)) {
         (Severity::Bad, "none of its sites is served")
     } else {

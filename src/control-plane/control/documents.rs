@@ -14,7 +14,9 @@ use pontoon_provider::Entries;
 use pontoon_provider::replicas::Host;
 use tokio::sync::watch;
 
+use crate::overlay::{Overlay, Served};
 use crate::plan::maintenance::pending::Switches;
+use crate::providers::unpublished::Unpublished;
 use crate::tls::acme::index::Index;
 
 /// Where documents are kept. Clones share it.
@@ -25,6 +27,11 @@ pub struct Store {
     fallback: Arc<ArcSwapOption<Documents>>,
     pending_maintenance: watch::Sender<Switches>,
     own_engine: watch::Sender<Option<Arc<Host>>>,
+    overlay: watch::Sender<Overlay>,
+    saved_overlay: watch::Sender<u64>,
+    unpublished: Unpublished,
+    /// See [`Self::local`].
+    is_local: bool,
 }
 
 /// Why a provider's document was not published.
@@ -56,7 +63,33 @@ impl Store {
             fallback: Arc::default(),
             pending_maintenance: watch::Sender::new(Switches::new()),
             own_engine: watch::Sender::new(None),
+            overlay: watch::Sender::default(),
+            saved_overlay: watch::Sender::default(),
+            unpublished: Unpublished::default(),
+            is_local: false,
         }
+    }
+
+    /// The store of a detached peer's providers. It reads the served documents, and publishes to the overlay.
+    pub(crate) fn local(&self) -> Self {
+        Self { is_local: true, ..self.clone() }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    pub(crate) fn unpublished(&self) -> &Unpublished {
+        &self.unpublished
+    }
+
+    pub fn overlay(&self) -> &watch::Sender<Overlay> {
+        &self.overlay
+    }
+
+    /// The version of the overlay that was last written to `dataDir`.
+    pub(crate) fn saved_overlay(&self) -> &watch::Sender<u64> {
+        &self.saved_overlay
     }
 
     /// The peers that share the documents; none where no cluster is configured.
@@ -70,6 +103,10 @@ impl Store {
 
     /// What has been applied here.
     pub fn documents(&self) -> Arc<Documents> {
+        if self.is_local {
+            let Served { stored, overlay } = self.served();
+            return overlay.applied_to(&stored);
+        }
         self.replica.documents()
     }
 
@@ -123,11 +160,20 @@ impl Store {
 
     /// One provider's document, as applied here.
     pub fn document(&self, provider: &str) -> Option<Arc<Document>> {
-        self.replica.document(provider)
+        if self.is_local { self.served_document(provider) } else { self.replica.document(provider) }
     }
 
     /// Changes entries of a document, all of them or none.
     pub async fn patch(&self, patch: PatchDocument, author: &str) -> Result<Reply, ProposeError> {
+        if self.is_local {
+            let edits = Edits {
+                set: patch.set.into_iter().map(|(key, value, _)| (key.into(), value)).collect(),
+                deleted: patch.delete.into_iter().map(|(key, _)| key.into()).collect(),
+                ..Edits::default()
+            };
+            self.adopt_edits(&patch.provider, edits);
+            return Ok(Reply::Unchanged);
+        }
         Ok(self.replica.propose(Command::patch(patch, author)).await?.reply)
     }
 
@@ -140,6 +186,10 @@ impl Store {
         edits: Option<Edits>,
         term: u64,
     ) -> Result<(), PublishError> {
+        if self.is_local {
+            self.adopt(provider, entries);
+            return Ok(());
+        }
         let Some(edits) = edits else {
             return self.put(provider, entries, Expected::Any, Some(term)).await.map(drop);
         };
@@ -153,6 +203,10 @@ impl Store {
         entries: &Entries,
         edits: Option<Edits>,
     ) -> Result<Revision, PublishError> {
+        if self.is_local {
+            self.adopt(provider, entries);
+            return Ok(self.replica.documents().revision);
+        }
         match edits {
             Some(edits) => self.apply(provider, edits, None).await,
             None => self.put(provider, entries, Expected::Absent, None).await,

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use super::Slot;
 use super::connection_limit::{Batcher, ConnectionLimit};
@@ -64,15 +64,27 @@ impl Core {
     ) -> io::Result<CoreTasks> {
         let _on_the_core = self.runtime.enter();
         let address = canonical(listener.local_addr()?);
-        let acceptor = Acceptor {
-            address,
-            _registration: Registration::new(self.entry.clone(), address, self.slots.clone()),
-            listener: Listener::new(listener)?,
-            own: self.clone(),
-            all: all.clone(),
+        let registration = Registration::new(self.entry.clone(), address, self.slots.clone());
+        let own = self.clone();
+        let all = all.clone();
+        let register = move || {
+            let listener = Listener::new(listener)?;
+            io::Result::Ok(Acceptor { listener, address, _registration: registration, own, all })
         };
         let group = Group::new(self.runtime.clone());
-        group.spawn(acceptor.run(group.stop_token()));
+        let stop = group.stop_token();
+        match self.entry.opened.clone() {
+            None => group.spawn(register()?.run(stop)),
+            // The runtime would take a socket that does not listen yet for one that is closed for good.
+            Some(opened) => group.spawn(async move {
+                if stop.run_until_cancelled(opened.cancelled()).await.is_some() {
+                    match register() {
+                        Ok(acceptor) => acceptor.run(stop).await,
+                        Err(error) => error!(%error, %address, "cannot accept: restart this peer"),
+                    }
+                }
+            }),
+        }
         Ok((group, self.connections.clone()))
     }
 
@@ -192,8 +204,11 @@ mod tests {
         let socket = TcpStream::connect(local).await.unwrap();
         let shared = super::super::Shared::new(pontoon_plan::Handle::default());
         let entry = crate::Entry::new("web", &super::super::Options::default(), &shared).unwrap();
-        let core =
-            Core::new(&Slot::new(entry), &Arc::new(ConnectionLimit::new(1)), &Handle::current());
+        let core = Core::new(
+            &Slot::new(entry, None),
+            &Arc::new(ConnectionLimit::new(1)),
+            &Handle::current(),
+        );
         let batch = core.intake.lock().next();
         let open = ConnectionGuard::new(
             &core.entry.load(),

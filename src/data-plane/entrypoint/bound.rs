@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use pontoon_base::cores::Cores;
 use pontoon_plan as plan;
+use tokio_util::sync::CancellationToken;
 
 use crate::registry::{self, Kind, Request, SocketSet};
 use crate::{
@@ -26,6 +27,8 @@ pub(super) struct Port {
     pub(super) address: SocketAddr,
     pub(super) registered: Arc<SocketSet>,
     pub(super) sockets: Sockets,
+    /// Present if the gate keeps the sockets from listening, until it is cancelled.
+    pub(super) opened: Option<CancellationToken>,
 }
 
 /// One for each core.
@@ -35,13 +38,16 @@ pub(super) enum Sockets {
 }
 
 impl Port {
-    fn open(name: &str, address: &Address, options: &Options, cores: usize) -> io::Result<Self> {
+    fn open(name: &str, address: &Address, options: &Options, shared: &Shared) -> io::Result<Self> {
+        let cores = shared.limits.len();
+        let mut opened = None;
         let request =
             |kind| Request { owner: name, address: &options.address, kind, may_be_activated: true };
         let (sockets, registered) = match address.protocol {
             Protocol::Tcp => {
-                let bind = || listen::listen(address, options.reuse_port, cores);
+                let bind = || listen::reserve(address, options.reuse_port, cores);
                 let registered = registry::open(request(Kind::Stream), bind)?;
+                opened = shared.gate.admit(name, &registered)?;
                 (Sockets::Tcp(registered.for_cores(cores)?), registered)
             }
             Protocol::Udp => {
@@ -52,7 +58,7 @@ impl Port {
                 (Sockets::Udp(sockets), registered)
             }
         };
-        Ok(Self { address: registered.local_addr()?, registered, sockets })
+        Ok(Self { address: registered.local_addr()?, registered, sockets, opened })
     }
 }
 
@@ -73,8 +79,10 @@ pub fn bind(name: &str, options: &Options, shared: &Shared) -> Result<Bound, Err
     let mut attempts = if address.port == 0 { EPHEMERAL_PORT_ATTEMPTS } else { 1 };
     loop {
         attempts -= 1;
-        let port = Port::open(name, &address, options, shared.limits.len()).map_err(|source| {
-            Error::Listen { name: name.to_owned(), address: options.address.clone(), source }
+        let port = Port::open(name, &address, options, shared).map_err(|source| Error::Listen {
+            name: name.to_owned(),
+            address: options.address.clone(),
+            source,
         })?;
         let quic = match bind_quic(&entry, port.address.port(), shared) {
             // The system gave a TCP port whose UDP port is in use.

@@ -18,12 +18,13 @@ use pontoon_plan::{self as plan, Observed, Streams};
 use pontoon_router::ModelReader;
 use pontoon_tls as tls;
 use pontoon_tls::proof::Proofs;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::host_resolver::HostResolver;
 use crate::pipeline::Pipeline;
 use crate::proxy_protocol::Policy;
-use crate::{Error, Options, Shared, options};
+use crate::{Error, Gate, Options, Shared, options};
 
 /// Stands in for a read timeout of zero, "no limit", before a protocol is known: nobody takes a day to say hello.
 const FIRST_BYTES_TIMEOUT_MAX: Duration = Duration::from_hours(24);
@@ -41,14 +42,17 @@ pub(super) struct Slot {
     pub(super) closing: AcceptDeadline,
     /// A reload has removed the address. Its datagram sockets stay open for the remaining sessions.
     is_removed: AtomicBool,
+    /// Present if the gate was closed when the address was bound. It is cancelled when the gate opens.
+    pub(super) opened: Option<CancellationToken>,
 }
 
 impl Slot {
-    pub(super) fn new(entry: Entry) -> Arc<Self> {
+    pub(super) fn new(entry: Entry, opened: Option<CancellationToken>) -> Arc<Self> {
         Arc::new(Self {
             entry: ArcSwap::from_pointee(entry),
             closing: AcceptDeadline::default(),
             is_removed: AtomicBool::new(false),
+            opened,
         })
     }
 
@@ -66,6 +70,10 @@ impl Slot {
         self.is_removed.load(Relaxed)
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.opened.as_ref().is_some_and(|opened| !opened.is_cancelled())
+    }
+
     pub(super) fn set_removed(&self, is_removed: bool) {
         self.is_removed.store(is_removed, Relaxed);
     }
@@ -76,6 +84,7 @@ impl Slot {
 pub(super) struct Entry {
     pub(super) name: Arc<str>,
     pub(super) plan: plan::Handle,
+    pub(super) gate: Gate,
     pub(super) observer: Option<Arc<dyn Observer>>,
     pub(super) host_resolver: Option<HostResolver>,
     pub(super) model_reader: ModelReader,
@@ -122,6 +131,7 @@ impl Entry {
         Ok(Self {
             name: name.into(),
             plan: shared.plan.clone(),
+            gate: shared.gate.clone(),
             observer: shared.observer.clone(),
             host_resolver: shared.host_resolver.clone(),
             model_reader: shared.model_reader,

@@ -156,12 +156,7 @@ impl RequestHandler {
         interim: Option<Informational>,
         refusal: Option<StatusCode>,
     ) -> impl Future<Output = Response> + Send + use<> {
-        let mut exchange = Exchange::new(self.connection.clone(), Instant::now());
-        exchange.informational = interim;
-        if self.trusted {
-            exchange.resolve_client(&self.entry.proxies, &parts.headers);
-        }
-        let exchange = Arc::new(exchange);
+        let exchange = self.new_exchange(&parts, interim);
         // In front of all that observes, as Go's server and Traefik do.
         let ours = local_status(&parts).or(refusal);
         let mut observation = match ours {
@@ -171,6 +166,8 @@ impl RequestHandler {
             Some(_) => Observation::none(),
         };
         let body = self.request_body(observation.count_request(body), &parts, &exchange);
+        // The gate opens after the complete plan is stored, so it is read before the plan.
+        let is_partial = self.entry.gate.is_partial();
         let routing = if let Some(status) = ours {
             Routing::Never(status)
         } else {
@@ -216,7 +213,7 @@ impl RequestHandler {
                 (_, Err(error)) => Err(error),
                 (None, Ok(_)) => Err(ProxyError::NotFound),
             };
-            let mut response = result.unwrap_or_else(ProxyError::into_response);
+            let mut response = result.unwrap_or_else(|error| error_response(error, is_partial));
             if has_failed(&response) {
                 failed(&mut observation, route.as_deref(), &response);
             } else if let Some(route) = &route {
@@ -228,6 +225,16 @@ impl RequestHandler {
             }
             observation.responded(response)
         }
+    }
+
+    #[inline]
+    fn new_exchange(&self, parts: &Parts, interim: Option<Informational>) -> Arc<Exchange> {
+        let mut exchange = Exchange::new(self.connection.clone(), Instant::now());
+        exchange.informational = interim;
+        if self.trusted {
+            exchange.resolve_client(&self.entry.proxies, &parts.headers);
+        }
+        Arc::new(exchange)
     }
 
     fn routing(&self, mut request: Request) -> Routing {
@@ -358,6 +365,15 @@ impl RequestHandler {
         }
         Ok(Local::of(route))
     }
+}
+
+/// A 404 from a partial plan would tell clients, caches and crawlers that a site is gone.
+fn error_response(error: ProxyError, is_partial: bool) -> Response {
+    if is_partial && matches!(error, ProxyError::NotFound) {
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        return plain_text(status, "the configuration has not been received yet\n");
+    }
+    error.into_response()
 }
 
 /// Runs the handler of `route`, and prefetches the state of the request whenever it wakes up.

@@ -15,6 +15,7 @@ mod drops;
 mod entry;
 mod entry_points;
 mod exchange;
+mod gate;
 pub mod host_resolver;
 mod inherited;
 mod listen;
@@ -49,6 +50,7 @@ pub use inherited::warn_unused as warn_unused_sockets;
 pub use bound::{Bound, bind, check};
 pub use drops::dropped_datagrams;
 pub use entry_points::{EntryPoints, Listening, Prepared};
+pub use gate::Gate;
 pub use listen::{allow_absent_addresses, bind_tcp_and_udp};
 pub use options::Options;
 pub use quic::{Issuer, ResetPolicy, fuzzing};
@@ -113,6 +115,7 @@ fn remedy(error: &io::Error) -> &'static str {
 #[derive(Clone)]
 pub struct Shared {
     plan: plan::Handle,
+    gate: Gate,
     observer: Option<Arc<dyn Observer>>,
     host_resolver: Option<HostResolver>,
     model_reader: ModelReader,
@@ -134,6 +137,7 @@ impl Shared {
         let (host_resolver, proofs) = (None, None);
         Self {
             plan,
+            gate: Gate::default(),
             observer: None,
             tracer: None,
             host_resolver,
@@ -143,6 +147,10 @@ impl Shared {
             limits,
             connections_max: connections,
         }
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.gate
     }
 
     /// Without them, nothing is observed.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use socket2::{Domain, Socket, TcpKeepalive, Type};
+use socket2::{Domain, SockFilter, Socket, TcpKeepalive, Type};
 
 use super::EPHEMERAL_PORT_ATTEMPTS;
 use super::address::Address;
@@ -19,6 +19,9 @@ const BACKLOG: i32 = 4096;
 const KEEPALIVE: Duration = Duration::from_mins(3);
 /// Between the probes that find a dead client (Go's value).
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The instruction `BPF_RET | BPF_K` of a socket filter. With the operand 0, it drops the packet.
+const BPF_RETURN: u16 = 0x06;
 
 static FREEBIND_ADDRESSES: OnceLock<Vec<IpAddr>> = OnceLock::new();
 
@@ -57,8 +60,26 @@ pub(super) fn listen(
     shared: bool,
     cores: usize,
 ) -> io::Result<Vec<TcpListener>> {
-    let sockets = open(address, Type::STREAM, shared, cores)?;
+    let sockets = reserve(address, shared, cores)?;
+    sockets.iter().try_for_each(start)?;
     Ok(sockets.into_iter().map(Into::into).collect())
+}
+
+/// As [`listen`], but connections are refused until [`start`].
+pub(super) fn reserve(address: &Address, shared: bool, cores: usize) -> io::Result<Vec<Socket>> {
+    open(address, Type::STREAM, shared, cores)
+}
+
+pub(super) fn start(socket: &Socket) -> io::Result<()> {
+    socket.listen(BACKLOG)
+}
+
+/// Listens beside reserved sockets, and drops every packet.
+pub(super) fn sink(address: SocketAddr) -> io::Result<Socket> {
+    let socket = bound(address, Type::STREAM, true)?;
+    socket.attach_filter(&[SockFilter::new(BPF_RETURN, 0, 0, 0)])?;
+    start(&socket)?;
+    Ok(socket)
 }
 
 /// As [`listen`], for datagrams.
@@ -98,21 +119,13 @@ fn open_at(address: SocketAddr, kind: Type, shared: bool, cores: usize) -> io::R
         // A socket that does not share fails where another process listens, even one that would share.
         drop(bound(address, kind, false)?);
     }
-    let first = opened(address, kind)?;
+    let first = bound(address, kind, true)?;
     let address = first.local_addr()?.as_socket().unwrap_or(address);
     let mut sockets = vec![first];
     while sockets.len() < cores.max(1) {
-        sockets.push(opened(address, kind)?);
+        sockets.push(bound(address, kind, true)?);
     }
     Ok(sockets)
-}
-
-fn opened(address: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let socket = bound(address, kind, true)?;
-    if kind == Type::STREAM {
-        socket.listen(BACKLOG)?;
-    }
-    Ok(socket)
 }
 
 /// Accepted sockets inherit what is set here: no system calls for each connection.

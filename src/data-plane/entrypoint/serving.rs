@@ -44,7 +44,7 @@ impl Serving {
         cores: &Cores,
     ) -> io::Result<Self> {
         let mut serving = Self {
-            slot: Slot::new(entry),
+            slot: Slot::new(entry, port.opened),
             address: port.address,
             is_activated: port.registered.is_activated(),
             registered: Mutex::new(Some(port.registered)),

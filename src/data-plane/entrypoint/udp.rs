@@ -196,7 +196,10 @@ mod tests {
         let options = serde_json::json!({"udp": {"timeout": format!("{}ms", idle.as_millis())}});
         let options = serde_json::from_value(options).unwrap();
         let core = Core {
-            slot: Slot::new(crate::Entry::new("dns", &options, &crate::Shared::new(plan)).unwrap()),
+            slot: Slot::new(
+                crate::Entry::new("dns", &options, &crate::Shared::new(plan)).unwrap(),
+                None,
+            ),
             drops: Drops::of("dns"),
             sessions_max,
             limit: limit.clone(),

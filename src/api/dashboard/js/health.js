@@ -23,11 +23,11 @@ export const verdict = ({peers, leader, member, name, leaderlessMs, refused, cau
   const voters = peers.filter(peer => peer.role !== 'learner');
   // Who has lost the others may not have noticed yet that it leads nobody.
   if (2 * voters.filter(peer => peer.reachable).length <= voters.length) {
-    return {level: 'bad', text: `No quorum: ${up.length} of ${peers.length} peers`, more: 'Traffic continues. The configuration cannot be changed.',
+    return {level: 'bad', text: `No quorum: ${up.length} of ${peers.length} peers`, more: 'Traffic continues. The API accepts no changes.',
       remedy: cause ?? `Start ${names(gone, 'or')} again, or fix the network between the peers. One is enough if it restores a majority.`};
   }
   if (leaderlessMs > ELECTION) {
-    return {level: 'bad', text: 'No leader', more: 'Traffic continues. The configuration cannot be changed.', remedy: 'The peers cannot elect a leader. Check their disks and the network between them.'};
+    return {level: 'bad', text: 'No leader', more: 'Traffic continues. The API accepts no changes.', remedy: 'The peers cannot elect a leader. Check their disks and the network between them.'};
   }
   if (deaf) return {level: 'bad', text: `${deaf.name} receives no updates`, more: 'It serves its last configuration.', remedy: `${deaf.name}: ${deaf.trouble}.`};
   if (gone.length) {

@@ -1,4 +1,6 @@
 //! Supervises providers and duties. The leader's start and stop with leadership, and what they propose carries its term.
+//!
+//! A detached peer runs the leader's providers for itself, but none of the duties that act for the cluster.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -16,6 +18,7 @@ use tracing::{debug, error, info};
 
 use super::handover::{Dependencies, Handover};
 use crate::documents::Store;
+use crate::overlay;
 use crate::providers::files::{self, Files};
 use crate::providers::provider_health::ProviderHealth;
 use crate::providers::publish::{Publisher, publish};
@@ -77,16 +80,37 @@ pub async fn lead(
         Arc::new(Handover::new(cluster.clone(), dependencies, tasks.clone())) as Arc<dyn Duty>
     });
     let stop = tasks.stop_token();
-    let supervisor =
-        Supervisor { store: store.clone(), files, health, handover, tasks, runs: HashMap::new() };
-    stop.run_until_cancelled(store.replica().until_released(supervisor.follow(work))).await;
+    let monitor = overlay::monitor::run(&store, &health, files.as_deref());
+    let supervisor = Supervisor {
+        store: store.clone(),
+        files: files.clone(),
+        health: health.clone(),
+        handover,
+        tasks,
+        runs: HashMap::new(),
+    };
+    let both = async {
+        tokio::join!(supervisor.follow(work), monitor);
+    };
+    stop.run_until_cancelled(store.replica().until_released(both)).await;
 }
 
-/// The address of a provider or duty, and the term of its run, unless it runs whoever leads.
-type RunId = (usize, Option<u64>);
+/// For how long a provider or duty runs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Tenure {
+    Always,
+    /// While this peer leads in this term.
+    Duty(u64),
+    /// While it also follows the log.
+    Publisher(u64),
+    Detached,
+}
 
-fn run_id<T: ?Sized>(job: &Arc<T>, term: Option<u64>) -> RunId {
-    (Arc::as_ptr(job).addr(), term)
+/// The address of a provider or duty, and the tenure of its run.
+type RunId = (usize, Tenure);
+
+fn run_id<T: ?Sized>(job: &Arc<T>, tenure: Tenure) -> RunId {
+    (Arc::as_ptr(job).addr(), tenure)
 }
 
 /// The tasks of one provider or duty, which stop when this is dropped.
@@ -114,6 +138,7 @@ struct Supervisor {
 impl Supervisor {
     async fn follow(mut self, mut changes: watch::Receiver<Work>) {
         let mut leadership = self.store.cluster().map(Cluster::leadership);
+        let mut overlay = self.store.overlay().subscribe();
         // Keeps the addresses in `runs` from being reused.
         let mut previous = Work::default();
         loop {
@@ -122,10 +147,20 @@ impl Supervisor {
             self.retire(&previous, &work).await;
             let now = leadership.as_mut().map(|it| it.borrow_and_update().clone());
             let term = now.map_or(Some(0), |now| now.me.then_some(now.term));
-            self.runs.retain(|(_, own), _| own.is_none() || *own == term);
-            self.start(&work, term);
+            let is_detached = overlay.borrow_and_update().is_detached();
+            self.runs.retain(|(_, tenure), _| match *tenure {
+                Tenure::Always => true,
+                Tenure::Duty(own) => Some(own) == term,
+                Tenure::Publisher(own) => Some(own) == term && !is_detached,
+                Tenure::Detached => is_detached,
+            });
+            self.start_providers(&work, term, is_detached);
+            if let Some(term) = term {
+                self.start_duties(&work, term);
+            }
             previous = work;
             tokio::select! {
+                true = async { overlay.wait_for(|it| it.is_detached() != is_detached).await.is_ok() } => {}
                 Ok(()) = changes.changed() => {}
                 Some(()) = async { leadership.as_mut()?.changed().await.ok() } => {}
                 else => std::future::pending::<()>().await,
@@ -135,10 +170,10 @@ impl Supervisor {
 
     /// Stops what `work` no longer has. The document of a provider that is replaced stays as it is.
     async fn retire(&mut self, previous: &Work, work: &Work) {
-        let providers = work.providers.iter().map(|it| run_id(it, None));
+        let providers = work.providers.iter().map(|it| Arc::as_ptr(it).addr());
         let wanted: Vec<_> =
-            providers.chain(work.duties.iter().map(|it| run_id(it, None))).collect();
-        let ended = self.runs.extract_if(|(address, _), _| !wanted.contains(&(*address, None)));
+            providers.chain(work.duties.iter().map(|it| Arc::as_ptr(it).addr())).collect();
+        let ended = self.runs.extract_if(|(address, _), _| !wanted.contains(address));
         let ended: Vec<_> = ended.map(|(_, run)| run.tracker.clone()).collect();
         for tracker in ended {
             tracker.close();
@@ -173,28 +208,43 @@ impl Supervisor {
     }
 
     /// Starts what does not run yet. `term` is present while this peer leads.
-    fn start(&mut self, work: &Work, term: Option<u64>) {
+    fn start_providers(&mut self, work: &Work, term: Option<u64>, is_detached: bool) {
         let (local, shared): (Vec<_>, Vec<_>) = work
             .providers
             .iter()
             .cloned()
             .partition(|it| it.is_local() || self.files_of(&**it).is_some());
         for provider in &local {
-            self.ensure(run_id(provider, None), |this, run| this.start_local(run, provider, work));
+            self.ensure(run_id(provider, Tenure::Always), |this, run| {
+                this.start_local(run, provider, work);
+            });
+            if is_detached && provider.is_local() {
+                self.ensure(run_id(provider, Tenure::Detached), |this, run| {
+                    let merger = hosts::Merger::new(this.store.local(), work.timing.grace);
+                    let stop = run.stop.clone();
+                    this.spawn(run, async move { merger.run(0, stop).await });
+                });
+            }
         }
         self.health.set_providers(shared.clone());
-        let Some(term) = term else { return };
+        let (tenure, store, term) = match term {
+            _ if is_detached => (Tenure::Detached, self.store.local(), 0),
+            Some(term) => (Tenure::Publisher(term), self.store.clone(), term),
+            None => return,
+        };
         for provider in &shared {
-            self.ensure(run_id(provider, Some(term)), |this, run| {
-                let intake = this.start_provider(run, provider.clone());
-                this.health.track(provider.name(), intake.health.clone());
+            self.ensure(run_id(provider, tenure), |this, run| {
+                let intake = this.start_provider(run, provider.clone(), store.clone());
                 let publisher = work.timing.publisher(provider.name(), term);
-                this.spawn(run, publish(this.store.clone(), publisher, intake, run.stop.clone()));
+                this.spawn(run, publish(store.clone(), publisher, intake, run.stop.clone()));
             });
         }
+    }
+
+    fn start_duties(&mut self, work: &Work, term: u64) {
         let running = self.runs.len();
         for duty in &work.duties {
-            self.ensure(run_id(duty, Some(term)), |this, run| {
+            self.ensure(run_id(duty, Tenure::Duty(term)), |this, run| {
                 debug!(duty = duty.name(), term, "starting a duty");
                 let (duty, stop) = (duty.clone(), run.stop.clone());
                 this.spawn(run, async move { duty.run(term, stop).await });
@@ -225,17 +275,18 @@ impl Supervisor {
             files.reset(work.file_path.clone());
             self.spawn(run, files.clone().run(provider.clone(), work.timing.throttle, stop));
         } else {
-            let intake = self.start_provider(run, provider.clone());
+            let intake = self.start_provider(run, provider.clone(), self.store.clone());
             self.spawn(run, hosts::publish(self.store.clone(), work.timing, intake, stop));
         }
     }
 
-    fn start_provider(&self, run: &Run, provider: Arc<dyn Provider>) -> Intake {
+    fn start_provider(&self, run: &Run, provider: Arc<dyn Provider>, store: Store) -> Intake {
         let name = provider.name();
         info!(provider = name, "Starting provider");
         source_errors::start(name);
         let (updates, intake) = Updates::channel();
-        let (store, stop) = (self.store.clone(), run.stop.clone());
+        self.health.track(name, intake.health.clone());
+        let stop = run.stop.clone();
         self.spawn(run, async move {
             let take_over = async {
                 if !provider.is_local()
@@ -261,11 +312,11 @@ impl Supervisor {
 
 /// What earlier runs have published, to the last: a new leader may not have applied all of it yet.
 async fn published(store: &Store, document: &str) -> Option<Arc<Document>> {
-    while let Some(cluster) = store.cluster()
+    while let Some(cluster) = store.cluster().filter(|_| !store.is_local())
         && let Err(error) = cluster.linearizable().await
     {
         debug!(%error, provider = document, "the active configuration is not known yet");
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    store.document(document)
+    store.served_document(document)
 }

@@ -270,7 +270,7 @@ fn membership(status: &Status, standing: &Standing) -> Option<PeerProblem> {
 }
 
 fn quorum(status: &Status) -> Option<PeerProblem> {
-    const EFFECT: &str = "Traffic continues; the configuration cannot be changed.";
+    const EFFECT: &str = "Traffic continues; the API cannot change the configuration.";
     if status.peers.is_empty() || (status.leader.is_some() && status.reaches_majority()) {
         return None;
     }

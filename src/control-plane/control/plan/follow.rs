@@ -1,6 +1,7 @@
-//! Compiles the committed documents and activates the plan. It is identical on every peer, apart from its own containers.
+//! Compiles the committed documents and activates the plan. It is identical on every peer, apart from its own containers and overlay.
 
 mod documents;
+mod entrances;
 mod last_good;
 mod marker;
 mod recovery;
@@ -16,12 +17,13 @@ use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Documents, Revision};
 use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status};
 use pontoon_config::reason::Reason;
+use pontoon_entrypoint::Gate;
 use pontoon_http::outcomes;
 use pontoon_plan::{self as plan, Plan};
 use pontoon_service::health::Checker;
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
@@ -31,6 +33,7 @@ use super::maintenance;
 use super::servers::AppliedOverrides;
 use crate::documents::Store;
 use crate::monitoring::record_limits;
+use crate::overlay::{Overlay, Served};
 use crate::providers::hosts;
 use crate::tls::acme::ChallengeResponses;
 
@@ -39,6 +42,8 @@ pub use stale::Stale;
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);
 const RETIRE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a stalled disk may delay a plan with local documents.
+const SAVE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What is in force on this peer.
 #[derive(Clone, Default)]
@@ -50,6 +55,9 @@ pub struct ActivePlan {
     pub sources: Arc<Sources>,
     /// It has documents of the cluster, and not only this peer's own containers.
     pub has_documents: bool,
+    /// It was made before this peer had the cluster's state.
+    pub is_partial: bool,
+    pub overlay: Overlay,
     pub hosts: Arc<hosts::View>,
     /// How long the compilation took.
     pub took: Duration,
@@ -77,7 +85,7 @@ impl View {
     /// Waits until what `revision` says is in force here, for at most `limit`.
     pub async fn reached(&self, revision: Revision, limit: Duration) -> bool {
         let mut changed = self.changed.clone();
-        tokio::time::timeout(limit, changed.wait_for(|now| *now >= revision))
+        timeout(limit, changed.wait_for(|now| *now >= revision))
             .await
             .is_ok_and(|result| result.is_ok())
     }
@@ -99,6 +107,7 @@ pub fn view() -> (ViewWriter, View) {
 /// Where what is in force is put: for requests, for the API, and for certificate authorities.
 pub struct Outputs {
     pub plan: plan::Handle,
+    pub gate: Gate,
     pub shown: ViewWriter,
     pub answers: ChallengeResponses,
 }
@@ -109,10 +118,13 @@ pub struct Follower {
     settings: Arc<Settings>,
     reloads: watch::Receiver<Arc<Settings>>,
     plan: plan::Handle,
+    gate: Gate,
     shown: ViewWriter,
     answers: ChallengeResponses,
     tasks: Group,
     documents: Arc<Documents>,
+    /// Those with the overlay.
+    served: Arc<Documents>,
     engines: hosts::Observer,
     obeyed: AppliedOverrides,
     maintenance: maintenance::Applied,
@@ -136,6 +148,9 @@ struct Compilation {
     stored: Arc<Documents>,
     /// What is compiled: `stored`, or the last good documents.
     documents: Arc<Documents>,
+    /// Those with the overlay.
+    served: Arc<Documents>,
+    overlay: Overlay,
     stale: Option<Stale>,
 }
 
@@ -146,17 +161,19 @@ impl Follower {
         outputs: Outputs,
         tasks: Group,
     ) -> Self {
-        let Outputs { plan, shown, answers } = outputs;
+        let Outputs { plan, gate, shown, answers } = outputs;
         let settings = reloads.borrow_and_update().clone();
         Self {
             store,
             settings,
             reloads,
             plan,
+            gate,
             shown,
             answers,
             tasks,
             documents: Arc::default(),
+            served: Arc::default(),
             engines: hosts::Observer::default(),
             obeyed: AppliedOverrides::default(),
             maintenance: maintenance::Applied::default(),
@@ -185,7 +202,8 @@ impl Follower {
             let compiled = Arc::new(stale::placeholder(&self.settings));
             self.plan.store(compiled.plan.clone());
             let stale = self.unfinished.as_ref().map(|_| Stale::Compiling).or(now.stale);
-            self.publish(ActivePlan { stale, compiled, ..ActivePlan::default() });
+            let is_partial = self.store.overlay().borrow().is_blank;
+            self.publish(ActivePlan { stale, compiled, is_partial, ..ActivePlan::default() });
         }
     }
 
@@ -195,6 +213,7 @@ impl Follower {
         let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
         let mut switches = self.store.pending_maintenance().subscribe();
         let mut containers = self.store.own_engine().subscribe();
+        let mut overlay = self.store.overlay().subscribe();
         let mut peers = self.store.cluster().map(Cluster::status_changes);
         if let Some(compilation) = self.unfinished.take() {
             self.finish(compilation).await;
@@ -214,6 +233,7 @@ impl Follower {
             tokio::select! {
                 () = stop.cancelled() => return,
                 Ok(()) = containers.changed() => {}
+                Ok(()) = overlay.changed() => {}
                 () = sleep(hosts::POLL_INTERVAL), if needs_timer => {}
                 Some(()) = peers_changed, if has_hosts => {}
                 changed = watch.changed() => if changed.is_err() { return },
@@ -232,7 +252,7 @@ impl Follower {
         let settings = self.reloads.borrow_and_update().clone();
         settings.maintenance.store(self.settings.maintenance.load_full());
         self.settings = settings;
-        let stored = self.store.documents();
+        let Served { stored, overlay } = self.store.served();
         // Before the revision is told: whoever waits for it wants these to be there.
         if !self.store.index().is_current(self.store.replica()) {
             let store = self.store.clone();
@@ -247,34 +267,42 @@ impl Follower {
         };
         self.retry_at = hold.as_ref().and_then(|hold| hold.until);
         let stale = hold.as_ref().map(|hold| hold.stale);
-        let wanted = hold.map_or_else(|| Some(stored.clone()), |hold| hold.fallback);
+        let current = overlay.applied_to(&stored);
+        let wanted = match hold {
+            None => Some((stored.clone(), current.clone())),
+            Some(hold) => hold.fallback.map(|fallback| (fallback.clone(), fallback)),
+        };
         let before = self.shown.now.load_full();
         let grace = self.settings.deletion_grace_period;
-        let engines = self.engines.inputs(&self.store, &stored, grace).filter(|_| stale.is_none());
-        let Some(documents) = wanted.filter(|wanted| {
+        let engines = self.engines.inputs(&self.store, &current, grace).filter(|_| stale.is_none());
+        let Some((documents, served)) = wanted.filter(|(documents, served)| {
             self.maintenance.follow(&self.store, &self.settings, &before.hosts)
                 || before.plans == 0
                 || !before.hosts.is_current(engines.as_ref())
-                || !same(wanted, &self.documents)
+                || before.is_partial != overlay.is_blank
+                || !same(documents, &self.documents)
+                || !same(served, &self.served)
                 || !before.compiled.has_plugins_of(&self.settings)
                 || !before.compiled.has_generation_of(&self.settings)
         }) else {
-            self.keep_plan(&stored, stale);
+            self.keep_plan(&stored, overlay, stale);
             return None;
         };
+        if !overlay.is_empty() {
+            drop(timeout(SAVE_TIMEOUT, self.store.await_saved(&overlay)).await);
+        }
         if let Some(recovery) = &mut self.recovery {
             recovery.mark_compiling(&documents, false).await;
         }
-        let (settings, old, new) =
-            (self.settings.clone(), self.documents.clone(), documents.clone());
+        let (settings, old, new) = (self.settings.clone(), self.served.clone(), served.clone());
         let started = Instant::now();
         let task = tokio::task::spawn_blocking(move || {
             documents::compiled(&before, [&old, &new], engines, &settings)
         });
-        Some(Compilation { task, started, stored, documents, stale })
+        Some(Compilation { task, started, stored, documents, served, overlay, stale })
     }
 
-    fn keep_plan(&mut self, stored: &Arc<Documents>, stale: Option<Stale>) {
+    fn keep_plan(&mut self, stored: &Arc<Documents>, overlay: Overlay, stale: Option<Stale>) {
         let before = self.shown.now.load_full();
         if self.obeyed.differs(stored) {
             self.obeyed.enforce(stored, &before.compiled.report, &before.hosts);
@@ -285,8 +313,12 @@ impl Follower {
             recovery.mark_good(stored);
         }
         let revision = stored.revision.max(before.revision);
-        if (revision, stale) != (before.revision, before.stale) {
-            self.publish(ActivePlan { revision, stale, ..ActivePlan::clone(&before) });
+        // What a blank peer reports depends on how much of the log it has.
+        if (revision, stale) != (before.revision, before.stale)
+            || overlay != before.overlay
+            || overlay.is_blank
+        {
+            self.publish(ActivePlan { revision, stale, overlay, ..ActivePlan::clone(&before) });
         }
     }
 
@@ -313,7 +345,7 @@ impl Follower {
     }
 
     fn activate(&mut self, compilation: Compilation, result: Result<Output, JoinError>) {
-        let Compilation { started, stored, documents, stale, .. } = compilation;
+        let Compilation { started, stored, documents, served, overlay, stale, .. } = compilation;
         let (sources, compiled, hosts) = match result {
             Ok(done) => done,
             Err(error) => {
@@ -335,6 +367,7 @@ impl Follower {
         }
         let has_documents = configuration(&documents).next().is_some();
         self.documents = documents;
+        self.served = served;
         let (revision, plans) = (stored.revision, before.plans + 1);
         self.publish(ActivePlan {
             revision,
@@ -342,6 +375,8 @@ impl Follower {
             compiled,
             sources,
             has_documents,
+            is_partial: overlay.is_blank,
+            overlay,
             hosts,
             took,
             plans,
@@ -364,6 +399,8 @@ impl Follower {
         // Whoever waits for a revision must not be told that a stale plan has it. To peers, 0 would mean the applied revision.
         let revision = if now.stale.is_some() {
             self.documents.revision.max(Revision(1))
+        } else if now.is_partial {
+            self.store.documents().revision.min(Revision(1))
         } else {
             now.revision
         };
@@ -371,7 +408,19 @@ impl Follower {
         // A first compilation that is merely slow has no fallback: its routes are about to be served.
         let has_fallback = is_recovering && now.stale != Some(Stale::Compiling);
         self.store.set_fallback(has_fallback.then(|| self.documents.clone()));
-        let digest = documents::digest(&now.compiled, &self.documents);
+        // Peers compare only plans that follow from the log alone.
+        let is_comparable = !now.is_partial && now.overlay.providers().next().is_none();
+        let digest = if is_comparable {
+            documents::digest(&now.compiled, &self.documents)
+        } else {
+            String::new()
+        };
+        // Whoever sees that this peer is ready finds its ports open.
+        if !now.is_partial {
+            self.gate.open_all();
+        } else if !Arc::ptr_eq(&now.compiled, &self.shown.now.load().compiled) {
+            self.gate.open(entrances::usable(&now.compiled, &self.settings));
+        }
         self.shown.now.store(Arc::new(now));
         if let Some(cluster) = self.store.cluster() {
             cluster.report(|report| {

@@ -100,11 +100,11 @@ impl Brake {
             Some(Hold { missing, deadline: Instant::now() + until.saturating_sub(now), until });
     }
 
-    /// The stored document, without the routers that never became active because this peer died compiling them. That crash causes
+    /// The served document, without the routers that never became active because this peer died compiling them. That crash causes
     /// an election, after which the correction looks like a loss of routes, and retaining them would repeat the crash.
     fn served_document(&self) -> Option<Arc<Document>> {
         let provider = self.publisher.document;
-        let mut stored = self.store.document(provider)?;
+        let mut stored = self.store.served_document(provider)?;
         // Such entries override others, so a retained one would hide what the source has now.
         while let Some(key) = first_internal_key(&stored) {
             Arc::make_mut(&mut stored).entries.remove(&key);

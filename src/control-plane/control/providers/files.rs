@@ -2,7 +2,7 @@
 //!
 //! A change counts if the peer had the active version before it, also if the peer was stopped meanwhile, or if all reachable
 //! peers then have the same new files, or all voters the same files. Any other difference is a problem, which
-//! `pontoon cluster publish-files` settles.
+//! `pontoon cluster publish-files` settles. A detached peer serves a change that counts by itself, and publishes it on its return.
 
 mod history;
 mod watcher;
@@ -20,12 +20,15 @@ use tracing::{error, info};
 
 use self::watcher::Watcher;
 use crate::documents::{PublishError, Store};
+use crate::overlay::Mode;
 
 /// The name of the provider and of its document.
 pub const PROVIDER: &str = "file";
 /// A peer responds with [`State::candidate`].
 const TOPIC: Topic<(), String> = Topic::query("file-version", Duration::from_secs(2));
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a stalled disk may delay the start of other providers.
+const DELETE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why this peer's files were not made the active ones.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +88,12 @@ impl Files {
     pub(crate) async fn disable(&self) {
         self.reset(None);
         let data_dir = self.cluster.data_dir().to_owned();
-        drop(tokio::task::spawn_blocking(move || history::History::delete(&data_dir)).await);
+        let delete = tokio::task::spawn_blocking(move || history::History::delete(&data_dir));
+        drop(tokio::time::timeout(DELETE_TIMEOUT, delete).await);
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.state.lock().path.is_some()
     }
 
     /// Runs `provider` until `stop`, and publishes the changes that count, at most one each `throttle`.
@@ -97,11 +105,9 @@ impl Files {
     ) {
         info!(provider = PROVIDER, "Starting provider");
         let work = Box::pin(async {
-            while self.cluster.linearizable().await.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+            drop(self.store.overlay().subscribe().wait_for(|it| it.mode != Mode::Starting).await);
             source_errors::start(PROVIDER);
-            if let Some(active) = self.store.document(PROVIDER) {
+            if let Some(active) = self.store.served_document(PROVIDER) {
                 provider.resume(&active).await;
             }
             let (updates, intake) = Updates::channel();
@@ -119,7 +125,7 @@ impl Files {
 
     /// Makes this peer's files the active version, whatever they were before.
     pub async fn publish(&self) -> Result<Revision, Error> {
-        if self.state.lock().path.is_none() {
+        if !self.is_enabled() {
             return Err(Error::Disabled);
         }
         if self.has_earlier_leader() {
@@ -141,7 +147,11 @@ impl Files {
     fn is_on_all_voters(&self, digest: &str) -> bool {
         let peers = self.cluster.status().peers;
         let mut voters = peers.iter().filter(|peer| peer.role == Role::Voter);
-        voters.all(|peer| peer.reachable && peer.files.get(PROVIDER).is_some_and(|it| it == digest))
+        // A peer that has not joined knows no voters.
+        !peers.is_empty()
+            && voters.all(|peer| {
+                peer.reachable && peer.files.get(PROVIDER).is_some_and(|it| it == digest)
+            })
     }
 
     /// `needs_all`: also the peers that are down must agree.

@@ -7,3 +7,4 @@ pub mod internal;
 pub mod orphaned_documents;
 pub(crate) mod provider_health;
 pub(crate) mod publish;
+pub(crate) mod unpublished;

@@ -1,6 +1,6 @@
 //! How well this peer can read the sources of the providers that run on the leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +35,16 @@ impl ProviderHealth {
 
     pub(crate) fn track(&self, provider: &'static str, health: watch::Receiver<Health>) {
         self.runs.lock().insert(provider, (health, Instant::now()));
+    }
+
+    /// The running providers that cannot read their sources, or have not published what they have read.
+    pub(crate) fn unread(&self) -> BTreeSet<String> {
+        let runs = self.runs.lock();
+        let unread = runs.iter().filter(|(_, (health, _))| {
+            health.has_changed().is_ok() && *health.borrow() != Health::Working
+        });
+        let unpublished = self.store.unpublished().documents();
+        unread.map(|(name, _)| *name).chain(unpublished).map(str::to_owned).collect()
     }
 
     fn is_failing(&self, provider: &str) -> bool {

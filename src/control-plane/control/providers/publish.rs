@@ -41,25 +41,27 @@ pub(crate) async fn publish(
     let mut brake = Brake::new(store.clone(), publisher);
     let mut published: Option<Published> = None;
     let mut applied = store.watch();
+    let mut owed = Some(store.unpublished().list(provider));
     loop {
         let news = async {
             tokio::select! {
                 Ok(()) = updates.changed() => {}
                 () = brake.expired() => {}
-                () = replaced(&store, provider, published.as_ref(), &mut applied) => {}
+                () = replaced(&store, provider, published.as_ref(), &mut applied), if !store.is_local() => {}
             }
         };
         if stop.run_until_cancelled(news).await.is_none() {
             return;
         }
         let Some(update) = updates.borrow_and_update().clone() else { continue };
+        owed.get_or_insert_with(|| store.unpublished().list(provider));
         source_errors::mark_loaded(provider);
         let entries = brake.apply(&update);
         let edits = edits(store.document(provider).as_ref(), published.as_ref(), &entries);
         let writes = async {
             if edits.as_ref().is_none_or(|edits| !edits.is_empty()) {
                 store.publish(provider, &entries, edits, term).await?;
-                info!(provider, "configuration published");
+                log_publication(&store, provider);
             }
             published = store.document(provider).map(|document| Published { entries, document });
             brake.store_deadline().await.map_err(PublishError::from)
@@ -72,10 +74,24 @@ pub(crate) async fn publish(
             }
             continue;
         }
-        stored.send_replace(Some(update.entries));
+        drop(owed.take());
+        if store.is_local() {
+            store.note_read(provider);
+        } else {
+            // Only this lets a provider write to its source, such as the status of an Ingress.
+            stored.send_replace(Some(update.entries));
+        }
         if stop.run_until_cancelled(tokio::time::sleep(throttle)).await.is_none() {
             return;
         }
+    }
+}
+
+pub(crate) fn log_publication(store: &Store, provider: &str) {
+    if store.is_local() {
+        info!(provider, "configuration applied on this peer alone");
+    } else {
+        info!(provider, "configuration published");
     }
 }
 

@@ -149,7 +149,7 @@ async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group) {
 
 fn start(core: &Arc<Core>, incoming: Incoming) {
     let entry = core.entry.load();
-    if entry.h3.is_none() || core.entry.is_removed() {
+    if entry.h3.is_none() || core.entry.is_removed() || core.entry.is_closed() {
         core.shared.drops.add(Reason::Shutdown, 1);
         incoming.refuse();
         return;

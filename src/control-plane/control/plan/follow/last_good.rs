@@ -2,15 +2,15 @@
 //! does a peer keep an encrypted copy in `dataDir`.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use pontoon_base::state_file;
 use pontoon_cluster::{Cluster, Document, Documents, Entry, Replica, Revision};
 
 use super::documents::configuration;
+use crate::sealing::Key;
 
 const NAME: &str = "plan-last-good";
 
@@ -46,16 +46,13 @@ type Content = Vec<(String, Revision, Vec<(String, String)>)>;
 /// The encrypted copy. Its methods block.
 pub(super) struct Snapshot {
     directory: PathBuf,
-    key: LessSafeKey,
+    key: Key,
 }
 
 impl Snapshot {
     pub(super) fn of(cluster: &Cluster) -> Option<Self> {
-        Self::new(cluster.data_dir().to_owned(), &cluster.derived_key("last good plan").ok()?)
-    }
-
-    fn new(directory: PathBuf, key: &[u8; 32]) -> Option<Self> {
-        Some(Self { directory, key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?) })
+        let key = Key::derive(cluster, "last good plan")?;
+        Some(Self { directory: cluster.data_dir().to_owned(), key })
     }
 
     /// Not synced: a torn file fails authentication.
@@ -66,22 +63,15 @@ impl Snapshot {
         let content: Content = configuration(documents)
             .map(|(name, it)| (name.clone(), it.revision, it.entries.iter().map(entry).collect()))
             .collect();
-        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(&content)?);
-        let revision = Aad::from(documents.revision.0.to_be_bytes());
-        self.key
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), revision, &mut bytes)
-            .map_err(io::Error::other)?;
-        let content = nonce.as_slice().chain(bytes.as_slice());
-        state_file::replace_from(&self.directory.join(NAME), content).map(drop)
+        let revision = documents.revision.0.to_be_bytes();
+        let sealed = self.key.seal(&revision, serde_json::to_vec(&content)?)?;
+        state_file::replace(&self.directory.join(NAME), &sealed)
     }
 
     /// `None` unless it holds exactly this revision.
     pub(super) fn load(&self, revision: Revision) -> Option<Documents> {
         let mut bytes = std::fs::read(self.directory.join(NAME)).ok()?;
-        let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plain =
-            self.key.open_in_place(nonce, Aad::from(revision.0.to_be_bytes()), sealed).ok()?;
+        let plain = self.key.open(&revision.0.to_be_bytes(), &mut bytes)?;
         let content: Content = serde_json::from_slice(plain).ok()?;
         let documents = content.into_iter().map(|(name, revision, entries)| {
             let entries = entries
@@ -104,7 +94,10 @@ mod tests {
     #[test]
     fn a_snapshot_is_encrypted_and_opens_only_with_its_key_and_revision() {
         let (directory, revision) = (tempfile::tempdir().unwrap(), Revision(7));
-        let snapshot = |key| Snapshot::new(directory.path().to_owned(), &[key; 32]).unwrap();
+        let snapshot = |key| Snapshot {
+            directory: directory.path().to_owned(),
+            key: Key::new(&[key; 32]).unwrap(),
+        };
         let entries =
             [("http/middlewares/m".into(), Entry { revision, bytes: "password".into() })].into();
         let documents = [("file".to_owned(), Arc::new(Document { revision, entries }))].into();

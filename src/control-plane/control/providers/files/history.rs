@@ -108,6 +108,24 @@ impl History {
             Verdict::Ignore
         }
     }
+
+    /// As [`Self::judge`], for a peer that cannot follow the log. It may have lost the active version, or never had one. Its files
+    /// then stand in for that version, unless it remembers that they were replaced.
+    pub(super) fn judge_detached(
+        &self,
+        own: &Version,
+        active: Revision,
+        is_active_empty: bool,
+    ) -> Verdict {
+        let base = self.base.as_ref();
+        if active > Revision(0) && base.is_none_or(|(_, revision)| *revision <= active) {
+            return self.judge(own, active, is_active_empty);
+        }
+        let is_current = self.seen.first().is_none_or(|last| {
+            *last == own.digest || base.is_some_and(|(base, _)| base.digest == *last)
+        });
+        if is_current && !own.is_empty { Verdict::Publish } else { Verdict::Ignore }
+    }
 }
 
 /// The mount points above and below `path`. Blocks.
@@ -169,6 +187,26 @@ mod tests {
         assert_eq!(new.judge(&version("a"), Revision(5), true), Publish);
         assert_eq!(new.judge(&version("a"), Revision(5), false), AskPeers);
         assert_eq!(new.judge(&version(""), Revision(5), false), Ignore);
+    }
+
+    #[test]
+    fn files_stand_in_for_a_lost_version_unless_they_were_replaced() {
+        for (case, last_active, own, stored, verdict) in [
+            ("the active files", "a", "a", 0, Publish),
+            ("the active files over an older store", "a", "a", 4, Publish),
+            ("an edit", "a", "b", 0, Publish),
+            ("a vanished mount", "a", "", 4, Ignore),
+            ("replaced files", "c", "a", 0, Ignore),
+            ("an edit of replaced files", "c", "b", 0, Ignore),
+        ] {
+            let history = History {
+                settled: Some("a".to_owned()),
+                base: Some((version("a"), Revision(5))),
+                seen: vec![last_active.to_owned()],
+            };
+            let found = history.judge_detached(&version(own), Revision(stored), false);
+            assert_eq!(found, verdict, "{case}");
+        }
     }
 
     #[test]

@@ -1,18 +1,20 @@
 //! Compares this peer's files with the active version whenever either changes, and publishes the changes that count.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_cluster::{Document, Revision};
 use pontoon_provider::{Entries, Intake, Provider, digest_of, source_errors};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
 use super::history::{self, History, Verdict, Version};
 use super::{Agreement, Files, PROVIDER, RETRY_DELAY};
 use crate::documents::PublishError;
-use crate::providers::publish::edits;
+use crate::providers::publish::{edits, log_publication};
 
 /// A deploy reaches all peers at about the same time. This head start for the leader keeps the change from entering the log
 /// once for each of them.
@@ -32,6 +34,9 @@ pub(super) struct Watcher<'a> {
     provider: &'a dyn Provider,
     throttle: Duration,
     history: History,
+    /// Passes it to the disk, which may stall.
+    to_save: watch::Sender<History>,
+    is_detached: bool,
     active: Option<Arc<Document>>,
     /// When the files last changed.
     changed: Instant,
@@ -53,6 +58,8 @@ impl<'a> Watcher<'a> {
             provider,
             throttle,
             history,
+            to_save: watch::Sender::default(),
+            is_detached: false,
             active: None,
             changed: now,
             polls: 0,
@@ -60,15 +67,22 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, mut intake: Intake) {
+    pub(super) async fn run(self, intake: Intake) {
+        let saves = save_all(self.files.cluster.data_dir().to_owned(), self.to_save.subscribe());
+        tokio::join!(self.follow(intake), saves);
+    }
+
+    async fn follow(mut self, mut intake: Intake) {
         let (mut own, mut retry_at) = (None::<Own>, None);
         let mut applied = self.files.store.watch();
         applied.mark_changed();
+        let mut overlay = self.files.store.overlay().subscribe();
         loop {
             let is_due = tokio::select! {
                 // The document comes first: files that equal it are the base of their next change.
                 biased;
                 Ok(()) = applied.changed() => false,
+                Ok(()) = overlay.changed() => false,
                 Ok(()) = intake.newest.changed() => {
                     let entries = intake.newest.borrow_and_update().clone().map(|update| update.entries);
                     own = self.read(entries).await;
@@ -77,9 +91,13 @@ impl<'a> Watcher<'a> {
                 () = sleep_until(retry_at.unwrap_or(self.changed)), if retry_at.is_some() => true,
                 else => return,
             };
-            let has_news = self.follow_active().await || is_due;
+            let has_new_mode = self.follow_mode();
+            let has_news = self.follow_active().await || has_new_mode || is_due;
             if let Some(own) = own.as_ref().filter(|_| has_news) {
                 retry_at = self.reconcile(own).await;
+                if self.is_detached && retry_at.is_none() {
+                    self.files.store.note_read(PROVIDER);
+                }
             }
         }
     }
@@ -109,10 +127,21 @@ impl<'a> Watcher<'a> {
             Some(if is_candidate { own.digest } else { String::new() });
     }
 
+    /// Returns whether this peer has been detached, or has returned to the log.
+    fn follow_mode(&mut self) -> bool {
+        let is_detached = self.files.store.overlay().borrow().is_detached();
+        if is_detached == self.is_detached {
+            return false;
+        }
+        self.is_detached = is_detached;
+        self.polls = 0;
+        true
+    }
+
     /// Returns whether the active version has changed.
     async fn follow_active(&mut self) -> bool {
         let known = self.active.as_ref().map(|active| active.revision);
-        let document = self.files.store.document(PROVIDER);
+        let document = self.files.store.served().stored.documents.get(PROVIDER).cloned();
         let Some(active) = document.filter(|active| Some(active.revision) != known) else {
             return false;
         };
@@ -132,10 +161,12 @@ impl<'a> Watcher<'a> {
             // The active version stands in for unreadable files, which may turn out to be outdated.
             let is_complete = !source_errors::now().contains_key(PROVIDER)
                 || self.provider.digest().await.as_ref() == Some(&own.version.digest);
-            self.settle(own, is_complete.then_some(active.revision)).await;
+            self.settle(own, is_complete.then_some(active.revision));
             return None;
         }
-        let verdict = self.history.judge(&own.version, active.revision, active.entries.is_empty());
+        let judge = if self.is_detached { History::judge_detached } else { History::judge };
+        let verdict =
+            judge(&self.history, &own.version, active.revision, active.entries.is_empty());
         let leads = self.files.cluster.leadership().borrow().me;
         let due = self
             .throttled_until
@@ -145,7 +176,9 @@ impl<'a> Watcher<'a> {
             _ if Instant::now() < due => return Some(due),
             _ if self.files.has_earlier_leader() => return Some(Instant::now() + RETRY_DELAY),
             Verdict::Publish => return self.publish(own).await,
-            Verdict::AskPeers if self.files.cluster.linearizable().await.is_err() => {
+            Verdict::AskPeers
+                if !self.is_detached && self.files.cluster.linearizable().await.is_err() =>
+            {
                 return Some(Instant::now() + RETRY_DELAY);
             }
             Verdict::AskPeers
@@ -168,17 +201,26 @@ impl<'a> Watcher<'a> {
                 Agreement::Unknown | Agreement::Contradicted => {}
             },
         }
-        self.settle(own, None).await;
+        // A change that is settled would not be judged again when this peer returns to the log.
+        if !self.is_detached {
+            self.settle(own, None);
+        }
         None
     }
 
     async fn publish(&mut self, own: &Own) -> Option<Instant> {
+        if self.is_detached {
+            self.files.store.adopt(PROVIDER, &own.entries);
+            log_publication(&self.files.store.local(), PROVIDER);
+            self.throttled_until = Instant::now() + self.throttle;
+            return None;
+        }
         let edits = edits(self.active.as_ref(), None, &own.entries);
         match self.files.store.edit(PROVIDER, &own.entries, edits).await {
             Ok(revision) => {
-                info!(provider = PROVIDER, "configuration published");
+                log_publication(&self.files.store, PROVIDER);
                 self.throttled_until = Instant::now() + self.throttle;
-                self.settle(own, Some(revision)).await;
+                self.settle(own, Some(revision));
                 return None;
             }
             Err(PublishError::Conflict(_)) => debug!("another peer has published its files first"),
@@ -190,7 +232,8 @@ impl<'a> Watcher<'a> {
     }
 
     /// `active_at` is the revision of the document, if it equals the files.
-    async fn settle(&mut self, own: &Own, active_at: Option<Revision>) {
+    fn settle(&mut self, own: &Own, active_at: Option<Revision>) {
+        self.files.store.discard_local(PROVIDER);
         let base = active_at.map(|revision| (own.version.clone(), revision));
         let mut history = History {
             settled: Some(own.version.digest.clone()),
@@ -203,8 +246,15 @@ impl<'a> Watcher<'a> {
         if history != self.history {
             self.history = history.clone();
             self.offer(own.version.clone());
-            let data_dir = self.files.cluster.data_dir().to_owned();
-            drop(spawn_blocking(move || history.save(&data_dir)).await);
+            self.to_save.send_replace(history);
         }
+    }
+}
+
+async fn save_all(data_dir: PathBuf, mut changes: watch::Receiver<History>) {
+    while changes.changed().await.is_ok() {
+        let history = changes.borrow_and_update().clone();
+        let data_dir = data_dir.clone();
+        drop(spawn_blocking(move || history.save(&data_dir)).await);
     }
 }

@@ -1,4 +1,6 @@
 //! The leader's duty of merging the inventories into the documents `docker` and `docker-PEER`.
+//!
+//! A detached peer with `runsOn: leader` does the same for itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +22,7 @@ use super::{
 use crate::documents::{Edits, PublishError, Store};
 use crate::leadership::leader::Duty;
 use crate::providers::brake::Brake;
-use crate::providers::publish::{Publisher, edits};
+use crate::providers::publish::{Publisher, edits, log_publication};
 
 pub struct Merger {
     store: Store,
@@ -80,6 +82,13 @@ struct Peer {
     without_provider_since: Option<Instant>,
 }
 
+/// What the merger needs to know of a member.
+struct Member {
+    name: String,
+    is_reachable: bool,
+    lacks_provider: bool,
+}
+
 #[derive(PartialEq)]
 struct Inputs {
     state: State,
@@ -93,18 +102,37 @@ struct Inputs {
 impl Term {
     async fn run(mut self, cluster: &Cluster) {
         let (mut applied, mut peers) = (self.store.watch(), cluster.status_changes());
+        let mut overlay = self.store.overlay().subscribe();
+        let name = cluster.status().name;
+        let own_inventory = format!("{INVENTORY_PREFIX}{name}");
         let mut is_current = false;
         loop {
             applied.borrow_and_update();
-            let is_used = !Inventory::all(&self.store.documents()).is_empty();
-            // A new leader may not have applied its predecessor's last decisions yet.
-            is_current = is_current || (is_used && cluster.linearizable().await.is_ok());
+            let has_read_engine = overlay.borrow_and_update().has_read(&own_inventory);
+            let is_local = self.store.is_local();
+            let owed = self.store.unpublished().list(PROVIDER);
+            let all = Inventory::all(&self.store.documents());
+            let is_used;
+            if is_local {
+                // With `runsOn: eachPeer`, the view merges the live engine.
+                is_used = all.iter().any(|it| it.peer == name && !it.is_each_peer());
+                is_current = is_used;
+            } else {
+                is_used = !all.is_empty();
+                // A new leader may not have applied its predecessor's last decisions yet.
+                is_current = is_current || (is_used && cluster.linearizable().await.is_ok());
+            }
             if is_current && let Err(error) = self.step(&cluster.status()).await {
                 warn!(%error, provider = PROVIDER, "configuration not published; retrying");
                 self.merged = None;
                 sleep(POLL_INTERVAL).await;
             }
+            drop(owed);
+            if is_local && has_read_engine {
+                self.store.note_read(PROVIDER);
+            }
             tokio::select! {
+                Ok(()) = overlay.changed(), if is_local => {}
                 changed = applied.changed() => if changed.is_err() { return },
                 Ok(()) = peers.changed(), if is_used => {}
                 () = sleep(POLL_INTERVAL), if is_used && self.has_deadline() => {}
@@ -127,15 +155,16 @@ impl Term {
         let previous = State::stored(&documents);
         let mut state = previous.clone();
         let all = Inventory::all(&documents);
+        let members = self.members(status, &all);
         self.peers.retain(|peer, _| all.iter().any(|it| it.peer == *peer));
         let (kept, orphaned): (Vec<_>, Vec<_>) = all.into_iter().partition(|inventory| {
-            let peer = status.peers.iter().find(|it| it.name == inventory.peer);
+            let peer = members.iter().find(|it| it.name == inventory.peer);
             peer.is_some_and(|peer| self.observe(peer, inventory, &mut state))
         });
         state.lost.retain(|peer, _| kept.iter().any(|it| it.peer == *peer));
         state.each_peer =
             kept.iter().filter(|it| it.is_each_peer()).map(|it| it.peer.clone()).collect();
-        if status.peers.is_empty() || !self.choose_source(&mut state, &kept, status) {
+        if members.is_empty() || !self.choose_source(&mut state, &kept, &members, &status.name) {
             self.merged = None;
             // This also paces the loop if the brake has expired.
             sleep(POLL_INTERVAL / 10).await;
@@ -143,7 +172,7 @@ impl Term {
         }
         let (now, grace) = (clock::now().as_secs(), self.publisher.grace);
         let mut inputs = Inputs {
-            members: status.peers.iter().map(|it| it.name.clone()).collect(),
+            members: members.into_iter().map(|it| it.name).collect(),
             liveness: kept
                 .iter()
                 .map(|it| (it.peer.clone(), state.liveness(it, now, grace)))
@@ -183,22 +212,50 @@ impl Term {
         Ok(self.brake.store_deadline().await?)
     }
 
+    /// A detached peer that has not joined knows the members only by their inventories.
+    fn members(&self, status: &Status, all: &[Inventory]) -> Vec<Member> {
+        let is_listed = status.peers.iter().any(|it| it.name == status.name);
+        if self.store.is_local() && !is_listed {
+            let member = |it: &Inventory| Member {
+                name: it.peer.clone(),
+                is_reachable: it.peer == status.name,
+                lacks_provider: false,
+            };
+            return all.iter().map(member).collect();
+        }
+        let member = |it: &PeerStatus| Member {
+            name: it.name.clone(),
+            is_reachable: it.reachable,
+            lacks_provider: lacks_provider(it),
+        };
+        status.peers.iter().map(member).collect()
+    }
+
     /// Notes whether a member is lost. Returns false if it no longer has the provider.
-    fn observe(&mut self, status: &PeerStatus, inventory: &Inventory, state: &mut State) -> bool {
-        let peer = self.peers.entry(status.name.clone()).or_default();
+    fn observe(&mut self, member: &Member, inventory: &Inventory, state: &mut State) -> bool {
+        let peer = self.peers.entry(member.name.clone()).or_default();
         let epoch = (inventory.engine.run, inventory.engine.epoch);
         self.epoch += u64::from(peer.epoch.replace(epoch).is_some_and(|last| last != epoch));
-        if has_lasted(&mut peer.unreachable_since, !status.reachable) {
-            state.lost.entry(status.name.clone()).or_insert_with(|| clock::now().as_secs());
-        } else if status.reachable {
-            state.lost.remove(&status.name);
+        if has_lasted(&mut peer.unreachable_since, !member.is_reachable) {
+            state.lost.entry(member.name.clone()).or_insert_with(|| clock::now().as_secs());
+        } else if member.is_reachable {
+            state.lost.remove(&member.name);
         }
-        !has_lasted(&mut peer.without_provider_since, lacks_provider(status))
+        !has_lasted(&mut peer.without_provider_since, member.lacks_provider)
     }
 
     /// Returns false while the choice waits for the inventories of other peers.
-    fn choose_source(&mut self, state: &mut State, all: &[Inventory], status: &Status) -> bool {
-        let reachable = status.peers.iter().filter(|it| it.reachable && !lacks_provider(it));
+    fn choose_source(
+        &mut self,
+        state: &mut State,
+        all: &[Inventory],
+        members: &[Member],
+        own_name: &str,
+    ) -> bool {
+        // A detached peer receives no inventories, so only its own is current.
+        let is_current = |it: &&Member| !self.store.is_local() || it.name == own_name;
+        let reachable =
+            members.iter().filter(|it| it.is_reachable && !it.lacks_provider).filter(is_current);
         let reachable: BTreeSet<String> = reachable.map(|it| it.name.clone()).collect();
         state.follow_source(all, &reachable);
         let is_undecided = state.source.is_none() && !all.iter().all(Inventory::is_each_peer);
@@ -218,7 +275,7 @@ impl Term {
             let keys: BTreeSet<&str> =
                 decoded.update(&it.document).values().flat_map(|it| it.keys()).collect();
             let common = keys.iter().filter(|key| active.entries.contains_key(**key)).count();
-            (common, it.peer == status.name)
+            (common, it.peer == own_name)
         });
         state.source = best.map(|it| it.peer.clone());
         state.follow_source(all, &reachable);
@@ -254,7 +311,7 @@ impl Term {
             }
             self.store.publish(&name, &entries, edits, self.publisher.term).await?;
             if name == PROVIDER {
-                info!(provider = PROVIDER, "configuration published");
+                log_publication(&self.store, PROVIDER);
             }
             revisions.extend(self.store.document(&name).map(|it| (name, it.revision)));
         }

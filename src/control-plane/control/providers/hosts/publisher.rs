@@ -8,12 +8,14 @@ use pontoon_provider::docker::RunsOn;
 use pontoon_provider::replicas::inventory::{self, Decoded, Engine};
 use pontoon_provider::replicas::{Host, own};
 use pontoon_provider::{Entries, Health, Intake, Update, Updates, source_errors};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{INVENTORY_PREFIX, LEVEL, PROVIDER};
 use crate::documents::Store;
 use crate::leadership::leader::Timing;
+use crate::overlay::Overlay;
 use crate::providers::publish::{self, Publisher};
 
 pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: CancellationToken) {
@@ -24,6 +26,7 @@ pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: 
     let publisher =
         Publisher { document, term: 0, throttle: Duration::ZERO, grace: Duration::ZERO };
     let (updates, published) = Updates::channel();
+    let adopting = adopt_while_detached(&store, publisher, updates_of(&published), &stop);
     let publishing = async {
         let mut changes = cluster.status_changes();
         while !all_read_inventories(&cluster) && changes.changed().await.is_ok() {}
@@ -37,8 +40,31 @@ pub(crate) async fn publish(store: Store, timing: Timing, intake: Intake, stop: 
         run: rand::random(),
         sequence: 0,
     };
-    let both = async { tokio::join!(publishing, own.follow(&updates, timing.throttle)) };
-    stop.run_until_cancelled(Box::pin(both)).await;
+    let all = async { tokio::join!(publishing, adopting, own.follow(&updates, timing.throttle)) };
+    stop.run_until_cancelled(Box::pin(all)).await;
+}
+
+/// Puts the inventory into the overlay, where the peer's own merger and its next process find it.
+async fn adopt_while_detached(
+    store: &Store,
+    publisher: Publisher,
+    intake: Intake,
+    stop: &CancellationToken,
+) {
+    let mut overlay = store.overlay().subscribe();
+    while overlay.wait_for(Overlay::is_detached).await.is_ok() {
+        tokio::select! {
+            () = publish::publish(store.local(), publisher, updates_of(&intake), stop.clone()) => return,
+            _ = async { overlay.wait_for(|it| !it.is_detached()).await.is_ok() } => {}
+        }
+    }
+}
+
+/// Another receiver of the same updates, beginning with the newest.
+fn updates_of(intake: &Intake) -> Intake {
+    let mut newest = intake.newest.clone();
+    newest.mark_changed();
+    Intake { newest, stored: watch::Sender::new(None), health: intake.health.clone() }
 }
 
 /// While `cluster.holdLevel` keeps the level below that of inventories, peers of 0.3.0 write the merged documents themselves.
@@ -85,7 +111,7 @@ impl OwnEngine {
             let engine = Engine { is_failing, run: self.run, epoch, ..Engine::read(&entries)? };
             return Some((engine, entries));
         }
-        let stored = self.store.document(self.document).filter(|_| is_failing)?;
+        let stored = self.store.served_document(self.document).filter(|_| is_failing)?;
         let entries = stored.entries.iter().map(|(key, entry)| (key.clone(), entry.bytes.clone()));
         Some((Engine { is_failing, ..Engine::stored(&stored)? }, entries.collect()))
     }
@@ -100,7 +126,7 @@ impl OwnEngine {
         let previous = live.borrow().as_ref().map(|it| it.replicas.clone());
         let previous = previous.unwrap_or_else(|| {
             Decoded::default()
-                .update(&self.store.document(self.document).unwrap_or_default())
+                .update(&self.store.served_document(self.document).unwrap_or_default())
                 .clone()
         });
         self.sequence = self.sequence.max(self.store.documents().revision.0) + 1;

@@ -1,0 +1,164 @@
+//! Detaches a peer that cannot follow the log, and returns it to the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::waits::capped;
+use pontoon_cluster::{Cluster, Role, Standing};
+use pontoon_peers::Topic;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::Mode;
+use crate::documents::Store;
+use crate::providers::files::{self, Files};
+use crate::providers::provider_health::ProviderHealth;
+
+/// The leader responds with the providers whose sources it has not read and published.
+const UNREAD: Topic<(), BTreeSet<String>> = Topic::query("unread-sources", Duration::from_secs(2));
+/// How long a peer may lack a majority before it detaches. Peers that start together find each other sooner.
+const MAJORITY_GRACE: Duration = Duration::from_secs(3);
+/// How long it waits for a leader while a majority is reachable. That covers several failed elections.
+const ELECTION_GRACE: Duration = Duration::from_secs(10);
+/// How long a leader has to publish a change that this peer has read first. It is twice the usual interval between polls.
+const PUBLICATION_GRACE: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why this peer may be unable to follow the log.
+struct Doubt {
+    reason: String,
+    /// Otherwise a linearizable read refutes it.
+    is_certain: bool,
+    grace: Duration,
+}
+
+impl Doubt {
+    fn certain(reason: impl Into<String>, grace: Duration) -> Self {
+        Self { reason: reason.into(), is_certain: true, grace }
+    }
+
+    fn possible(reason: &str, grace: Duration) -> Self {
+        Self { reason: reason.to_owned(), is_certain: false, grace }
+    }
+
+    fn no_leader() -> Self {
+        Self::possible("it has no leader", ELECTION_GRACE)
+    }
+
+    fn find(cluster: &Cluster) -> Option<Self> {
+        if let Some(trouble) = cluster.trouble() {
+            return Some(Self::certain(trouble, Duration::ZERO));
+        }
+        let status = cluster.status();
+        let standing = cluster.standing().borrow().clone();
+        let grace = if status.reaches_majority() { ELECTION_GRACE } else { MAJORITY_GRACE };
+        match standing {
+            Standing::Removed | Standing::Returning(_) => {
+                return Some(Self::certain("it was removed from the cluster", MAJORITY_GRACE));
+            }
+            Standing::Outside(_) => return Some(Self::possible("it has not joined yet", grace)),
+            Standing::Member => {}
+        }
+        if !status.reaches_majority() {
+            return Some(Self::possible("it reaches no quorum", grace));
+        }
+        // Peers whose disks fail may still confirm a leader, which then commits nothing.
+        let mut voters = status.peers.iter().filter(|it| it.role == Role::Voter && it.reachable);
+        if status.fault_tolerance().is_none() && voters.any(|it| it.trouble.is_some()) {
+            return Some(Self::certain("too few voters can store writes", MAJORITY_GRACE));
+        }
+        let has_leader =
+            status.peers.iter().any(|it| it.leader && it.reachable && it.trouble.is_none());
+        (!has_leader).then(Self::no_leader)
+    }
+}
+
+/// Returns at once without a cluster.
+pub(crate) async fn run(store: &Store, health: &Arc<ProviderHealth>, files: Option<&Files>) {
+    let Some(cluster) = store.cluster() else { return };
+    let health = Arc::downgrade(health);
+    UNREAD.serve_as_leader(cluster, move |_, _, ()| Some(health.upgrade()?.unread()));
+    tokio::join!(follow_mode(store, cluster), yield_to_leader(store, cluster, files));
+}
+
+/// A peer without a doubt asks nobody.
+async fn follow_mode(store: &Store, cluster: &Cluster) {
+    let mut changes = cluster.status_changes();
+    let mut condition = cluster.condition();
+    let mut doubted_since = None;
+    loop {
+        let doubt = Doubt::find(cluster);
+        if doubt.is_none() && store.overlay().borrow().mode == Mode::Following {
+            doubted_since = None;
+            tokio::select! {
+                Ok(()) = changes.changed() => continue,
+                Ok(()) = condition.changed() => continue,
+                else => return,
+            }
+        }
+        let since = *doubted_since.get_or_insert_with(Instant::now);
+        if doubt.is_none_or(|it| !it.is_certain) && cluster.linearizable().await.is_ok() {
+            doubted_since = None;
+            attach(store);
+        } else {
+            let doubt = Doubt::find(cluster).unwrap_or_else(Doubt::no_leader);
+            if since.elapsed() >= doubt.grace {
+                detach(store, doubt.reason);
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn attach(store: &Store) {
+    store.overlay().send_if_modified(|overlay| {
+        if overlay.is_detached() {
+            info!("this peer follows the log again");
+        }
+        overlay.read.clear();
+        overlay.version += u64::from(std::mem::take(&mut overlay.is_blank));
+        std::mem::take(&mut overlay.mode) != Mode::Following
+    });
+}
+
+fn detach(store: &Store, reason: String) {
+    store.overlay().send_if_modified(|overlay| {
+        if !overlay.is_detached() {
+            warn!(reason, "this peer cannot follow the log, and follows its own sources");
+        }
+        let mode = Mode::Detached(reason);
+        let has_changed = overlay.mode != mode;
+        overlay.mode = mode;
+        has_changed
+    });
+}
+
+/// Discards the local documents that the leader has had the time and the means to publish. The watcher of files decides by itself.
+async fn yield_to_leader(store: &Store, cluster: &Cluster, files: Option<&Files>) {
+    let mut overlay = store.overlay().subscribe();
+    while overlay.wait_for(|it| it.mode == Mode::Following && !it.is_empty()).await.is_ok() {
+        let detached = async { drop(overlay.wait_for(|it| it.mode != Mode::Following).await) };
+        if timeout(capped(PUBLICATION_GRACE), detached).await.is_ok() {
+            continue;
+        }
+        let Some(mut kept) = unread_by_leader(cluster).await else { continue };
+        if files.is_some_and(Files::is_enabled) {
+            kept.insert(files::PROVIDER.to_owned());
+        }
+        if cluster.linearizable().await.is_ok() {
+            store.overlay().send_if_modified(|overlay| {
+                overlay.mode == Mode::Following && overlay.retain(|name| kept.contains(name))
+            });
+        }
+    }
+}
+
+/// A leader of another release may not know the topic, and is assumed to read all of its sources.
+async fn unread_by_leader(cluster: &Cluster) -> Option<BTreeSet<String>> {
+    if let Ok((_term, unread)) = UNREAD.call_leader(cluster, &()).await {
+        return Some(unread);
+    }
+    let leader = cluster.status().peers.into_iter().find(|it| it.leader && it.reachable)?;
+    (leader.release != env!("CARGO_PKG_VERSION")).then(BTreeSet::new)
+}

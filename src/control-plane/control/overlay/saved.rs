@@ -1,0 +1,208 @@
+//! Keeps the overlay in `dataDir`, so that a restart loses no guard even if its source is down by then.
+//!
+//! A full disk is one of the reasons for an overlay. So only the differences from the stored documents are saved, in place, in space
+//! that was reserved at the start. Two files take turns, so that a torn write leaves the previous content.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_cluster::{Cluster, Replica, Revision};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{debug, error};
+
+use super::{Overlay, Served};
+use crate::documents::{Edits, Store};
+use crate::sealing::Key;
+
+const NAMES: [&str; 2] = ["overlay-0", "overlay-1"];
+/// In each file. More is saved if the disk has room for it.
+const RESERVED_BYTES: usize = 128 << 10;
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Content {
+    /// The file with the higher one counts.
+    sequence: u64,
+    pub(super) is_blank: bool,
+    documents: Vec<Difference>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Difference {
+    name: String,
+    replaces: Revision,
+    made_ms: u64,
+    /// `None` deletes an entry.
+    entries: Vec<(String, Option<String>)>,
+}
+
+impl Content {
+    fn new(Served { stored, overlay }: &Served, sequence: u64) -> Self {
+        let mut documents = Vec::new();
+        for (name, local) in &overlay.documents {
+            let replaced = stored.documents.get(name).cloned().unwrap_or_default();
+            let changes =
+                replaced.entries.differences(&local.document.entries, |a, b| a.bytes == b.bytes);
+            let entries = changes.iter().map(|change| {
+                let text = change.new.map(|it| String::from_utf8_lossy(&it.bytes).into_owned());
+                (change.key.to_string(), text)
+            });
+            documents.push(Difference {
+                name: name.clone(),
+                replaces: local.replaces,
+                made_ms: local.made_ms,
+                entries: entries.collect(),
+            });
+        }
+        Self { sequence, is_blank: overlay.is_blank, documents }
+    }
+
+    pub(super) fn restore(self, overlay: &mut Overlay, replica: &Replica) {
+        let stored = overlay.stored(replica);
+        for Difference { name, replaces, made_ms, entries } in self.documents {
+            // Without the document that they were made for, the changes would be routers without their guards.
+            if replaces > Revision(0) && !stored.documents.contains_key(&name) {
+                continue;
+            }
+            let mut edits = Edits::default();
+            for (key, text) in entries {
+                match text {
+                    Some(text) => edits.set.push((key.into(), text.into())),
+                    None => edits.deleted.push(key.into()),
+                }
+            }
+            overlay.edit(&stored, &name, edits, made_ms);
+            if let Some(local) = overlay.documents.get_mut(&name) {
+                local.replaces = replaces;
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Files {
+    directory: PathBuf,
+    key: Arc<Key>,
+    /// Of the last content that is on the disk.
+    sequence: u64,
+}
+
+impl Files {
+    /// With the content that the last process has left. A damaged file is ignored.
+    pub(super) async fn open(cluster: &Cluster) -> (Option<Self>, Content) {
+        let Some(key) = Key::derive(cluster, "overlay") else { return (None, Content::default()) };
+        let files =
+            Self { directory: cluster.data_dir().to_owned(), key: Arc::new(key), sequence: 0 };
+        let reader = files.clone();
+        let content = spawn_blocking(move || reader.read()).await.unwrap_or_default();
+        (Some(Self { sequence: content.sequence, ..files }), content)
+    }
+
+    /// Saves each change of the overlay.
+    pub(super) async fn follow(mut self, store: Store) {
+        let files = self.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || files.reserve()).await {
+            debug!(%error, "cannot reserve space for local documents");
+        }
+        let mut changes = store.overlay().subscribe();
+        let mut saved = *store.saved_overlay().borrow();
+        while changes.wait_for(|overlay| overlay.version != saved).await.is_ok() {
+            let served = store.served();
+            let version = served.overlay.version;
+            let has_documents = !served.overlay.is_empty();
+            let result = self.save(served, &store).await;
+            let is_unsaved = has_documents && result.is_err();
+            let has_changed = store.overlay().send_if_modified(|overlay| {
+                std::mem::replace(&mut overlay.is_unsaved, is_unsaved) != is_unsaved
+            });
+            let Err(error) = result else {
+                saved = version;
+                continue;
+            };
+            if has_changed && is_unsaved {
+                error!(%error, "a restart would undo the changes that this peer has read from its own sources: make `dataDir` writable");
+            }
+            let next = async { drop(changes.wait_for(|it| it.version != version).await) };
+            drop(timeout(RETRY_INTERVAL, next).await);
+        }
+    }
+
+    /// The page cache outlives the process, so the plan does not wait for the sync.
+    async fn save(&mut self, served: Served, store: &Store) -> io::Result<()> {
+        let files = self.clone();
+        let version = served.overlay.version;
+        let write = move || files.write(&Content::new(&served, files.sequence + 1));
+        let written = spawn_blocking(write).await;
+        store.saved_overlay().send_replace(version);
+        let file = written??;
+        let directory = self.directory.clone();
+        spawn_blocking(move || file.sync_all().and_then(|()| File::open(directory)?.sync_all()))
+            .await??;
+        self.sequence += 1;
+        Ok(())
+    }
+
+    fn read(&self) -> Content {
+        let read = |name: &&str| -> Option<Content> {
+            let mut bytes = std::fs::read(self.directory.join(name)).ok()?;
+            let (length, rest) = bytes.split_first_chunk_mut::<8>()?;
+            let sealed = rest.get_mut(..usize::try_from(u64::from_be_bytes(*length)).ok()?)?;
+            serde_json::from_slice(self.key.open(&[], sealed)?).ok()
+        };
+        NAMES.iter().filter_map(read).max_by_key(|content| content.sequence).unwrap_or_default()
+    }
+
+    fn write(&self, content: &Content) -> io::Result<File> {
+        let sealed = self.key.seal(&[], serde_json::to_vec(content)?)?;
+        let length = u64::try_from(sealed.len()).map_err(io::Error::other)?;
+        let [even, odd] = NAMES;
+        let file = self.create(if content.sequence.is_multiple_of(2) { even } else { odd })?;
+        file.write_all_at(&[length.to_be_bytes().as_slice(), &sealed].concat(), 0)?;
+        Ok(file)
+    }
+
+    fn reserve(&self) -> io::Result<()> {
+        for name in NAMES {
+            let file = self.create(name)?;
+            let length = file.metadata()?.len();
+            let missing = RESERVED_BYTES.saturating_sub(length.try_into().unwrap_or(usize::MAX));
+            file.write_all_at(&vec![0; missing], length)?;
+        }
+        Ok(())
+    }
+
+    fn create(&self, name: &str) -> io::Result<File> {
+        let path = self.directory.join(name);
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_torn_write_leaves_the_previous_content() {
+        let directory = tempfile::tempdir().unwrap();
+        let key = Arc::new(Key::new(&[1; 32]).unwrap());
+        let files = Files { directory: directory.path().to_owned(), key, sequence: 0 };
+        files.reserve().unwrap();
+        assert_eq!(files.read().sequence, 0);
+        let write = |sequence| files.write(&Content { sequence, ..Content::default() }).unwrap();
+        write(1);
+        write(2);
+        let last = write(3);
+        files.reserve().unwrap();
+        assert_eq!(files.read().sequence, 3);
+        last.write_all_at(&[0; 16], 24).unwrap();
+        assert_eq!(files.read().sequence, 2);
+    }
+}

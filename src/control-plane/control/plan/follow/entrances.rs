@@ -1,0 +1,97 @@
+//! The entry points at which a peer without the cluster's state has something to offer.
+
+use std::collections::BTreeSet;
+
+use pontoon_base::clock;
+use pontoon_compile::certificate_names::ascii;
+use pontoon_compile::hosts::Handshake;
+use pontoon_compile::source::{INTERNAL, split};
+use pontoon_compile::{Compiled, RouterReport, Settings, Status};
+use pontoon_plan::near_name;
+use pontoon_tls::Pair;
+
+const HTTPS_PORT: u16 = 443;
+
+/// Those with a site that works, with the API, `ping` or metrics, and those that redirect while some site works.
+pub(super) fn usable(compiled: &Compiled, settings: &Settings) -> BTreeSet<String> {
+    let mut usable = with_sites(compiled, settings);
+    let has_site = !usable.is_empty();
+    for (_, router) in compiled.report.routers.iter().filter(|(name, _)| is_internal(name)) {
+        let is_usable = match &*router.options.service {
+            "noop@internal" => has_site,
+            // Challenges are part of the cluster's state.
+            "acme-http@internal" => false,
+            _ => true,
+        };
+        if is_usable {
+            usable.extend(router.using.iter().map(|place| whole(place).to_owned()));
+        }
+    }
+    usable
+}
+
+fn with_sites(compiled: &Compiled, settings: &Settings) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (name, router) in compiled.report.routers.iter() {
+        if is_internal(name) || router.status == Status::Disabled {
+            continue;
+        }
+        for entry_point in router.using.iter().map(|place| whole(place)) {
+            if !found.contains(entry_point) && works(compiled, settings, name, router, entry_point)
+            {
+                found.insert(entry_point.to_owned());
+            }
+        }
+    }
+    for (name, router) in &compiled.report.streams.tcp.routers {
+        let terminated = router.report.options.tls.as_ref().filter(|tls| !tls.passthrough);
+        let has_handshake = terminated.is_none_or(|tls| {
+            let handshake = |host: &str| compiled.tcp_handshake(name, &tls.options, host);
+            has_certificate(compiled, &router.server_names(), handshake)
+        });
+        if has_handshake && router.report.status != Status::Disabled {
+            found.extend(router.report.using.iter().map(|place| whole(place).to_owned()));
+        }
+    }
+    found
+}
+
+fn works(
+    compiled: &Compiled,
+    settings: &Settings,
+    name: &str,
+    router: &RouterReport,
+    entry_point: &str,
+) -> bool {
+    if router.options.tls.is_some() {
+        let handshake = |host: &str| compiled.handshake(entry_point, host);
+        return has_certificate(compiled, &compiled.hosts(name), handshake);
+    }
+    // A router that names no entry point is also on this port, whose visitors all begin with a handshake.
+    settings.entry_points.get(entry_point).is_none_or(|model| model.port != Some(HTTPS_PORT))
+}
+
+/// For a router that takes any host, any configured certificate counts.
+fn has_certificate(
+    compiled: &Compiled,
+    hosts: &[String],
+    handshake: impl Fn(&str) -> Handshake,
+) -> bool {
+    let is_current = |pair: &Pair| pair.not_after > clock::now().as_secs().cast_signed();
+    if hosts.iter().all(|host| host == "*") {
+        return compiled.listed_certificates.iter().any(|pair| is_current(pair));
+    }
+    hosts.iter().map(|host| ascii(host)).any(|host| match handshake(&host) {
+        Handshake::Serves(pair) => pair.covers(&host) && is_current(&pair),
+        Handshake::UnknownName | Handshake::Closed => false,
+    })
+}
+
+fn is_internal(router: &str) -> bool {
+    split(router).1 == INTERNAL
+}
+
+/// The entry point of a name that may be limited to one address.
+fn whole(place: &str) -> &str {
+    near_name(place).map_or(place, |(name, _)| name)
+}

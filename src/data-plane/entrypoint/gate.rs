@@ -1,0 +1,126 @@
+//! Keeps visitors away from a peer that does not know its cluster's sites yet, so that they try the next address.
+//!
+//! A closed entry point has its port, but does not listen, so the kernel refuses connections. At first it only ignores them: a peer
+//! usually joins within a second, and the client's next SYN then succeeds. An entry point that has opened stays open, and so does
+//! a socket that already listens, such as systemd's.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use socket2::{SockRef, Socket};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error};
+
+use crate::listen;
+use crate::registry::SocketSet;
+
+/// Decides which entry points accept connections. It is open by default, and clones share it.
+#[derive(Clone, Default)]
+pub struct Gate {
+    /// The plan may lack sites.
+    is_partial: Arc<AtomicBool>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The entry points that accept while the plan is partial.
+    open: BTreeSet<String>,
+    ignores_clients: bool,
+    closed: Vec<ClosedPort>,
+}
+
+struct ClosedPort {
+    name: String,
+    sockets: Weak<SocketSet>,
+    /// Drops the SYNs that the kernel would otherwise refuse.
+    sink: Option<Socket>,
+    opened: CancellationToken,
+}
+
+impl Gate {
+    /// Applies to the entry points that are bound from now on.
+    pub fn close(&self) {
+        self.state.lock().ignores_clients = true;
+        self.is_partial.store(true, Ordering::Release);
+    }
+
+    /// Has closed entry points refuse their clients, instead of ignoring them.
+    pub fn refuse(&self) {
+        let mut state = self.state.lock();
+        state.ignores_clients = false;
+        for port in &mut state.closed {
+            drop(port.sink.take());
+        }
+    }
+
+    /// These entry points listen when this returns.
+    pub fn open(&self, names: BTreeSet<String>) {
+        let State { open, closed, .. } = &mut *self.state.lock();
+        open.extend(names);
+        closed.retain(|port| !(open.contains(&port.name) && port.open()));
+    }
+
+    /// Call it once the plan has all sites. All entry points listen when this returns.
+    pub fn open_all(&self) {
+        let mut state = self.state.lock();
+        if self.is_partial() {
+            self.is_partial.store(false, Ordering::Release);
+        }
+        state.closed.retain(|port| !port.open());
+    }
+
+    #[inline]
+    pub(super) fn is_partial(&self) -> bool {
+        self.is_partial.load(Ordering::Acquire)
+    }
+
+    /// Has the sockets listen, or returns the signal that they do.
+    pub(super) fn admit(
+        &self,
+        name: &str,
+        sockets: &Arc<SocketSet>,
+    ) -> io::Result<Option<CancellationToken>> {
+        let mut state = self.state.lock();
+        if sockets.duplicate::<Socket>()?.is_listener()? {
+            return Ok(None);
+        }
+        if !self.is_partial() || state.open.contains(name) {
+            return start_listening(sockets).map(|()| None);
+        }
+        let mut sink = None;
+        if state.ignores_clients {
+            let bound = listen::sink(sockets.local_addr()?);
+            sink = bound.inspect_err(|error| debug!(%error, "refusing clients at once")).ok();
+        }
+        let opened = CancellationToken::new();
+        state.closed.retain(|port| port.sockets.strong_count() > 0);
+        state.closed.push(ClosedPort {
+            name: name.to_owned(),
+            sockets: Arc::downgrade(sockets),
+            sink,
+            opened: opened.clone(),
+        });
+        Ok(Some(opened))
+    }
+}
+
+impl ClosedPort {
+    /// Returns false if it has to be tried again.
+    fn open(&self) -> bool {
+        let Some(sockets) = self.sockets.upgrade() else { return true };
+        if let Err(error) = start_listening(&sockets) {
+            error!(%error, entry_point = self.name, "cannot listen: free the port, and restart this peer");
+            return false;
+        }
+        self.opened.cancel();
+        true
+    }
+}
+
+fn start_listening(sockets: &SocketSet) -> io::Result<()> {
+    sockets.descriptors.iter().try_for_each(|socket| listen::start(&SockRef::from(socket)))
+}
