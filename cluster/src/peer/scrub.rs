@@ -80,6 +80,7 @@ async fn check_snapshot(core: &Components) -> Option<usize> {
     match machine.verify().await {
         Ok(bytes) => return Some(bytes),
         Err(Error::Closed) => {}
+        Err(error) if error.is_exhaustion() => {}
         Err(error) => {
             if machine.rewrite().await.is_ok() {
                 note_repair(core, error.with_sources());
@@ -98,6 +99,7 @@ async fn check_log(core: &Components, backend: &Arc<dyn Backend>) {
         let backend = Arc::clone(backend);
         match core.base.host.run(Work::Read, move || backend.verify_log()).await {
             Ok(Ok(()) | Err(Error::Closed)) | Err(_) => return,
+            Ok(Err(error)) if error.is_exhaustion() => return,
             Ok(Err(error)) => error.with_sources(),
         }
     };

@@ -129,12 +129,24 @@ impl Error {
     }
 
     fn io_kind(&self) -> Option<ErrorKind> {
+        self.io_error().map(std::io::Error::kind)
+    }
+
+    fn io_error(&self) -> Option<&std::io::Error> {
         match self {
             Self::File { source, .. } | Self::Database { source: sled::Error::Io(source), .. } => {
-                Some(source.kind())
+                Some(source)
             }
             _ => None,
         }
+    }
+
+    /// The process lacks descriptors or memory, which says nothing about the files.
+    pub(crate) fn is_exhaustion(&self) -> bool {
+        use rustix::io::Errno;
+
+        let errno = self.io_error().and_then(Errno::from_io_error);
+        matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
     }
 
     /// The files do not hold what was written to them.

@@ -165,7 +165,9 @@ impl Loader<'_> {
             || join.iter().any(|address| address != advertise);
         let cause = match error {
             Error::Damaged(cause) if has_others => return Some(cause.clone()),
-            Error::Store(error) if error.is_transient() && !error.is_locked() => {
+            Error::Store(error)
+                if error.is_transient() && !error.is_locked() && !error.is_exhaustion() =>
+            {
                 error.with_sources()
             }
             Error::Membership(error @ identity::Error::Identity { .. }) => error.to_string(),
