@@ -32,17 +32,16 @@ async fn is_rewritten(file: &str, damage: fn(&Path)) {
         stored(&cluster, &format!("key-{number}"), "value").await;
     }
     let path = peers.data_dir("one").join(file);
-    let deadline = Instant::now() + LIMIT;
+    let mut wait = Wait::new(LIMIT);
     while !peers.data_dir("one").join("state").exists() {
-        assert!(Instant::now() < deadline, "no snapshot was taken");
-        sleep(Duration::from_millis(50)).await;
+        assert!(wait.pause().await, "no snapshot was taken");
     }
     assert_eq!(cluster.last_repair(), None, "intact files were taken for damaged");
 
     damage(&path);
+    let mut wait = Wait::new(2 * LIMIT);
     while cluster.last_repair().is_none() {
-        assert!(Instant::now() < deadline + LIMIT, "the damage in {file} was not found");
-        sleep(Duration::from_millis(50)).await;
+        assert!(wait.pause().await, "the damage in {file} was not found");
     }
     stored(&cluster, "later", "value").await;
     cluster.shutdown().await;
