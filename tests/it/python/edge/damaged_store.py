@@ -80,6 +80,12 @@ class Three(Stores):
         for copy, old in zip(copies, before, strict=True):
             eventually(lambda copy=copy, old=old: copy.read_bytes() not in (old, b""), 60)
 
+    def end_the_quorum(self):
+        """A leader goes on admitting peers until its lease ends."""
+        for number in (1, 2):
+            self.peers[number].kill()
+        eventually(lambda: not self.api("GET", "cluster").json.get("leader"))
+
     def problems(self):
         return [(it["kind"], it["title"]) for it in self.api("GET", "problems").json]
 
@@ -103,8 +109,7 @@ class Three(Stores):
 
     def test_without_a_quorum_it_serves_its_copy_and_keeps_its_files(self):
         self.change_and_await_copy(site("blog"), 2)
-        for number in (1, 2):
-            self.peers[number].kill()
+        self.end_the_quorum()
         truncate(self.data(2) / "log/db")
         identity = json.loads((self.data(2) / "identity.json").read_text())["id"]
         self.restart(2)
@@ -130,8 +135,7 @@ class Three(Stores):
         guarded["middlewares"] = {"office": {"ipAllowList": {"sourceRange": ["192.0.2.0/24"]}}}
         self.change(guarded)
         eventually(lambda: copy.read_bytes() != unguarded)
-        for number in (1, 2):
-            self.peers[number].kill()
+        self.end_the_quorum()
         truncate(self.data(2) / "log/db")
         self.restart(2)
         self.assertNotEqual(self.visit(2, "admin"), 200)
