@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import struct
 import subprocess
 import tempfile
@@ -19,6 +20,7 @@ FS_IOC_SHUTDOWN, FS_SHUTDOWN_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 # The journal and all tables lie in the first METADATA_SIZE. They keep their blocks, so that ext4 itself does not fail.
 FORMAT = "mkfs.ext4 -q -m 0 -b 4096 -N 2048 -J size=16 -E packed_meta_blocks=1,lazy_itable_init=0"
 METADATA_SIZE = "17M"
+BLOCK_BYTES = 4096
 DISK_SIZE, POOL_SIZE = "100M", "104M"
 
 
@@ -47,15 +49,25 @@ class Disk:
     @contextmanager
     def rejecting(self) -> Iterator[None]:
         """The device rejects new blocks, so a sync fails. Linux keeps the unwritten pages cached, marked clean."""
-        shell(f"sync --file-system {self.path}", f"fstrim {self.path}", f"fsfreeze --freeze {self.path}")
+        shell(f"sync --file-system {self.path}", f"fsfreeze --freeze {self.path}")
         with ExitStack() as stack:
             try:
+                self._release_free_blocks()
                 # A peer reserves room for its log by writing zeros, which would keep their blocks.
                 shell(f"fallocate --dig-holes --offset {METADATA_SIZE} {self._image}")
                 stack.enter_context(filled(self._pool))
             finally:
                 shell(f"fsfreeze --unfreeze {self.path}")
             yield
+
+    def _release_free_blocks(self) -> None:
+        """`fstrim` would skip the free blocks that ext4 has set aside for the next small files."""
+        listing = subprocess.check_output(["dumpe2fs", self._image], text=True, stderr=subprocess.DEVNULL)
+        ranges = ",".join(re.findall(r"^  Free blocks: (.*)$", listing, re.MULTILINE))
+        for first, last in re.findall(r"(\d+)(?:-(\d+))?", ranges):
+            blocks = int(last or first) - int(first) + 1
+            extent = f"--offset {int(first) * BLOCK_BYTES} --length {blocks * BLOCK_BYTES}"
+            shell(f"fallocate --punch-hole {extent} {self._image}")
 
     def cut_power(self) -> None:
         """Leaves only what has reached the device. No process may have a file open."""
