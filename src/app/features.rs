@@ -127,7 +127,14 @@ impl Features {
         });
         let starts = self.all.iter().map(|feature| feature.clone().start(&settings, &context));
         try_join_all(starts).await.map_err(anyhow::Error::from_boxed)?;
-        context.artifacts.remove_unused().await;
+        let replica = store.replica().clone();
+        let artifacts = context.artifacts.clone();
+        tasks.spawn_until_stopped(store.replica().until_released(async move {
+            // After a crash, the log may end with an acknowledged installation that is not applied yet.
+            if replica.linearizable().await.is_ok() {
+                artifacts.remove_unused().await;
+            }
+        }));
         Ok(RunningFeatures { all: self.all.clone(), context, startup: current.clone() })
     }
 }
