@@ -12,6 +12,7 @@ mod limits;
 pub(crate) mod liveness;
 mod ports;
 mod presence;
+mod quic_forwarding;
 mod quic_resets;
 mod relay;
 mod running;

@@ -1,6 +1,7 @@
 //! Finds out whether the process that accepted an HTTP/3 connection has ended, so that this peer may reset its client.
 //!
-//! The first packet of another peer's connection starts the inquiry, and a retransmission gets the reset.
+//! The first packet of another peer's connection starts the inquiry, and a retransmission gets the reset. While that process
+//! may be alive, the packets are forwarded to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,10 +10,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Role, Status};
+use pontoon_entrypoint::forward::{Forwarding, Outgoing};
 use pontoon_entrypoint::{Issuer, ResetPolicy};
 use pontoon_peers::Topic;
 use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+
+use super::quic_forwarding;
 
 /// Returns the `run` of a peer's process.
 const TOPIC: Topic<(), u32> = Topic::query("quic-run", Duration::from_secs(1));
@@ -34,6 +39,8 @@ struct Watcher {
 struct Watched {
     has_ended: bool,
     last_packet: Instant,
+    /// The datagrams that are forwarded to the issuer.
+    queue: mpsc::Sender<Outgoing>,
 }
 
 pub(super) fn policy(cluster: &Cluster, tasks: &Group) -> Option<ResetPolicy> {
@@ -46,9 +53,14 @@ pub(super) fn policy(cluster: &Cluster, tasks: &Group) -> Option<ResetPolicy> {
         started: Instant::now(),
         watched: Mutex::default(),
     });
+    let sender = watcher.clone();
+    let forwarding = Forwarding {
+        send: Arc::new(move |issuer, outgoing| sender.forward(issuer, outgoing)),
+        inbox: quic_forwarding::serve(cluster),
+    };
     // The lock on the data directory excludes another process of this peer.
     let has_ended = move |issuer: Issuer| issuer.peer == own.peer || watcher.has_ended(issuer);
-    Some(ResetPolicy { secret, own, has_ended: Arc::new(has_ended) })
+    Some(ResetPolicy { secret, own, has_ended: Arc::new(has_ended), forwarding: Some(forwarding) })
 }
 
 impl Watcher {
@@ -59,10 +71,27 @@ impl Watcher {
             return known.has_ended;
         }
         if watched.len() < WATCHED_MAX {
-            watched.insert(issuer, Watched { has_ended: false, last_packet: Instant::now() });
+            let (queue, queued) = quic_forwarding::queue();
+            watched
+                .insert(issuer, Watched { has_ended: false, last_packet: Instant::now(), queue });
             self.tasks.spawn_until_stopped(self.clone().watch(issuer));
+            self.tasks.spawn_until_stopped(self.clone().send_queued(issuer, queued));
         }
         false
+    }
+
+    /// Returns false if the issuer's queue is full, or too many issuers are watched.
+    fn forward(&self, issuer: Issuer, outgoing: Outgoing) -> bool {
+        self.watched.lock().get(&issuer).is_some_and(|known| known.queue.try_send(outgoing).is_ok())
+    }
+
+    async fn send_queued(self: Arc<Self>, issuer: Issuer, queued: mpsc::Receiver<Outgoing>) {
+        quic_forwarding::forward(&self.cluster, || self.name_of(issuer), queued).await;
+    }
+
+    fn name_of(&self, issuer: Issuer) -> Option<String> {
+        let mut names = self.cluster.status().peers.into_iter().map(|peer| peer.name);
+        names.find(|name| hash(name) == issuer.peer)
     }
 
     async fn watch(self: Arc<Self>, issuer: Issuer) {
@@ -84,9 +113,8 @@ impl Watcher {
     }
 
     async fn inquire(&self, issuer: Issuer) -> bool {
-        let mut names = self.cluster.status().peers.into_iter().map(|peer| peer.name);
         // A peer that is no member may still be proxying.
-        let Some(name) = names.find(|name| hash(name) == issuer.peer) else { return false };
+        let Some(name) = self.name_of(issuer) else { return false };
         if let Some(run) = TOPIC.call(&self.cluster, name.clone(), &()).await {
             return run != issuer.run;
         }

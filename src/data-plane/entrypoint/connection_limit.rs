@@ -4,6 +4,7 @@
 //! and a busy one after its response. Connections of TCP routers and upgraded connections are never evicted.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -37,12 +38,23 @@ struct Evictions {
 }
 
 /// Connections of one entry point that came one after the other.
-pub(super) struct Batch(Drain);
+pub(super) struct Batch {
+    drain: Drain,
+    is_evicted: AtomicBool,
+}
 
 impl Batch {
+    fn new(stop: &CancellationToken, closing: &AcceptDeadline) -> Arc<Self> {
+        Arc::new(Self { drain: Drain::with(stop, closing), is_evicted: AtomicBool::new(false) })
+    }
+
+    pub(super) fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Relaxed)
+    }
+
     /// Begins when they are to go, and with the drain of all.
     pub(super) fn drain(&self) -> &Drain {
-        &self.0
+        &self.drain
     }
 }
 
@@ -91,7 +103,8 @@ impl ConnectionLimit {
         }
         while let Some(batch) = evictions.batches.pop_front() {
             if let Some(batch) = batch.upgrade() {
-                batch.0.begin_urgent();
+                batch.is_evicted.store(true, Relaxed);
+                batch.drain.begin_urgent();
                 break;
             }
         }
@@ -114,7 +127,7 @@ impl Batcher {
         stop: CancellationToken,
         closing: AcceptDeadline,
     ) -> Self {
-        let current = Arc::new(Batch(Drain::with(&stop, &closing)));
+        let current = Batch::new(&stop, &closing);
         // Full, so that the first connection begins one that is listed.
         Self { count: slots.batch, slots, stop, closing, current }
     }
@@ -126,8 +139,8 @@ impl Batcher {
 
     /// The batch of the next connection.
     pub(super) fn next(&mut self) -> Arc<Batch> {
-        if self.count >= self.slots.batch || self.current.0.has_begun() {
-            self.current = Arc::new(Batch(Drain::with(&self.stop, &self.closing)));
+        if self.count >= self.slots.batch || self.current.drain.has_begun() {
+            self.current = Batch::new(&self.stop, &self.closing);
             self.count = 0;
             let mut evictions = self.slots.evictions.lock();
             evictions.batches.retain(|batch| batch.strong_count() > 0);

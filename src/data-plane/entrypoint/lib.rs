@@ -53,7 +53,7 @@ pub use entry_points::{EntryPoints, Listening, Prepared};
 pub use gate::Gate;
 pub use listen::{allow_absent_addresses, bind_tcp_and_udp};
 pub use options::Options;
-pub use quic::{Issuer, ResetPolicy, fuzzing};
+pub use quic::{Issuer, ResetPolicy, forward, fuzzing};
 pub use serving::Serving;
 
 use pontoon_base::cores;

@@ -82,6 +82,11 @@ impl ConnectionGuard {
     pub(super) fn drain(&self) -> Drain {
         self.batch.drain().clone()
     }
+
+    /// Whether it drains because others wait for its slot.
+    pub(super) fn is_evicted(&self) -> bool {
+        self.batch.is_evicted()
+    }
 }
 
 impl Drop for ConnectionGuard {

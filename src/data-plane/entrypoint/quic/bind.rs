@@ -16,7 +16,7 @@ use crate::{Address, Error, Options, Shared, listen, socket_buffers};
 pub(crate) struct Sockets {
     pub(super) by_core: Vec<UdpSocket>,
     pub(super) registered: Arc<SocketSet>,
-    pub(super) port: u16,
+    pub(super) address: SocketAddr,
     pub(super) common: tls::quic::Common,
     pub(super) ids: Arc<ConnectionIds>,
     pub(super) drops: Arc<Drops>,
@@ -75,7 +75,7 @@ pub(crate) fn bind(
         all.push(Sockets {
             by_core,
             registered,
-            port,
+            address: SocketAddr::new(ip, port),
             common: common.clone(),
             ids: Arc::new(ids),
             drops: Drops::of(name),

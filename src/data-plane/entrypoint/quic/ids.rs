@@ -2,7 +2,7 @@
 //!
 //! The key of reset tokens outlives the process, and peers share it. Whoever sent a reset for an id that is alive elsewhere would
 //! give an attacker the token that ends that connection (RFC 9000, 21.11). So an id names its core and its process, and is reset
-//! only by that core, or once that process has ended.
+//! only by that core, or once that process has ended. Until then, other peers [`forward`](super::forward) its packets.
 //!
 //! Layout: masked core (1 byte), nonce (8), encrypted issuer (8), MAC (3). Other releases read it, so it must not change.
 
@@ -14,6 +14,7 @@ use aws_lc_rs::hmac;
 use quinn::{ConnectionId, ConnectionIdGenerator};
 use quinn_proto::InvalidCid;
 
+use super::forward::Forwarding;
 use crate::drops::{Drops, Reason};
 
 const ID_BYTES: usize = 20;
@@ -21,6 +22,8 @@ const ID_BYTES: usize = 20;
 pub(super) const CORES_MAX: usize = 256;
 /// Set in the first byte of the packets of a handshake.
 const LONG_HEADER: u8 = 0x80;
+/// The first byte and the version, which precede the length of the id in a long header.
+const LONG_HEADER_PREFIX_BYTES: usize = 5;
 
 /// The process that has issued a connection id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,13 +42,15 @@ pub struct ResetPolicy {
     pub own: Issuer,
     /// Whether another process is known to have ended. It must not wait.
     pub has_ended: Arc<dyn Fn(Issuer) -> bool + Send + Sync>,
+    /// For the connections of processes that have not ended.
+    pub forwarding: Option<Forwarding>,
 }
 
 impl ResetPolicy {
     /// For a secret that only one process uses at a time.
     pub(super) fn exclusive(secret: [u8; 32]) -> Self {
         let own = Issuer { peer: 0, run: rand::random() };
-        Self { secret, own, has_ended: Arc::new(|_| true) }
+        Self { secret, own, has_ended: Arc::new(|_| true), forwarding: None }
     }
 }
 
@@ -55,7 +60,7 @@ pub(super) struct ConnectionIds {
     core_key: RandomState,
     id_key: hmac::Key,
     pub(super) reset_key: Arc<hmac::Key>,
-    policy: ResetPolicy,
+    pub(super) policy: ResetPolicy,
 }
 
 impl ConnectionIds {
@@ -87,7 +92,11 @@ impl ConnectionIds {
         Some(core ^ self.mask(*rest.first_chunk()?))
     }
 
-    fn issuer(&self, id: &[u8]) -> Option<Issuer> {
+    pub(super) fn is_own(&self, id: &[u8]) -> bool {
+        self.issuer(id) == Some(self.policy.own)
+    }
+
+    pub(super) fn issuer(&self, id: &[u8]) -> Option<Issuer> {
         let (body, mac) = id.get(1..)?.split_last_chunk::<3>()?;
         if self.digest::<3>(body) != *mac {
             return None;
@@ -121,6 +130,20 @@ impl ConnectionIds {
 pub(super) fn destination_id(datagram: &[u8]) -> Option<&[u8]> {
     let (first, rest) = datagram.split_first()?;
     rest.get(..ID_BYTES).filter(|_| first & LONG_HEADER == 0)
+}
+
+/// As [`destination_id`], but also in a handshake, if the id has the length of ours.
+pub(super) fn any_destination_id(datagram: &[u8]) -> Option<&[u8]> {
+    if datagram.first()? & LONG_HEADER == 0 {
+        return destination_id(datagram);
+    }
+    let (length, rest) = datagram.get(LONG_HEADER_PREFIX_BYTES..)?.split_first()?;
+    rest.get(..ID_BYTES).filter(|_| usize::from(*length) == ID_BYTES)
+}
+
+/// The random part of an id.
+pub(super) fn nonce(id: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(*id.get(1..)?.first_chunk()?))
 }
 
 /// The ids of one core.
@@ -159,7 +182,8 @@ mod tests {
 
     fn process(peer: u32, run: u32, scope: &str) -> ConnectionIds {
         let has_ended = Arc::new(|issuer| issuer == ENDED);
-        let policy = ResetPolicy { secret: [7; 32], own: Issuer { peer, run }, has_ended };
+        let own = Issuer { peer, run };
+        let policy = ResetPolicy { secret: [7; 32], own, has_ended, forwarding: None };
         ConnectionIds::new(policy, scope)
     }
 

@@ -43,12 +43,16 @@ impl Listener {
         runtimes: &Cores,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared::new(&sockets));
+        if let Some(forwarding) = &shared.ids.policy.forwarding {
+            forwarding.inbox.add(&shared);
+        }
         let (mut endpoints, mut cores, mut parts) = (Vec::new(), Vec::new(), Vec::new());
         for (socket, runtime) in sockets.by_core.into_iter().zip(runtimes.handles()) {
             let _on_the_core = runtime.enter();
             endpoints.push(shared.endpoint(endpoints.len(), socket)?);
         }
-        for ((endpoint, limit), runtime) in endpoints.iter().zip(limits).zip(runtimes.handles()) {
+        let by_core = endpoints.iter().zip(limits).zip(runtimes.handles()).zip(&shared.moved);
+        for (((endpoint, limit), runtime), moved) in by_core {
             let (acceptor, connections) =
                 (Group::new(runtime.clone()), Group::new(runtime.clone()));
             let stop = connections.stop_token().child_token();
@@ -59,6 +63,7 @@ impl Listener {
                 connections: connections.clone(),
                 intake: Mutex::new(Batcher::new(limit.clone(), stop, slot.closing.clone())),
                 handshakes: Arc::default(),
+                moved: moved.clone(),
             });
             connections.spawn(accept(endpoint.clone(), core.clone(), acceptor.clone()));
             cores.push(core);

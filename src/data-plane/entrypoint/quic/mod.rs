@@ -5,6 +5,7 @@
 
 mod bind;
 mod congestion;
+pub mod forward;
 pub mod fuzzing;
 mod ids;
 mod listener;
@@ -18,17 +19,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_http::h3;
+use pontoon_http::{Drain, h3};
 use pontoon_tls as tls;
 use quinn::{Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime};
 use quinn::{Runtime as _, crypto};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 pub(super) use self::bind::{Sockets, bind, is_wildcard_for};
 pub use self::ids::{Issuer, ResetPolicy};
 pub(super) use self::listener::Listener;
 
+use self::forward::{Forwarder, MovedClients};
 use self::ids::{ConnectionIds, Generator};
 use self::secret_file::SecretFile;
 use self::steer::{Mailbox, SteeringSocket};
@@ -58,10 +61,12 @@ struct Shared {
     ids: Arc<ConnectionIds>,
     drops: Arc<Drops>,
     mailboxes: Arc<[Mailbox]>,
+    /// By core.
+    moved: Vec<Arc<MovedClients>>,
     endpoint: EndpointConfig,
     base: ServerConfig,
     common: tls::quic::Common,
-    port: u16,
+    address: SocketAddr,
     /// Another process will read the sockets.
     has_successor: AtomicBool,
     /// Stays locked while there may be connections.
@@ -85,10 +90,11 @@ impl Shared {
             ids: sockets.ids.clone(),
             drops: sockets.drops.clone(),
             mailboxes: sockets.by_core.iter().map(|_| Mailbox::default()).collect(),
+            moved: sockets.by_core.iter().map(|_| Arc::default()).collect(),
             endpoint,
             base,
             common: sockets.common.clone(),
-            port: sockets.port,
+            address: sockets.address,
             has_successor: sockets.registered.is_activated().into(),
             _secret_file: sockets.secret_file.clone(),
         }
@@ -98,6 +104,7 @@ impl Shared {
     fn endpoint(&self, core: usize, socket: UdpSocket) -> std::io::Result<Endpoint> {
         let core = u8::try_from(core).map_err(std::io::Error::other)?;
         let runtime = Arc::new(TokioRuntime);
+        let forwarding = self.ids.policy.forwarding.clone();
         let steered = SteeringSocket {
             overflows: Overflows::new(&socket),
             socket: runtime.wrap_udp_socket(socket)?,
@@ -105,6 +112,7 @@ impl Shared {
             ids: self.ids.clone(),
             mailboxes: self.mailboxes.clone(),
             drops: self.drops.clone(),
+            forwarder: forwarding.map(|forwarding| Forwarder::new(forwarding, self.address)),
         };
         let mut config = self.endpoint.clone();
         let generator = Generator { ids: self.ids.clone(), core, drops: self.drops.clone() };
@@ -125,6 +133,7 @@ struct Core {
     intake: Mutex<Batcher>,
     /// Held by each handshake under way.
     handshakes: Arc<()>,
+    moved: Arc<MovedClients>,
 }
 
 /// Accepts connections until `acceptors` are told to end, and ends with the last of them. From then on others are refused until
@@ -170,8 +179,9 @@ fn start(core: &Arc<Core>, incoming: Incoming) {
     let local = incoming.local_ip().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
     let ends = Endpoints {
         remote: canonical(incoming.remote_address()),
-        local: canonical(SocketAddr::new(local, core.shared.port)),
+        local: canonical(SocketAddr::new(local, core.shared.address.port())),
     };
+    core.moved.expect_at(ends.local.ip());
     let mut config = core.shared.base.clone();
     config.crypto = crypto_config(core, ends.local.ip());
     match incoming.accept_with(Arc::new(config)) {
@@ -222,8 +232,30 @@ async fn connection(
     let requests = RequestHandler::over_quic(open.entry().clone(), ends, session);
     let requests = ConnectionHandler::new(requests, ends);
     let Some(settings) = open.entry().h3.clone() else { return };
+    // A connection that has moved drains alone, so that its client's later requests go to the peer that the router has chosen.
+    let stop = CancellationToken::new();
+    let own_drain = Drain::with(&stop, &core.entry.closing);
+    let (moved, client, stop_alone) = (core.moved.clone(), connection.clone(), stop.clone());
     drop(core);
-    let service = move |parts, body, interim| requests.exchange(parts, body, interim);
-    h3::serve(connection, settings, service, drain).await;
+    let service = move |parts, body, interim| {
+        if moved.take(&client) {
+            stop_alone.cancel();
+        }
+        requests.exchange(parts, body, interim)
+    };
+    let follow_batch = async {
+        drain.begun().await;
+        if open.is_evicted() {
+            own_drain.begin_urgent();
+        } else {
+            stop.cancel();
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = follow_batch => {}
+        () = h3::serve(connection, settings, service, own_drain.clone()) => {}
+    }
     drop(open);
 }

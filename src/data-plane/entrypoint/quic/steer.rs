@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use super::forward::Forwarder;
 use super::ids::{ConnectionIds, destination_id};
 use crate::drops::{Drops, Reason};
 use crate::socket_buffers::Overflows;
@@ -38,7 +39,7 @@ struct Queue {
 
 impl Mailbox {
     /// Returns false if it is full.
-    fn put(&self, bytes: &[u8], meta: RecvMeta) -> bool {
+    pub(super) fn put(&self, bytes: &[u8], meta: RecvMeta) -> bool {
         let mut queue = self.0.lock();
         if queue.bytes + bytes.len() + ENTRY_BYTES > QUEUED_BYTES_MAX {
             return false;
@@ -85,7 +86,7 @@ impl Mailbox {
     }
 }
 
-/// A core's socket, which forwards datagrams to the core that owns their connection.
+/// A core's socket, which forwards datagrams to the core or peer that owns their connection.
 pub(super) struct SteeringSocket {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     pub(super) overflows: Overflows,
@@ -94,6 +95,8 @@ pub(super) struct SteeringSocket {
     /// By core.
     pub(super) mailboxes: Arc<[Mailbox]>,
     pub(super) drops: Arc<Drops>,
+    /// Only in a cluster.
+    pub(super) forwarder: Option<Forwarder>,
 }
 
 impl SteeringSocket {
@@ -106,10 +109,21 @@ impl SteeringSocket {
     /// connections.
     fn steer(&self, batch: &[u8], meta: &mut RecvMeta) {
         let datagrams = batch.chunks(meta.stride.max(1));
-        if datagrams.clone().all(|datagram| self.owner(datagram) == usize::from(self.core)) {
+        let other_peer = |datagram: &[u8]| {
+            let forwarder = self.forwarder.as_ref()?;
+            Some((forwarder, forwarder.recipient(&self.ids, datagram)?))
+        };
+        let stays = |datagram: &[u8]| {
+            self.owner(datagram) == usize::from(self.core) && other_peer(datagram).is_none()
+        };
+        if datagrams.clone().all(stays) {
             return;
         }
         for datagram in datagrams {
+            if let Some((forwarder, issuer)) = other_peer(datagram) {
+                forwarder.send(issuer, datagram, meta, &self.drops);
+                continue;
+            }
             meta.len = datagram.len();
             let mailbox = self.mailboxes.get(self.owner(datagram));
             if !mailbox.is_some_and(|mailbox| mailbox.put(datagram, *meta)) {
@@ -225,7 +239,8 @@ mod tests {
             let socket = Arc::new(Arriving(arriving.to_vec()));
             let (ids, mailboxes, drops) = (ids.clone(), mailboxes.clone(), drops.clone());
             let overflows = Overflows::new(&-1_i32);
-            let steered = SteeringSocket { socket, overflows, core, ids, mailboxes, drops };
+            let steered =
+                SteeringSocket { socket, overflows, core, ids, mailboxes, drops, forwarder: None };
             let mut buffer = [0; 2 * DATAGRAM_BYTES];
             let mut metas = [RecvMeta::default()];
             let mut cx = Context::from_waker(Waker::noop());
