@@ -20,4 +20,5 @@ def tests(binary: Path) -> list[Test]:
     return [
         Test("lint", "drills-cover-the-manual", [RUN, "--check"], evidence="the drills cover the manual"),
         *(drill(binary, name, victim) for victim, name in DRILLS.items()),
+        drill(binary, "anycast-drain-and-power-loss", "leader"),
     ]

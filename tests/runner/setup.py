@@ -30,6 +30,8 @@ BINARIES = {"upgrade": ["PONTOON_TEST_PREVIOUS"], "release": list(RELEASES)}
 MODULES = "/usr/lib/python3/dist-packages"
 PACKAGES = {
     "faults": {
+        "bird2": "bird",
+        "curl": "curl",
         "e2fsprogs": "mkfs.ext4",
         "iproute2": "ip",
         **{name: name for name in ["faketime", "openssl", "pebble", "redis-server", "strace"]},
