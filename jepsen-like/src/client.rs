@@ -157,7 +157,7 @@ impl Client {
         (ready.ok().map(|ready| ready.status), self.status_within(READINESS_TIMEOUT, peer).await)
     }
 
-    async fn status_within(&self, limit: Duration, peer: usize) -> Option<Status> {
+    pub(crate) async fn status_within(&self, limit: Duration, peer: usize) -> Option<Status> {
         let response = self.call_within(limit, peer, Call::new("GET", "/api/cluster", "")).await;
         status(&serde_json::from_slice(&response.ok()?.body).ok()?)
     }

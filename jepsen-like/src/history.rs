@@ -78,6 +78,22 @@ impl fmt::Display for Span {
     }
 }
 
+/// The start of a successful request in milliseconds, and its latency in microseconds. A long run keeps millions of these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Timing(u32, u32);
+
+impl Timing {
+    pub(crate) fn new(span: Span) -> Self {
+        let start_ms = u32::try_from(span.from.0 / 1000).unwrap_or(u32::MAX);
+        Self(start_ms, u32::try_from(span.length().as_micros()).unwrap_or(u32::MAX))
+    }
+
+    pub(crate) fn span(self) -> Span {
+        let from = Timestamp(u64::from(self.0) * 1000);
+        Span { from, to: from.after(Duration::from_micros(self.1.into())) }
+    }
+}
+
 /// The clock of a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock(Instant);

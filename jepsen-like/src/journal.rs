@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::checker::agreement::FinalState;
 use crate::checker::changes::MergedHistory;
 use crate::client::Status;
-use crate::history::{Loss, Operation, Outage, Outcome, Span, Timestamp};
+use crate::history::{Loss, Operation, Outage, Outcome, Span, Timestamp, Timing};
 use crate::nemesis::lasting::{Impairment, LastingFault};
+use crate::roles::RoleChange;
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
 use crate::workload::revocations::Revocation;
@@ -371,6 +372,8 @@ enum Record {
     Operation(Operation),
     Changes(MergedHistory),
     Answered(Vec<u64>),
+    Timings(Vec<Timing>),
+    Role(RoleChange),
     Loss(Loss),
     Add(Add),
     Listed(SetRead),
@@ -407,6 +410,9 @@ pub(crate) struct History {
     pub(crate) changes: MergedHistory,
     /// Proxied requests that were answered, by peer.
     pub(crate) answered: Vec<u64>,
+    /// The times of those requests.
+    pub(crate) timings: Vec<Timing>,
+    pub(crate) roles: Vec<RoleChange>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) adds: Vec<Add>,
     pub(crate) lists: Vec<SetRead>,
@@ -463,6 +469,8 @@ impl History {
             Record::Operation(one) => self.operations.push(one),
             Record::Changes(changes) => self.changes = changes,
             Record::Answered(answered) => self.answered = answered,
+            Record::Timings(all) => self.timings = all,
+            Record::Role(one) => self.roles.push(one),
             Record::Loss(one) => self.losses.push(one),
             Record::Add(one) => self.adds.push(one),
             Record::Listed(one) => self.lists.push(one),
@@ -497,6 +505,8 @@ impl History {
             .chain(self.outages.into_iter().map(Record::Outage))
             .chain(self.operations.into_iter().map(Record::Operation))
             .chain([Record::Changes(self.changes), Record::Answered(self.answered)])
+            .chain([Record::Timings(self.timings)])
+            .chain(self.roles.into_iter().map(Record::Role))
             .chain(self.losses.into_iter().map(Record::Loss))
             .chain(self.adds.into_iter().map(Record::Add))
             .chain(self.lists.into_iter().map(Record::Listed))

@@ -128,6 +128,11 @@ fn token(printed: &str) -> Option<(String, String)> {
     Some((token.to_owned(), line))
 }
 
+/// The name of the peer with this index.
+pub(crate) fn name(peer: usize) -> String {
+    format!("edge-{}", peer + 1)
+}
+
 /// Free addresses for each peer, and for one that comes and goes. Each run has a part of 127.0.0.0/8 of its own, since from 127.0.0.1 any client's
 /// connection could take a port while its peer is down.
 pub(crate) fn addresses(peers: usize) -> anyhow::Result<Vec<Address>> {
@@ -159,7 +164,7 @@ pub(crate) fn addresses(peers: usize) -> anyhow::Result<Vec<Address>> {
                 held.push(listener);
                 anyhow::Ok(address)
             };
-            let name = format!("edge-{number}");
+            let name = name(number - 1);
             let secure = format!("127.{high}.{low}.{number}:{secure}");
             let (web, api, cluster, relay) = (free()?, free()?, free()?, free()?);
             Ok(Address { name, web, api, secure, cluster, relay })

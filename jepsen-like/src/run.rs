@@ -1,6 +1,6 @@
 //! One test run: starts the peers, runs the workloads and the nemesis, and checks the history.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use crate::workload::{
     RunContext, Workload, budgets, certificates, changes, documents, floating, limits as limited,
     members, provider, relays, reloads, sessions, sets, slow_limits, traffic, watch,
 };
-use crate::{calm, liveness, output, report, server, stalls};
+use crate::{calm, liveness, output, page, report, roles, server, stalls};
 
 /// How long the peers may take to converge after the last write.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -285,13 +285,13 @@ pub(crate) fn print_verdict(history: &History, wrong: &[String]) {
 
 /// Writes the report and the history.
 pub(crate) fn save(history: History, wrong: &[String], folder: &Path) -> anyhow::Result<()> {
-    let page: PathBuf = folder.join("report.html");
-    let text = report::page(&history, wrong, &figures(&history));
-    std::fs::write(&page, text).with_context(|| format!("writing {}", page.display()))?;
+    let contents = report::page(&history, wrong);
     history.write(&folder.join("history.jsonl"))?;
+    page::write(folder, &contents)
+        .with_context(|| format!("writing the report into {}", folder.display()))?;
     output::line(&format!(
         "report: {}; history: history.jsonl in the same directory",
-        page.display()
+        folder.join("report.html").display()
     ));
     Ok(())
 }
@@ -307,6 +307,9 @@ async fn execute(
     peers.wait_up().await?;
     wait_leader(client).await?;
     let servers = &mut others.servers;
+    for peer in 0..plan.peers {
+        servers.spawn(roles::record(peer, setting.clone()));
+    }
     let homes = sessions::servers(servers).await?;
     let revision = client.status(0).await?.revision;
     set_up(plan, setting, &homes, servers).await?;

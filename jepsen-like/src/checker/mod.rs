@@ -1,7 +1,7 @@
 //! Checkers, one file per property. They see only the recorded history, never a peer or the network.
 //!
 //! Each returns the violations that it finds, as readable messages. An empty history is a violation too, since it proves
-//! nothing.
+//! nothing. A message cites an operation as `[FROM to TO, ACTOR] WHAT`, which the report draws (`page/finding.rs`).
 
 pub(crate) mod agreement;
 pub(crate) mod budgets;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::RunContext;
 use super::documents::REGISTERS;
 use crate::client;
-use crate::history::Loss;
+use crate::history::{Loss, Span, Timing};
 use crate::http::{Connection, Request};
 use crate::random::Random;
 use crate::server::ReceivedRequest;
@@ -54,9 +54,11 @@ impl User {
             let end = self.setting.clock.now();
             let pause = match answered {
                 Ok(()) => {
-                    if let Some(count) = self.setting.journal.open().answered.get_mut(self.peer) {
+                    let mut history = self.setting.journal.open();
+                    if let Some(count) = history.answered.get_mut(self.peer) {
                         *count += 1;
                     }
+                    history.timings.push(Timing::new(Span { from: start, to: end }));
                     self.random.up_to(PAUSE_MAX)
                 }
                 Err(error) => {
