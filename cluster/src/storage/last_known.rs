@@ -58,7 +58,7 @@ impl Contents {
     }
 }
 
-/// Its methods block.
+/// This is the file with the last known copy. Its methods block.
 #[derive(Clone)]
 pub(crate) struct LastKnown(SnapshotFile);
 

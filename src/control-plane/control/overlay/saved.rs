@@ -21,7 +21,7 @@ use crate::documents::{Edits, Store};
 use crate::sealing::Key;
 
 const NAMES: [&str; 2] = ["overlay-0", "overlay-1"];
-/// In each file. More is saved if the disk has room for it.
+/// This much space is reserved in each file. More is saved if the disk has room for it.
 const RESERVED_BYTES: usize = 128 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -91,12 +91,12 @@ impl Content {
 pub(super) struct Files {
     directory: PathBuf,
     key: Arc<Key>,
-    /// Of the last content that is on the disk.
+    /// This is the sequence number of the last content that is on the disk.
     sequence: u64,
 }
 
 impl Files {
-    /// With the content that the last process has left. A damaged file is ignored.
+    /// Also returns the content that the last process has left. A damaged file is ignored.
     pub(super) async fn open(cluster: &Cluster) -> (Option<Self>, Content) {
         let Some(key) = Key::derive(cluster, "overlay") else { return (None, Content::default()) };
         let files =

@@ -123,7 +123,7 @@ pub struct Follower {
     answers: ChallengeResponses,
     tasks: Group,
     documents: Arc<Documents>,
-    /// Those with the overlay.
+    /// These are `documents` with the overlay applied.
     served: Arc<Documents>,
     engines: hosts::Observer,
     obeyed: AppliedOverrides,
@@ -148,7 +148,7 @@ struct Compilation {
     stored: Arc<Documents>,
     /// What is compiled: `stored`, or the last good documents.
     documents: Arc<Documents>,
-    /// Those with the overlay.
+    /// These are `documents` with the overlay applied.
     served: Arc<Documents>,
     overlay: Overlay,
     stale: Option<Stale>,

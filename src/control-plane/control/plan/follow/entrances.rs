@@ -12,7 +12,7 @@ use pontoon_tls::Pair;
 
 const HTTPS_PORT: u16 = 443;
 
-/// Those with a site that works, with the API, `ping` or metrics, and those that redirect while some site works.
+/// An entry point is usable if it has a site that works, the API, `ping` or metrics, or if it redirects while some site works.
 pub(super) fn usable(compiled: &Compiled, settings: &Settings) -> BTreeSet<String> {
     let mut usable = with_sites(compiled, settings);
     let has_site = !usable.is_empty();
