@@ -62,6 +62,12 @@ fn told(survivor: &Survivor) -> Vec<String> {
             "So are its own writes after revision {last}, including guards that they added. Prefer a \
              peer with intact data, or a newer backup."
         ));
+    } else if let Some(doubt) = survivor.doubt() {
+        lines.push(format!(
+            "It cannot tell whether its log is complete, because {doubt}. Its own writes after \
+             revision {last} may be lost too, including guards that they added. If that time is \
+             too early, prefer a peer with intact data, or a newer backup."
+        ));
     }
     if last > committed {
         lines.push(format!(

@@ -2,7 +2,7 @@
 //!
 //! It gets a new id, so that lost peers that return with their data do not recognize it, and cannot merge with it.
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use crate::protocol::types::Peer;
 use crate::storage::disk::{Disk, LogDamage};
 use crate::storage::identity::{self, Identity};
 use crate::storage::last_known::{self, LastKnown};
+use crate::storage::lock::StoreLock;
 use crate::storage::salvage::{self, Salvaged};
 use crate::storage::standalone::ReplayedLog;
 use crate::storage::{self, Backend, LOG_FOLDER, aside, watermark};
@@ -53,6 +54,12 @@ pub enum Error {
          recover` first, which says what is lost"
     )]
     Incomplete(String),
+    /// A backup might silently lack writes.
+    #[error(
+        "{0}, so a backup could lack writes: take it on another peer, or run `pontoon cluster \
+         recover` first"
+    )]
+    Unverified(String),
     /// The identity is lost, and the data does not tell which member it is of.
     #[error(
         "{0}, so it is unknown which member this is: recover another peer, or replace that file by \
@@ -73,6 +80,8 @@ pub struct Survivor {
     whole: ReplayedLog,
     /// Why writes may be missing that the peer had.
     losses: Vec<String>,
+    /// This says why a loss cannot be ruled out.
+    doubt: Option<String>,
     /// Set if `backend` reads only a copy of the log.
     original: Option<Original>,
 }
@@ -80,7 +89,7 @@ pub struct Survivor {
 /// The files on disk, which stay untouched until [`Survivor::recover`].
 struct Original {
     keyring: Arc<Keyring>,
-    lock: Option<File>,
+    lock: StoreLock,
     is_damaged: bool,
 }
 
@@ -93,21 +102,29 @@ impl Survivor {
             Identity::read(directory)?;
             return Err(Error::Empty(directory.to_owned()));
         }
-        let folder = directory.join(LOG_FOLDER);
-        let lock = File::open(folder.join("db")).ok();
-        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
-            return Err(Error::Running(directory.to_owned()));
-        }
-        let (disk, damage) = Disk::salvage(directory, Arc::clone(&keyring))?;
-        let mut losses = Vec::new();
-        if damage == Some(LogDamage::Truncated) {
-            losses.push(storage::Error::Damaged { path: folder }.to_string());
-        }
+        let lock = match StoreLock::acquire(directory) {
+            Err(error) if error.is_locked() => return Err(Error::Running(directory.to_owned())),
+            acquired => acquired?,
+        };
+        let (disk, damage) = Disk::salvage(directory, Arc::clone(&keyring), &lock)?;
         let last_known = LastKnown::new(directory, Arc::clone(&keyring));
+        let is_truncated = match damage {
+            Some(LogDamage::Truncated) => true,
+            Some(LogDamage::Unverified) => salvage::is_behind(&disk, &last_known)?,
+            Some(LogDamage::Repairable) | None => false,
+        };
+        let mut losses = Vec::new();
+        if is_truncated {
+            losses.push(storage::Error::Damaged { path: directory.join(LOG_FOLDER) }.to_string());
+        }
+        let doubt = (damage == Some(LogDamage::Unverified)).then(|| {
+            let path = directory.join(watermark::FILE);
+            format!("`{}`, which records the length of the log, cannot be read", path.display())
+        });
         let salvaged = salvage::read(&disk, Some(&last_known), losses)?;
         let is_damaged = damage.is_some() || !salvaged.losses.is_empty();
         let survivor = Self::new(directory, Arc::new(disk), Arc::new(System), salvaged)?;
-        Ok(Self { original: Some(Original { keyring, lock, is_damaged }), ..survivor })
+        Ok(Self { doubt, original: Some(Original { keyring, lock, is_damaged }), ..survivor })
     }
 
     /// As [`Self::open`], for the store of a [`Platform`](crate::peer::platform::Platform).
@@ -134,12 +151,17 @@ impl Survivor {
             return Err(Error::Unreadable { directory, cause: losses.join("; ") });
         }
         let identity = identity_of(&directory, &whole)?;
-        Ok(Self { directory, identity, backend, host, whole, losses, original: None })
+        Ok(Self { directory, identity, backend, host, whole, losses, doubt: None, original: None })
     }
 
     /// Why it may lack writes that this peer has acknowledged. It is empty if the data is intact.
     pub fn losses(&self) -> &[String] {
         &self.losses
+    }
+
+    /// Says why it cannot tell whether its log is complete, if that is so.
+    pub fn doubt(&self) -> Option<&str> {
+        self.doubt.as_deref()
     }
 
     /// Its name.
@@ -178,6 +200,9 @@ impl Survivor {
         if let Some(loss) = self.losses.first() {
             return Err(Error::Incomplete(loss.clone()));
         }
+        if let Some(doubt) = &self.doubt {
+            return Err(Error::Unverified(doubt.clone()));
+        }
         let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
         let mut snapshot =
             Snapshot::new(keyring, &self.whole.replicated, self.name(), self.host.wall_clock_ms());
@@ -215,7 +240,8 @@ impl Survivor {
         let directory = &self.directory;
         let mut kept = None;
         if is_damaged {
-            let cause = self.losses.first().map_or("a file of the log is corrupt", String::as_str);
+            let cause = self.losses.first().or(self.doubt.as_ref());
+            let cause = cause.map_or("a file of the log is corrupt", String::as_str);
             let aside = aside::create(directory, cause, self.host.wall_clock_ms())?;
             for name in [identity::FILE, "state"] {
                 // Either may be missing or unreadable.
@@ -226,9 +252,7 @@ impl Survivor {
             kept = Some(aside);
         }
         self.backend.close();
-        if let Some(lock) = lock {
-            drop(lock.unlock());
-        }
+        drop(lock);
         self.backend = Arc::new(Disk::open(directory, keyring)?);
         Ok(kept)
     }

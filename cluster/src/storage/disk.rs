@@ -24,6 +24,7 @@ use self::database::{BATCHES, OpenStore};
 pub(crate) use self::database::{LogDamage, is_locked};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use self::snapshot::SnapshotFile;
+use super::lock::StoreLock;
 use super::{
     Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file, try_writing,
 };
@@ -66,12 +67,17 @@ impl Disk {
         Ok(Self::with_open(directory, keyring, OpenStore::new(directory)?))
     }
 
-    /// Reads a copy of the database of a stopped peer, however damaged that is. The caller must hold its lock.
+    /// Reads a copy of the database of a stopped peer, however damaged that is.
     pub(crate) fn salvage(
         directory: &Path,
         keyring: Arc<Keyring>,
+        lock: &StoreLock,
     ) -> Result<(Self, Option<LogDamage>), Error> {
-        let (copy, damage) = OpenStore::salvage(directory)?;
+        let (copy, damage) = if lock.has_database() {
+            OpenStore::salvage(directory)?
+        } else {
+            (OpenStore::empty(directory)?, Some(LogDamage::Truncated))
+        };
         Ok((Self::with_open(directory, keyring, copy), damage))
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod disk;
 pub(crate) mod full;
 pub(crate) mod identity;
 pub(crate) mod last_known;
+pub(crate) mod lock;
 pub(crate) mod log;
 pub(crate) mod memory;
 mod memory_copy;

@@ -4,7 +4,7 @@
 //! Nobody knows that id until a leader with a quorum adds it, and the peer founds no cluster. So the first write comes from such a
 //! leader, which has every acknowledged write. Only then are the damaged files moved aside.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::identity::{self, Identity};
-use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, aside, file_error, try_writing};
+use super::lock::StoreLock;
+use super::{Backend, Batches, Error, Record, Step, aside, file_error, try_writing};
 use crate::common::host::Host;
 
 /// This many repairs in a row begin at once. Further ones wait, twice as long each time, because the disk is probably failing.
@@ -25,8 +26,8 @@ pub type CreateBackend = Box<dyn Fn() -> Result<Arc<dyn Backend>, Error> + Send 
 
 #[derive(Default)]
 struct Progress {
-    /// The damaged database, locked so that `pontoon cluster recover` sees a running peer.
-    lock: Option<File>,
+    /// The damaged store is locked, so that `pontoon cluster recover` sees a running peer.
+    lock: Option<StoreLock>,
     aside: Option<PathBuf>,
     is_moved: bool,
     is_closed: bool,
@@ -60,8 +61,7 @@ impl Replacement {
         host: Arc<dyn Host>,
         create: CreateBackend,
     ) -> Self {
-        let database = File::open(directory.join(LOG_FOLDER).join("db")).ok();
-        let lock = database.filter(|file| file.try_lock().is_ok());
+        let lock = StoreLock::acquire(&directory).ok();
         let not_before = Instant::now() + backoff(aside::series(&directory, host.wall_clock_ms()));
         Self {
             directory,

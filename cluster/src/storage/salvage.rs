@@ -63,6 +63,12 @@ pub(crate) fn read(
     Ok(Salvaged { log, losses })
 }
 
+/// Returns whether the last known copy has writes that the log lacks, which proves a loss even without a watermark.
+pub(crate) fn is_behind(backend: &dyn Backend, last_known: &LastKnown) -> Result<bool, Error> {
+    let Some(copy) = last_known.load() else { return Ok(false) };
+    Ok(copy.index() > read(backend, None, Vec::new())?.log.last())
+}
+
 /// Adds the kinds of records that the copy does not hold. Logins and purges stay out, as in a restore.
 fn with_other_records(mut copy: Replicated, older: &Replicated) -> Replicated {
     let is_wanted = |kind: &Kind| kind.is_restored() && !last_known::KINDS.contains(kind);

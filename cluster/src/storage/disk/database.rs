@@ -25,6 +25,8 @@ pub(super) const BATCHES: &str = "batches";
 pub(crate) enum LogDamage {
     /// A file beside the records is damaged, and nothing suggests that a record is missing.
     Repairable,
+    /// The watermark cannot be read, so nothing shows whether batches are missing.
+    Unverified,
     /// It lacks batches that it had.
     Truncated,
 }
@@ -184,17 +186,15 @@ impl OpenStore {
         Ok(copy)
     }
 
-    /// A copy of as much as can be read, and what is wrong with it. The caller must hold the lock of the original.
+    /// A copy of as much as can be read, and what is wrong with it. The original must exist, and the caller must hold its lock.
     pub(super) fn salvage(directory: &Path) -> Result<(Self, Option<LogDamage>), Error> {
         let path = directory.join(LOG_FOLDER);
         let written = Watermark::read(&directory.join(watermark::FILE));
         let mut best: Option<Self> = None;
         // sled can do without its configuration and its index, so damage in those files costs nothing.
         for is_bare in [false, true] {
-            let memory_copy = match MemoryCopy::of_locked_database(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
-                copied => copied.map_err(file_error("copy to memory", &path))?,
-            };
+            let memory_copy = MemoryCopy::of_locked_database(&path)
+                .map_err(file_error("copy to memory", &path))?;
             if is_bare {
                 remove_derived_files(&memory_copy.folder);
             }
@@ -203,25 +203,35 @@ impl OpenStore {
                 opened => opened?,
             };
             let batches = *copy.batches.get_mut();
-            let damage = match written {
-                Some(written) if batches < written => Some(LogDamage::Truncated),
+            let is_complete = match written {
+                Some(written) => batches >= written,
                 // Release 0.1 counted no batches.
-                None if batches == 0 && !directory.join(watermark::FILE).exists() => None,
-                None => Some(LogDamage::Repairable),
-                Some(_) => is_bare.then_some(LogDamage::Repairable),
+                None => {
+                    batches == 0 && !directory.join(watermark::FILE).exists() && copy.has_values()
+                }
             };
-            if damage != Some(LogDamage::Truncated) {
-                return Ok((copy, damage));
+            if is_complete {
+                return Ok((copy, is_bare.then_some(LogDamage::Repairable)));
             }
             if best.as_mut().is_none_or(|best| *best.batches.get_mut() <= batches) {
                 best = Some(copy);
             }
         }
-        let copy = match best {
-            Some(copy) => copy,
-            None => Self::in_memory(MemoryCopy::empty().map_err(file_error("create", &path))?)?,
-        };
-        Ok((copy, Some(LogDamage::Truncated)))
+        match best {
+            Some(copy) if written.is_none() => Ok((copy, Some(LogDamage::Unverified))),
+            Some(copy) => Ok((copy, Some(LogDamage::Truncated))),
+            None => Ok((Self::empty(directory)?, Some(LogDamage::Truncated))),
+        }
+    }
+
+    /// An empty database in memory, in place of one that is lost.
+    pub(super) fn empty(directory: &Path) -> Result<Self, Error> {
+        let path = directory.join(LOG_FOLDER);
+        Self::in_memory(MemoryCopy::empty().map_err(file_error("create", &path))?)
+    }
+
+    fn has_values(&self) -> bool {
+        matches!(catch_unwind(AssertUnwindSafe(|| self.database.is_empty())), Ok(false))
     }
 
     fn in_memory(memory_copy: MemoryCopy) -> Result<Self, Error> {

@@ -126,6 +126,15 @@ class Three(Stores):
         self.await_three_voters()
         self.assertEqual(self.visit(2, "blog"), 200)
 
+    def test_recover_sees_a_running_peer_that_has_lost_its_log(self):
+        self.change_and_await_copy(site("wiki"), 2)
+        self.end_the_quorum()
+        delete(self.data(2) / "log")
+        self.restart(2)
+        recover = [PROGRAM, "cluster", "recover", "--yes", "--dataDir", self.data(2)]
+        running = subprocess.run(recover, cwd=self.peers[2].home, capture_output=True, text=True, check=False)
+        self.assertIn("stop it first", running.stderr)
+
     def test_a_guard_that_is_newer_than_the_copy_is_not_lost(self):
         self.change_and_await_copy(site("admin"), 2)
         copy = self.data(2) / "last-known"
@@ -168,6 +177,31 @@ class AllDamaged(Stores):
         eventually(lambda: all(self.visit(number, "shop") == 200 for number in range(3)))
 
 
+class Unverified(Stores):
+    PEERS = 3
+
+    def test_recover_does_not_call_a_log_complete_without_its_watermark(self):
+        copy = self.data(0) / "last-known"
+        for number in range(30):
+            self.change(site(f"site-{number}"))
+        eventually(lambda: copy.exists() and copy.stat().st_size, 60)
+        for peer in self.peers:
+            peer.kill()
+
+        def run(*words):
+            command = [PROGRAM, "cluster", *words, "--dataDir", self.data(0)]
+            home = self.peers[0].home
+            return subprocess.run(command, cwd=home, input="", capture_output=True, text=True, check=False)
+
+        self.assertNotRegex(run("recover").stdout, "cannot tell|is damaged")
+        truncate(self.data(0) / "written")
+        self.assertIn("cannot tell whether its log is complete", run("recover").stdout)
+        self.assertIn("could lack writes", run("backup", "backup").stderr)
+        # The last known copy now proves the loss.
+        os.truncate(self.data(0) / "log/db", 0)
+        self.assertIn("Its data is damaged", run("recover").stdout)
+
+
 class Single(Stores):
     STARTUP = {"cluster": {"dataDir": "data", "snapshotThreshold": 20}}
 
@@ -208,6 +242,23 @@ class Single(Stores):
         self.restart(0)
         eventually(lambda: self.visit(0, "site-29") == 200)
         self.assertEqual(self.visit(0, "site-39"), 404)
+
+    def test_recover_does_not_take_a_log_that_it_cannot_open_for_a_lost_one(self):
+        data = self.data(0)
+        self.change(site("kept"))
+        self.peers[0].kill()
+        before = set(data.iterdir())
+        for name in ["log", "log/db"]:
+            with self.subTest(name):
+                (data / name).rename(self.root / "unmounted")
+                (data / name).symlink_to(self.root / "volume")
+                recovery = self.run_command("recover", "--yes")
+                (data / name).unlink()
+                (self.root / "unmounted").rename(data / name)
+                self.assertIn("cannot lock", recovery.stderr)
+                self.assertEqual(set(data.iterdir()), before)
+        self.restart(0)
+        eventually(lambda: self.visit(0, "kept") == 200)
 
     def test_an_offline_backup_changes_no_file(self):
         self.change(site("saved"))
