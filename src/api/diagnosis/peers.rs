@@ -24,7 +24,7 @@ pub(super) fn inspect(status: &Status, before: Revision) -> Vec<Finding> {
     let mut found = Vec::new();
     for peer in &status.peers {
         if !peer.reachable {
-            found.extend((!peer.untrusted).then(|| unreachable_peer(peer)));
+            found.extend((!peer.untrusted).then(|| unreachable_peer(peer, status)));
             continue;
         }
         if let Some(trouble) = &peer.trouble {
@@ -155,17 +155,22 @@ fn timing(peer: &PeerStatus) -> Option<Finding> {
     ))
 }
 
-fn unreachable_peer(peer: &PeerStatus) -> Finding {
+fn unreachable_peer(peer: &PeerStatus, status: &Status) -> Finding {
     let seconds = peer.last_contact_ms.map(|ms| i64::try_from(ms / 1000).unwrap_or(0));
     let title = format!("{} cannot be reached", peer.name);
     let detail = match seconds {
         Some(seconds) => format!("It was last seen {seconds} s ago, at {}.", peer.address),
         None => format!("It has not been seen at {}.", peer.address),
     };
-    let hint = format!(
-        "Start it, or check the network. If it is permanently lost: `pontoon cluster remove {}`.",
-        peer.name
-    );
+    let if_lost = if status.reaches_majority() {
+        format!("If it is permanently lost: `pontoon cluster remove {}`.", peer.name)
+    } else {
+        // A removal is a write, so it needs the quorum that is missing.
+        "If half of the voters or more are permanently lost, stop a surviving peer, and run \
+         `pontoon cluster recover` there."
+            .to_owned()
+    };
+    let hint = format!("Start it, or check the network. {if_lost}");
     let since = seconds.map(|seconds| now() - seconds);
     Finding {
         since,
@@ -218,6 +223,17 @@ mod tests {
             plan_digest: String::new(),
             ready: true,
             peers: ["a", "b", "c"].map(peer).into(),
+        }
+    }
+
+    #[test]
+    fn a_removal_is_advised_only_with_a_quorum() {
+        let mut status = status();
+        for (lost, command) in [(2, "`pontoon cluster remove c`"), (1, "`pontoon cluster recover`")]
+        {
+            status.peers[lost].reachable = false;
+            let hint = inspect(&status, Revision(7)).pop().unwrap().hint;
+            assert!(hint.contains(command), "{hint}");
         }
     }
 
