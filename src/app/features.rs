@@ -29,7 +29,7 @@ use pontoon_startup::{Current, Settings, Startup};
 use pontoon_webhooks::Webhooks;
 use tokio::sync::watch;
 
-use super::presence::PublicNetwork;
+use super::presence::{PublicNetwork, RegularRole};
 use super::{crowdsec, services};
 
 const BUILT_IN: BuiltIn = BuiltIn {
@@ -86,6 +86,7 @@ impl Features {
             ai_services: Arc::new(pontoon_ai::service::Services(gateway)),
             dependencies: vec![
                 Arc::new(crowdsec::Streams(adapters)),
+                Arc::new(RegularRole(presence.clone())),
                 Arc::new(PublicNetwork(presence)),
             ],
             all,

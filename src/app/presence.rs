@@ -87,3 +87,32 @@ impl Dependencies for PublicNetwork {
         if self.is_lost() == Some(false) { Ability::Full } else { Ability::None }
     }
 }
+
+/// Makes a standby hand over the leadership, because it is usually the smallest and most distant machine.
+pub(super) struct RegularRole(pub(super) Option<Presence>);
+
+#[async_methods]
+impl Dependencies for RegularRole {
+    fn kind(&self) -> &'static str {
+        "role"
+    }
+
+    /// It is listed only beside a standby, because a leader of an older release hands over to a peer that lists what it does not.
+    fn failing(&self) -> BTreeMap<String, bool> {
+        let is_standby = self.0.as_ref().and_then(Presence::is_standby);
+        is_standby.map(|is_standby| ("regular".to_owned(), is_standby)).into_iter().collect()
+    }
+
+    fn is_essential(&self) -> bool {
+        false
+    }
+
+    /// A peer without its public network would hand the leadership straight back.
+    async fn probe(&self, _name: &str) -> Ability {
+        if self.0.as_ref().is_some_and(Presence::can_relieve_standby) {
+            Ability::Full
+        } else {
+            Ability::None
+        }
+    }
+}

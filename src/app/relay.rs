@@ -5,15 +5,17 @@ use pontoon_base::task::Group;
 use pontoon_compile::Compiled;
 use pontoon_control::documents::Store;
 use pontoon_control::plan::follow::View;
-use pontoon_relay::Relay;
+use pontoon_relay::{Options, Relay};
 use pontoon_startup::Startup;
 
 /// Must precede the features and the first plan.
 pub(super) fn start(startup: &Startup, store: &Store, cores: &Cores) {
     let (Some(options), Some(cluster)) = (&startup.cluster, store.cluster()) else { return };
-    let (cores, allows_fallback) =
-        (cores.handles().cloned().collect(), options.relay_fallback.unwrap_or(true));
-    Relay::start(cluster, cores, allows_fallback);
+    let options = Options {
+        allows_fallback: options.relay_fallback.unwrap_or(true),
+        is_standby: options.standby,
+    };
+    Relay::start(cluster, cores.handles().cloned().collect(), options);
 }
 
 /// Until this call, the connections of other peers wait. A new process makes it after its routes are accepted: if it exits

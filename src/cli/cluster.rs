@@ -233,7 +233,7 @@ fn fitness(status: &Value) -> Vec<String> {
             None if row["reason"].is_null() || row["reason"] == "readiness" => return None,
             None => String::new(),
         };
-        // A fit standby of a floating address.
+        // A fit peer that does not hold the floating address needs no line.
         if row["grade"] == "fit" && row["inTraffic"] == false {
             return None;
         }

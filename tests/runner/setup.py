@@ -61,6 +61,7 @@ PACKAGES = {
         "libio-string-perl": "/usr/share/perl5/IO/String.pm",
         "liblemonldap-ng-portal-perl": "/usr/share/lemonldap-ng/portal/templates",
         "libstring-random-perl": "/usr/share/perl5/String/Random.pm",
+        "nftables": "nft",
         "nghttp2-client": "h2load",
         "nginx": "nginx",
         "ngtcp2-client": "gtlsclient",

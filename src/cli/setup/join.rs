@@ -1,6 +1,6 @@
 //! `pontoon join TOKEN`: fetches the secret, the startup configuration, the API tokens and the route files from a peer, and writes them.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -9,9 +9,10 @@ use clap::Args;
 use pontoon_acme::options::Acme;
 use pontoon_cluster::{AdmissionError, Conversion, Invitation};
 use pontoon_config::node::Format;
-use pontoon_control::membership::admission::{Application, Cancellation, Setup};
-use pontoon_startup::Startup;
+use pontoon_control::membership::admission::{Application, Callback, Cancellation, Setup};
+use pontoon_startup::{Dns, Startup};
 use serde_json::{Map, Value, json};
+use tokio::sync::oneshot;
 
 use super::files::{Options, Place, address, retire};
 use super::section::{cluster_options, parse, with_cluster};
@@ -21,7 +22,7 @@ use crate::cli::output;
 pub(crate) struct Arguments {
     /// Join token from `pontoon cluster init` or `pontoon cluster token`; `-` reads it from standard input
     token: String,
-    /// Address at which the other peers reach this one; default: the one that this machine calls them from, with their port
+    /// Address at which the other peers reach this one; default: the one that this machine calls them from, also behind 1:1 NAT, with their port
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
     /// IP address at which clients reach this peer, for `cluster.dns`; repeatable. Default: this machine's address on its route to the other peer's
@@ -30,6 +31,9 @@ pub(crate) struct Arguments {
     /// Serve traffic, but do not vote
     #[arg(long)]
     learner: bool,
+    /// Vote, but get visitors only while no other peer works: for a small third machine beside two that serve
+    #[arg(long)]
+    standby: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -42,9 +46,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let invitation = Invitation::from_token(&token)?;
     let place = arguments.options.place()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut attempt = Attempt { runtime, invitation, id: rand::random(), peer: None };
-    let installed =
-        attempt.fetch(arguments).and_then(|setup| Ok((install(&setup, &place, arguments)?, setup)));
+    let mut attempt = Attempt { runtime, invitation, id: rand::random(), peer: None, guess: None };
+    let installed = attempt.fetch(arguments).and_then(|setup| {
+        // Behind NAT, entry points cannot listen on the advertised address.
+        let local = attempt.guess.map_or_else(|| setup.advertise.clone(), |it| it.to_string());
+        Ok((install(&setup, &local, &place, arguments)?, setup))
+    });
     let (path, Setup { name, advertise, replaces, .. }) = &installed.map_err(|error| {
         anyhow::anyhow!("{}{}", output::one_line(&output::with_causes(&error)), attempt.cancel())
     })?;
@@ -52,7 +59,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         output::line(&format!("It replaces the unreachable peer {}.", output::one_line(name)));
     }
     let is_remote = advertise.parse().is_ok_and(|it: SocketAddr| !it.ip().is_loopback());
-    if arguments.advertise.is_none() && is_remote && is_container() {
+    if attempt.guess.is_some_and(|guess| guess.to_string() != *advertise) {
+        output::line(&format!(
+            "\nThis machine is behind NAT, and the other peer has reached it at {}. If that address can change, set `cluster.advertise` to a DNS name.",
+            output::one_line(advertise)
+        ));
+    } else if arguments.advertise.is_none() && is_remote && is_container() {
         output::line(&format!(
             "\nThis seems to be a container. If {advertise} is in a bridge network, other hosts cannot reach it.\n\
              In that case, publish the port, and set `cluster.advertise` and `cluster.name` in {} to the host's before the start.",
@@ -75,8 +87,13 @@ fn is_container() -> bool {
 }
 
 /// Writes all files, and returns the path of the startup configuration. That comes last, so a failed join can be repeated.
-fn install(setup: &Setup, place: &Place, arguments: &Arguments) -> anyhow::Result<PathBuf> {
-    let (files, path, startup) = files(setup, place, arguments)?;
+fn install(
+    setup: &Setup,
+    local: &str,
+    place: &Place,
+    arguments: &Arguments,
+) -> anyhow::Result<PathBuf> {
+    let (files, path, startup) = files(setup, local, place, arguments)?;
     let dependencies = &setup.dependencies;
     let base = if dependencies.runs_in_data_dir { place.data.clone() } else { place.path("") };
     let routes = startup.providers.file.unwrap_or_default();
@@ -116,6 +133,40 @@ struct Attempt {
     id: u64,
     /// The peer that may have counted it.
     peer: Option<String>,
+    /// This machine has proposed this address of its own, for lack of `--advertise`.
+    guess: Option<SocketAddr>,
+}
+
+/// Sends `application`. If that has no address yet, it gets this end of the connection, where callbacks are answered meanwhile.
+async fn apply(
+    invitation: &Invitation,
+    peer: &str,
+    port: u16,
+    mut application: Application,
+    guess: &mut Option<SocketAddr>,
+) -> Result<Vec<u8>, AdmissionError> {
+    let callback = application.callback;
+    let (bound, listener) = oneshot::channel();
+    let request = |local: SocketAddr| {
+        if callback.is_some() {
+            let address = *guess.insert(SocketAddr::new(local.ip(), port));
+            application.advertise = address.to_string();
+            drop(bound.send(TcpListener::bind(address)));
+        }
+        serde_json::to_vec(&application).unwrap_or_default()
+    };
+    // A port that is in use matters only behind NAT, where the peer then refuses.
+    let answer = async {
+        let listener = listener.await.ok()?.ok()?;
+        listener.set_nonblocking(true).ok()?;
+        callback?.answer(tokio::net::TcpListener::from_std(listener).ok()?).await;
+        Some(())
+    };
+    let mut exchange = Box::pin(invitation.redeem(peer, request));
+    tokio::select! {
+        result = &mut exchange => result,
+        _ = answer => exchange.await,
+    }
 }
 
 impl Attempt {
@@ -143,18 +194,16 @@ impl Attempt {
                 .context("the token names no port")?;
             let chosen =
                 arguments.advertise.as_deref().map(|text| address(text, port)).transpose()?;
-            let apply = |local: SocketAddr| {
-                let advertise =
-                    chosen.unwrap_or_else(|| SocketAddr::new(local.ip(), port).to_string());
-                serde_json::to_vec(&Application {
-                    name: name.clone(),
-                    may_rename,
-                    advertise,
-                    attempt,
-                })
-                .unwrap_or_default()
+            let callback = Callback { nonce: rand::random(), is_optional: is_container() };
+            let application = Application {
+                name: name.clone(),
+                may_rename,
+                callback: chosen.is_none().then_some(callback),
+                advertise: chosen.unwrap_or_default(),
+                attempt,
             };
-            let result = runtime.block_on(invitation.redeem(peer, apply));
+            let result =
+                runtime.block_on(apply(invitation, peer, port, application, &mut self.guess));
             if matches!(result, Ok(_) | Err(AdmissionError::Interrupted(_))) {
                 self.peer = Some(peer.clone());
             }
@@ -182,6 +231,7 @@ type Files = Vec<(PathBuf, String)>;
 /// The files to write, the path of the startup configuration among them, and what that says.
 fn files(
     setup: &Setup,
+    local: &str,
     place: &Place,
     arguments: &Arguments,
 ) -> anyhow::Result<(Files, PathBuf, Startup)> {
@@ -195,7 +245,7 @@ fn files(
         files.push((place.path("tokens"), tokens.text.clone()));
         moved.push((tokens.path.display().to_string(), place.path("tokens").display().to_string()));
     }
-    moved.extend(own_addresses(&theirs, setup));
+    moved.extend(own_addresses(&theirs, &setup.advertised_there, local));
     let text = moved
         .iter()
         .fold(setup.startup.text.clone(), |text, (old, new)| replace_value(&text, old, new));
@@ -207,6 +257,7 @@ fn files(
         cluster.insert("publicAddresses".to_owned(), json!(public));
     }
     cluster.extend(arguments.learner.then(|| ("learner".to_owned(), json!(true))));
+    set_role(&mut cluster, &theirs, arguments.standby);
     if let Some(address) = cluster.get_mut("dns").and_then(|dns| dns.get_mut("address"))
         && let Some(dns) = theirs.cluster.as_ref().and_then(|it| it.dns.as_ref())
     {
@@ -220,10 +271,42 @@ fn files(
     Ok((files, path, startup))
 }
 
+/// Adapts the options in `cluster` for a standby, and points out what those of a standby may lack.
+fn set_role(cluster: &mut Map<String, Value>, theirs: &Startup, is_standby: bool) {
+    if is_standby {
+        cluster.insert("standby".to_owned(), json!(true));
+        if !needs_floating_addresses(theirs) && cluster.remove("floatingAddresses").is_some() {
+            output::line(
+                "This machine is not on the network of the floating addresses, so it only votes on their holders.",
+            );
+        }
+    } else if theirs.cluster.as_ref().is_some_and(|it| it.standby) {
+        output::line(
+            "These options come from a standby. If the other peers have `cluster.floatingAddresses` or `cluster.dns`, check that this one has them too.",
+        );
+    }
+}
+
+/// Returns whether a standby can hold one of the floating addresses, or has to listen on one. Otherwise it is spared their
+/// capabilities, interfaces and hooks.
+fn needs_floating_addresses(theirs: &Startup) -> bool {
+    let Some(cluster) = &theirs.cluster else { return false };
+    let mut listeners: Vec<String> = cluster.dns.iter().flat_map(Dns::listen_addresses).collect();
+    listeners.extend(theirs.entry_points.values().map(|entry_point| entry_point.address.clone()));
+    let ip_of =
+        |address: &String| Some(address.split('/').next()?.parse::<SocketAddr>().ok()?.ip());
+    cluster.floating_addresses.iter().any(|floating| {
+        floating.ip().is_some_and(|ip| {
+            pontoon_presence::is_on_network(&floating.interface, ip)
+                || listeners.iter().any(|listener| ip_of(listener) == Some(ip))
+        })
+    })
+}
+
 /// Entry points that listen on the address of the other machine, and the same on this one.
-fn own_addresses(theirs: &Startup, setup: &Setup) -> Vec<(String, String)> {
+fn own_addresses(theirs: &Startup, there: &str, here: &str) -> Vec<(String, String)> {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| format!("{host}:"));
-    let (Some(old), Some(new)) = (host(&setup.advertised_there), host(&setup.advertise)) else {
+    let (Some(old), Some(new)) = (host(there), host(here)) else {
         return Vec::new();
     };
     let addresses = theirs.entry_points.values().map(|entry_point| &entry_point.address);

@@ -51,6 +51,10 @@ pub struct Cluster {
     /// Join as a learner, which serves but does not vote. `pontoon cluster promote` overrides it. Default: false.
     #[schemars(extend("x-machine-specific" = true))]
     pub learner: bool,
+    /// Send clients to this peer only while no other peer works, as for a small third machine that is there for its vote. It
+    /// also passes the leadership on. Default: false.
+    #[schemars(extend("x-machine-specific" = true))]
+    pub standby: bool,
     /// Keep the cluster's feature level from rising above this, so that the previous release can still be started on its data.
     /// It never lowers the level. Default: none.
     #[schemars(extend("x-machine-specific" = true))]
@@ -90,8 +94,8 @@ pub struct Cluster {
     #[schemars(extend("x-machine-specific" = true))]
     pub public_addresses: Vec<String>,
     pub dns: Option<Dns>,
-    /// IP addresses that move to a ready peer; the same on all voters. Needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
-    /// Default: none.
+    /// IP addresses that move to a ready peer; the same on all peers that can hold them. A voter on another network leaves
+    /// the option out. Needs `CAP_NET_ADMIN` and `CAP_NET_RAW`. Default: none.
     pub floating_addresses: Vec<FloatingAddress>,
     #[schemars(extend("x-machine-specific" = true))]
     pub fitness: Option<Fitness>,

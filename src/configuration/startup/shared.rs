@@ -7,7 +7,7 @@
 //!
 //! An option that takes a certificate or its path is treated like `"value"` while it holds a path.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_config::secret::{self, Mark};
 use pontoon_config::value::FileOrContent;
@@ -29,6 +29,8 @@ pub struct SharedOptions {
     pub values: BTreeMap<String, String>,
     /// Apart from the values, because peers on one machine cannot share them.
     pub ports: BTreeMap<String, u16>,
+    /// This peer does without these options, and may do so although other peers have them.
+    pub waived: BTreeSet<String>,
 }
 
 impl Startup {
@@ -55,6 +57,14 @@ impl SharedOptions {
         startup.log.get_or_insert_default();
         startup.plan.get_or_insert_default();
         startup.upgrade.get_or_insert_default();
+        if let Some(cluster) = &startup.cluster {
+            if cluster.floating_addresses.is_empty() {
+                shared.waived.insert("cluster.floatingAddresses".to_owned());
+            }
+            if cluster.standby && cluster.dns.is_none() {
+                shared.waived.insert("cluster.dns".to_owned());
+            }
+        }
         shared.collect(&root, &root, "", &serde_json::to_value(startup).unwrap_or_default());
         shared
     }

@@ -43,9 +43,19 @@ static CURRENT: OnceLock<Relay> = OnceLock::new();
 #[derive(Clone)]
 pub struct Relay(Arc<Inner>);
 
+/// What the startup configuration says about this peer.
+#[derive(Clone, Copy)]
+pub struct Options {
+    /// It may relay through another peer if it reaches no server of a service.
+    pub allows_fallback: bool,
+    /// A standby is usually outside the servers' network, so its fallbacks are no problems.
+    pub is_standby: bool,
+}
+
 struct Inner {
     name: String,
     allows_fallback: bool,
+    is_standby: bool,
     port: Arc<RelayPort>,
     members: Members,
     /// `None` before the first plan.
@@ -60,11 +70,13 @@ struct Inner {
 
 impl Relay {
     /// Starts the relay of this process on the current runtime. It must precede the first plan.
-    pub fn start(cluster: &Cluster, cores: Vec<Handle>, allows_fallback: bool) -> Option<Self> {
+    pub fn start(cluster: &Cluster, cores: Vec<Handle>, options: Options) -> Option<Self> {
+        let Options { allows_fallback, is_standby } = options;
         let status = cluster.status();
         let relay = Self(Arc::new(Inner {
             name: status.name.clone(),
             allows_fallback,
+            is_standby,
             port: cluster.relay_port()?,
             members: Members::default(),
             plan: watch::Sender::new(None),

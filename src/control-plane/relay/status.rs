@@ -15,7 +15,7 @@ const LOST_GRACE: Duration = Duration::from_secs(10);
 impl Feature for Relay {
     fn problems(&self) -> Vec<Diagnostic> {
         let (name, mut problems) = (&self.0.name, Vec::new());
-        for (key, via) in self.0.cases.detours() {
+        for (key, via) in self.0.cases.detours().into_iter().filter(|_| !self.0.is_standby) {
             let http = key.strip_prefix("http/");
             problems.push(Diagnostic {
                 severity: Severity::Warn,

@@ -31,6 +31,7 @@ use tracing::{info, warn};
 
 pub use dns::TxtSource;
 pub use feature::Steering;
+pub use fitness::networks::is_on_network;
 pub use fitness::upstreams::Upstreams;
 pub use handover::Upgrading;
 

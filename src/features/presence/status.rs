@@ -201,7 +201,7 @@ fn of_holder(floating: &Floating) -> Option<Problem> {
             "floating_no_quorum",
             format!("{holder} holds {address} without a quorum"),
             "A peer on the other side of a network partition may hold it too.",
-            "Bring the other voters back, and give all of them `cluster.floatingAddresses`.",
+            "Bring the other voters back.",
         ),
         None => (
             "floating_no_holder",

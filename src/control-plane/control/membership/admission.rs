@@ -1,8 +1,10 @@
 //! Issues join tokens, and gives a machine that shows one the cluster's setup. The document `.joins` counts their uses.
 
+mod callback;
 mod dependencies;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+pub use self::callback::Callback;
 pub use self::dependencies::{Dependencies, Dependency};
 
 const DOCUMENT: &str = Invitation::USES_DOCUMENT;
@@ -48,6 +51,9 @@ pub struct Application {
     /// Random, and known only to that machine: see [`Cancellation`].
     #[serde(default)]
     pub attempt: Option<u64>,
+    /// It is absent if the operator has chosen `advertise`.
+    #[serde(default)]
+    pub callback: Option<Callback>,
 }
 
 /// Gives back the use of a token, after the machine has failed to set itself up.
@@ -168,7 +174,9 @@ impl Admission {
     pub fn invite(&self, ttl: Duration, uses: u32) -> Result<String, InviteError> {
         let status = self.cluster.status();
         let mut peers: Vec<_> = status.peers.into_iter().filter(|peer| peer.reachable).collect();
-        peers.sort_by_key(|peer| peer.name != status.name);
+        // A standby comes last, because it may lack options that the new peer needs.
+        let is_standby = self.startup.borrow().cluster.as_ref().is_some_and(|it| it.standby);
+        peers.sort_by_key(|peer| (peer.name == status.name) == is_standby);
         let addresses = peers.into_iter().map(|peer| peer.address).filter(|it| !it.ends_with(":0"));
         let addresses: Vec<_> = addresses.take(ADDRESSES_MAX).collect();
         if addresses.is_empty() {
@@ -189,8 +197,9 @@ impl Admission {
         if let Ok(Cancellation { cancel }) = serde_json::from_slice(&request) {
             return self.cancel(&terms, cancel).await.map(|()| Vec::new());
         }
-        let application: Application =
+        let mut application: Application =
             serde_json::from_slice(&request).map_err(|error| error.to_string())?;
+        self.correct_for_nat(&mut application, &terms, from.to_canonical()).await?;
         let startup = self.startup_file().map_err(|error| error.to_string())?;
         let options = self.startup.borrow().clone();
         let tokens = options
@@ -222,6 +231,37 @@ impl Admission {
             tokens,
         };
         serde_json::to_vec(&setup).map_err(|error| error.to_string())
+    }
+
+    /// Replaces a guessed address if the request has come from another one, at which the machine can be reached.
+    async fn correct_for_nat(
+        &self,
+        application: &mut Application,
+        terms: &Terms,
+        source: IpAddr,
+    ) -> Result<(), String> {
+        let Some(callback) = application.callback else { return Ok(()) };
+        let Ok(guess) = application.advertise.parse::<SocketAddr>() else { return Ok(()) };
+        if guess.ip().to_canonical() == source {
+            return Ok(());
+        }
+        // A token that is no longer valid must not make this peer open connections.
+        let (_, uses) = self.read_uses(terms).await?;
+        check(terms, &uses, clock::now().as_secs())?;
+        application.advertise = callback.find_address(guess, source).await?.to_string();
+        Ok(())
+    }
+
+    /// Returns the current document, and the uses of one token in it.
+    async fn read_uses(&self, terms: &Terms) -> Result<(Arc<Document>, Uses), String> {
+        self.cluster
+            .linearizable()
+            .await
+            .map_err(|error| format!("{error}; the token was not used"))?;
+        let document = self.cluster.replica().document(DOCUMENT).unwrap_or_default();
+        let key = key_of(terms);
+        let uses = all_uses(&document).find(|(id, _)| *id == key).map(|(_, uses)| uses);
+        Ok((document, uses.unwrap_or_default()))
     }
 
     /// Waits until each member with the machine's name or address has reported again, or counts as unreachable, which takes
@@ -295,17 +335,8 @@ impl Admission {
         terms: &Terms,
         change: impl Fn(&mut Uses, &Document) -> Result<String, String>,
     ) -> Result<String, String> {
-        let key = format!("{:016x}", terms.id);
         for _ in 0..TRIES_MAX {
-            self.cluster
-                .linearizable()
-                .await
-                .map_err(|error| format!("{error}; the token was not used"))?;
-            let document = self.cluster.replica().document(DOCUMENT).unwrap_or_default();
-            let mut uses = all_uses(&document)
-                .find(|(id, _)| *id == key)
-                .map(|(_, uses)| uses)
-                .unwrap_or_default();
+            let (document, mut uses) = self.read_uses(terms).await?;
             let now = clock::now().as_secs();
             let name = change(&mut uses, &document)?;
             uses.expires = terms.expires;
@@ -313,7 +344,7 @@ impl Admission {
             let patch = PatchDocument {
                 provider: DOCUMENT.to_owned(),
                 set: vec![(
-                    key.clone(),
+                    key_of(terms),
                     serde_json::to_vec(&uses).unwrap_or_default().into(),
                     Expected::Any,
                 )],
@@ -389,6 +420,10 @@ fn check(terms: &Terms, uses: &Uses, now: u64) -> Result<(), String> {
         return Err(format!("the token has expired ({} s ago): {REMEDY}", now - terms.expires));
     }
     Ok(())
+}
+
+fn key_of(terms: &Terms) -> String {
+    format!("{:016x}", terms.id)
 }
 
 /// By the id of the token.

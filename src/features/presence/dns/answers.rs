@@ -48,7 +48,14 @@ pub(crate) fn select(peers: &Peers, now: Instant) -> BTreeSet<IpAddr> {
         entries.extend(report.addresses.iter().map(entry));
     }
     let mut selected = fittest(&entries);
-    let serves = |entry: &Entry<'_>| entry.peer != peers.name && entry.grade >= Grade::Recovering;
+    if entries.iter().map(|entry| entry.grade).max() == Some(Grade::Standby) {
+        // A standby that is only cut off from the regular peers is not the last resort.
+        let regular: BTreeSet<IpAddr> = peers.serving_beyond_partition(now).collect();
+        if !regular.is_empty() {
+            return regular;
+        }
+    }
+    let serves = |entry: &Entry<'_>| entry.peer != peers.name && entry.grade >= Grade::Standby;
     if peers.can_serve() || entries.iter().any(serves) {
         return selected;
     }
@@ -91,7 +98,7 @@ fn fittest(entries: &[Entry<'_>]) -> BTreeSet<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fitness::Grade::{Degraded, Down, Drained, Fit, Strained};
+    use crate::fitness::Grade::{Degraded, Down, Drained, Fit, Recovering, Standby, Strained};
     use crate::peers::SILENCE_MAX;
 
     fn text(addresses: &BTreeSet<IpAddr>) -> String {
@@ -110,6 +117,8 @@ mod tests {
             (vec![Drained, Down], "1"),
             (vec![Degraded, Fit, Degraded], "2"),
             (vec![Strained, Fit, Strained], "2 ::1"),
+            (vec![Standby, Recovering, Standby], "2"),
+            (vec![Standby, Degraded, Standby], "1 ::1"),
         ] {
             let pairs = all.into_iter().zip(grades);
             let entries: Vec<_> = pairs

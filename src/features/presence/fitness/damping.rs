@@ -39,7 +39,8 @@ impl Damper {
 
     /// Continues from the verdict of this peer's previous process.
     pub(super) fn inherit(&mut self, verdict: &Verdict, now: Instant) {
-        let Some(reason) = verdict.reason.filter(|it| *it != Reason::Readiness) else { return };
+        let is_fault = |it: &Reason| !matches!(it, Reason::Readiness | Reason::Configuration);
+        let Some(reason) = verdict.reason.filter(is_fault) else { return };
         let intervals = if verdict.grade == Grade::Recovering { 0 } else { INHERITED_INTERVALS };
         let history = self.histories.entry(reason).or_insert_with(History::new);
         history.detail.clone_from(&verdict.detail);

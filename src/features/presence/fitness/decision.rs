@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::damping::{Damper, Faults, INHERITED_INTERVALS};
 use super::interfaces::Interface;
+use super::networks;
 use super::reachability::{Reachability, Witnesses};
 use super::report::{AddressReport, Grade, Isolation, Reason, Report, Verdict};
 use super::upstreams::Shortfall;
@@ -59,6 +60,7 @@ pub(super) enum Check {
 pub(super) struct Settings {
     pub(super) interval: Duration,
     pub(super) is_probed: bool,
+    pub(super) is_standby: bool,
     /// The public and floating addresses, the latter with their interfaces.
     pub(super) addresses: BTreeMap<IpAddr, Option<String>>,
 }
@@ -116,6 +118,10 @@ impl Judge {
         if signals.check == Check::Pending && verdict.grade > Grade::Unready {
             verdict = Verdict::new(Reason::Readiness, "the check command has not finished yet");
         }
+        let standby = self.settings.is_standby;
+        if standby && verdict.grade > Grade::Standby {
+            verdict = Verdict::new(Reason::Configuration, "it is the last resort");
+        }
         let mut addresses = BTreeMap::new();
         for (address, (damper, log)) in &mut self.addresses {
             let floating = self.settings.addresses.get(address).and_then(Option::as_deref);
@@ -126,7 +132,7 @@ impl Judge {
                 signals,
                 witnesses: &witnesses,
             };
-            let (mut report, mut faults) = subject.inspect();
+            let (mut report, mut faults) = subject.locate(peers, now);
             if self.settings.is_probed {
                 faults.extend(subject.weigh_probes(&mut report, log, now));
             } else {
@@ -135,7 +141,7 @@ impl Judge {
             report.verdict = damper.update(faults, now);
             addresses.insert(*address, report);
         }
-        Report { verdict, addresses, isolation, ..peers.own.fitness.clone() }
+        Report { standby, verdict, addresses, isolation, ..peers.own.fitness.clone() }
     }
 }
 
@@ -180,6 +186,35 @@ struct Subject<'a> {
 }
 
 impl Subject<'_> {
+    /// Adds the site to [`Self::inspect`]. An address of another site is neither inspected nor probed.
+    fn locate(&self, peers: &Peers, now: Instant) -> (AddressReport, Faults) {
+        let Some((name, interface)) =
+            self.floating.and_then(|name| self.signals.interfaces.get_key_value(name))
+        else {
+            return self.inspect();
+        };
+        let address = self.address;
+        let is_standby = self.settings.is_standby;
+        let networks = networks::of_interface(interface, address, |ip| self.is_floating(ip));
+        // A hook has the cloud route the address to this machine, wherever that is.
+        if peers.own.floating.hooks.contains(&address)
+            || !networks::is_remote(address, &networks, is_standby, peers, now)
+        {
+            let (report, faults) = self.inspect();
+            return (AddressReport { networks, ..report }, faults);
+        }
+        let mut faults = Faults::new();
+        // A standby is expected to be elsewhere.
+        if !is_standby {
+            faults.insert(Reason::Network, format!("{name} is not on the network of the address"));
+        }
+        (AddressReport { networks, remote: true, ..AddressReport::default() }, faults)
+    }
+
+    fn is_floating(&self, ip: IpAddr) -> bool {
+        self.settings.addresses.get(&ip).is_some_and(Option::is_some)
+    }
+
     /// What the local signals show, and what the other peers are to probe.
     fn inspect(&self) -> (AddressReport, Faults) {
         let (address, interfaces) = (self.address, &self.signals.interfaces);
@@ -222,8 +257,7 @@ impl Subject<'_> {
 
     /// The interface's own address in the IP family of the floating one.
     fn substitute(&self, interface: &Interface) -> Option<IpAddr> {
-        let is_fixed = |ip: &IpAddr| self.settings.addresses.get(ip).is_none_or(Option::is_none);
-        let mut fixed = interface.addresses.iter().copied().filter(is_fixed);
+        let mut fixed = interface.addresses.iter().copied().filter(|ip| !self.is_floating(*ip));
         fixed.find(|ip| ip.is_ipv4() == self.address.is_ipv4())
     }
 

@@ -138,7 +138,7 @@ impl Change<'_> {
 fn takes_clients(report: &Report, needs_address: bool) -> bool {
     let works = |address| report.grade(address) > Grade::Failing;
     if needs_address {
-        report.fitness.addresses.keys().any(|it| works(Some(*it)))
+        report.fitness.addresses.keys().any(|it| works(Some(*it)) && !report.fitness.is_remote(*it))
     } else {
         works(None)
     }

@@ -6,6 +6,8 @@ use std::ffi::CStr;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
+use ipnet::IpNet;
+
 /// `IFF_UP` and `IFF_LOWER_UP`. `IFF_RUNNING` follows the carrier up to a second late.
 const UP_WITH_CARRIER: u32 = 0x1 | 0x1_0000;
 
@@ -14,6 +16,8 @@ pub(super) struct Interface {
     pub(super) has_carrier: bool,
     /// Without link-local IPv6 addresses, which other peers cannot dial.
     pub(super) addresses: Vec<IpAddr>,
+    /// These are the same addresses with their prefix lengths.
+    pub(super) networks: Vec<IpNet>,
 }
 
 /// All interfaces by name. It blocks while the kernel reconfigures the network.
@@ -35,7 +39,11 @@ pub(super) fn read() -> io::Result<BTreeMap<String, Interface>> {
         let interface = interfaces.entry(name.to_string_lossy().into_owned()).or_default();
         interface.has_carrier = entry.ifa_flags & UP_WITH_CARRIER == UP_WITH_CARRIER;
         // SAFETY: the address is null, or the list owns it.
-        interface.addresses.extend(unsafe { ip_of(entry.ifa_addr) });
+        let Some(address) = (unsafe { ip_of(entry.ifa_addr) }) else { continue };
+        // SAFETY: the mask is null, or the list owns it.
+        let mask = unsafe { ip_of(entry.ifa_netmask) };
+        interface.addresses.push(address);
+        interface.networks.extend(mask.and_then(|mask| IpNet::with_netmask(address, mask).ok()));
     }
     // SAFETY: the list came from `getifaddrs`, and nothing refers to it any more.
     unsafe { libc::freeifaddrs(list) };
@@ -73,5 +81,6 @@ mod tests {
         let loopback = read().unwrap().remove("lo").unwrap();
         assert!(loopback.has_carrier);
         assert!(loopback.addresses.contains(&IpAddr::from([127, 0, 0, 1])));
+        assert!(loopback.networks.contains(&"127.0.0.1/8".parse().unwrap()));
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod drain;
 pub(crate) mod endpoint;
 mod interfaces;
 pub(crate) mod monitor;
+pub(crate) mod networks;
 mod prober;
 mod ranking;
 mod reachability;

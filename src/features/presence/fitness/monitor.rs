@@ -56,7 +56,12 @@ impl Monitor {
         let addresses: BTreeMap<_, _> = public.chain(floating).collect();
         let is_probed = options.probes && !addresses.is_empty();
         let responder = is_probed.then(|| Responder::enable(addresses.keys().copied()));
-        let settings = Settings { interval: options.interval.into(), is_probed, addresses };
+        let settings = Settings {
+            interval: options.interval.into(),
+            is_probed,
+            is_standby: configured.standby,
+            addresses,
+        };
         Self { shared, options, settings, cluster, upstreams, responder, signals: Mutex::default() }
     }
 

@@ -79,6 +79,14 @@ impl Peers {
         .max()
     }
 
+    /// Lists the public addresses of silent peers that are no standbys, and that serve by this peer's own probes.
+    pub(crate) fn serving_beyond_partition(&self, now: Instant) -> impl Iterator<Item = IpAddr> {
+        let silent = self.silent(now).filter_map(|(_, report)| report);
+        let regular = silent.filter(|report| !report.fitness.standby);
+        let addresses = regular.flat_map(|report| report.addresses.iter().copied());
+        addresses.filter(|address| self.probe(*address) == Some(true))
+    }
+
     /// Whether clients should be sent to `peer`: no other one is better, or it holds the floating address.
     pub(super) fn is_in_traffic(&self, peer: &str, address: Option<IpAddr>, now: Instant) -> bool {
         let Some(report) = self.report_of(peer, now) else { return false };
@@ -99,7 +107,7 @@ impl Peers {
     /// Being the best of the peers that it hears means little to a peer that is cut off, or has not joined.
     fn defers_to_silent_members(&self, now: Instant) -> bool {
         if self.can_serve() {
-            return false;
+            return self.own.fitness.standby && self.serving_beyond_partition(now).next().is_some();
         }
         let silent = self.silent(now).filter_map(|(_, report)| report);
         let probes = silent.flat_map(|report| &report.addresses).filter_map(|it| self.probe(*it));

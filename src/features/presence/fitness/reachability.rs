@@ -36,7 +36,7 @@ enum ProberLink {
 }
 
 impl Witnesses<'_> {
-    /// Where a floating address gives no evidence, as on a standby, its interface's own address stands in.
+    /// Where a floating address gives no evidence, as on a peer that does not hold it, its interface's own address stands in.
     pub(super) fn reachability(&self, address: IpAddr, report: &AddressReport) -> Reachability {
         let substitute = report.targets.iter().map(SocketAddr::ip).find(|ip| *ip != address);
         match (self.of_ip(address, report, report.direct), substitute) {

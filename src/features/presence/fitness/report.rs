@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Report {
     pub(crate) drained: bool,
+    /// It has `cluster.standby`, whatever its verdict is.
+    pub(crate) standby: bool,
     /// What holds for all of its addresses.
     pub(super) verdict: Verdict,
     pub(super) addresses: BTreeMap<IpAddr, AddressReport>,
@@ -37,6 +40,10 @@ pub(super) struct AddressReport {
     pub(super) visited: bool,
     /// Probes fail, but the probers may be at fault.
     pub(super) undecided: bool,
+    /// For a floating address, these are the networks of its interface.
+    pub(super) networks: BTreeSet<IpNet>,
+    /// It is a floating address that belongs to another site, so this peer never holds it.
+    pub(super) remote: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,11 +79,34 @@ pub(super) enum Isolation {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "SentVerdict", into = "SentVerdict")]
 pub(super) struct Verdict {
     pub(super) grade: Grade,
     pub(super) reason: Option<Reason>,
     pub(super) detail: String,
+}
+
+/// Release 0.4 would take the grade `standby` for `fit`. So a standby sends the next lower grade, and its reason tells them apart.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct SentVerdict {
+    grade: Grade,
+    reason: Option<Reason>,
+    detail: String,
+}
+
+impl From<Verdict> for SentVerdict {
+    fn from(Verdict { grade, reason, detail }: Verdict) -> Self {
+        let grade = if grade == Grade::Standby { Grade::Degraded } else { grade };
+        Self { grade, reason, detail }
+    }
+}
+
+impl From<SentVerdict> for Verdict {
+    fn from(SentVerdict { grade, reason, detail }: SentVerdict) -> Self {
+        let grade = if reason == Some(Reason::Configuration) { Grade::Standby } else { grade };
+        Self { grade, reason, detail }
+    }
 }
 
 /// From worst to best. Clients are sent to the best grade that a running peer has.
@@ -91,6 +121,7 @@ pub(crate) enum Grade {
     Drained,
     Failing,
     Degraded,
+    Standby,
     Recovering,
     Strained,
     #[default]
@@ -106,6 +137,7 @@ pub(crate) enum Grade {
 #[schemars(rename = "FitnessReason")]
 pub(super) enum Reason {
     // Causes precede their symptoms, because the first reason of a grade is shown.
+    Network,
     Link,
     Address,
     Listeners,
@@ -119,6 +151,7 @@ pub(super) enum Reason {
     Isolation,
     Ports,
     Upstreams,
+    Configuration,
     // Only peers of 0.3 report it.
     Relay,
     Load,
@@ -132,13 +165,19 @@ impl Report {
         self.drained != earlier.drained || self.grades().ne(earlier.grades())
     }
 
+    /// Returns whether `address` is a floating address that this peer's network cannot reach.
+    pub(crate) fn is_remote(&self, address: IpAddr) -> bool {
+        self.addresses.get(&address).is_some_and(|report| report.remote)
+    }
+
     /// Only what is needed to probe these addresses.
     pub(crate) fn targets_of(&self, addresses: &[IpAddr]) -> Self {
         let reduced = |address: &IpAddr| {
             let targets = self.addresses.get(address)?.targets.clone();
             Some((*address, AddressReport { targets, ..AddressReport::default() }))
         };
-        Self { addresses: addresses.iter().filter_map(reduced).collect(), ..Self::default() }
+        let addresses = addresses.iter().filter_map(reduced).collect();
+        Self { standby: self.standby, addresses, ..Self::default() }
     }
 
     fn grades(&self) -> impl Iterator<Item = Grade> {
@@ -168,7 +207,8 @@ impl Verdict {
 impl Reason {
     pub(super) fn grade(self) -> Grade {
         match self {
-            Self::Link
+            Self::Network
+            | Self::Link
             | Self::Address
             | Self::Listeners
             | Self::Resources
@@ -178,6 +218,7 @@ impl Reason {
             Self::Drain => Grade::Drained,
             Self::Check | Self::Hook => Grade::Failing,
             Self::Isolation | Self::Ports | Self::Upstreams => Grade::Degraded,
+            Self::Configuration => Grade::Standby,
             Self::Relay | Self::Load => Grade::Strained,
             Self::Other => Grade::Fit,
         }

@@ -104,8 +104,12 @@ impl World {
             let others = (0..count).filter(|other| *other != index).map(|it| it.to_string());
             peers.set_members(&others.collect::<Vec<_>>());
             let addresses = [(ip(index), None)].into();
-            let settings =
-                Settings { interval: Duration::from_secs(1), is_probed: true, addresses };
+            let settings = Settings {
+                interval: Duration::from_secs(1),
+                is_probed: true,
+                is_standby: false,
+                addresses,
+            };
             let listeners = [80, 443].map(|port| SocketAddr::from(([0, 0, 0, 0], port))).into();
             let signals = Signals { listeners, ..Signals::default() };
             Node {
@@ -229,7 +233,8 @@ impl Node {
     fn signals(&self, address: IpAddr, has_clients: bool) -> Signals {
         let machine = &self.machine;
         let addresses = (!machine.no_address).then_some(address).into_iter().collect();
-        let interface = Interface { has_carrier: !machine.no_carrier, addresses };
+        let interface =
+            Interface { has_carrier: !machine.no_carrier, addresses, networks: Vec::new() };
         let held = self.peers.own.floating.holds.keys().chain(&self.peers.own.addresses);
         Signals {
             interfaces: [("eth0".to_owned(), interface)].into(),

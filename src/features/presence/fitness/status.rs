@@ -38,8 +38,23 @@ impl Presence {
     /// Whether the network fails at all of this peer's addresses; `None` if it has none.
     pub fn has_lost_public_network(&self) -> Option<bool> {
         let state = self.0.state.lock();
-        let verdicts = state.peers.own.fitness.addresses.values().map(|report| &report.verdict);
+        let local = state.peers.own.fitness.addresses.values().filter(|report| !report.remote);
+        let verdicts = local.map(|report| &report.verdict);
         verdicts.map(|it| it.grade == Grade::Down && it.reason != Some(Reason::Listeners)).min()
+    }
+
+    /// Returns whether this peer is a standby, or `None` if no running peer is one.
+    pub fn is_standby(&self) -> Option<bool> {
+        let peers = &self.0.state.lock().peers;
+        let has_standby = peers.alive(Instant::now()).any(|(_, report)| report.fitness.standby);
+        has_standby.then_some(peers.own.fitness.standby)
+    }
+
+    /// Returns whether this peer is ready, no standby, and not without its public network.
+    pub fn can_relieve_standby(&self) -> bool {
+        let has_network = self.has_lost_public_network() != Some(true);
+        let own = &self.0.state.lock().peers.own;
+        has_network && own.ready && !own.fitness.standby
     }
 }
 
@@ -146,10 +161,14 @@ fn rows(peers: &Peers, name: &str, report: &Report, now: Instant) -> Vec<Address
     addresses.into_iter().map(row).collect()
 }
 
-/// `None` for reasons that have problems of their own.
+/// `None` for reasons that are no faults, or have problems of their own.
 fn remedy(reason: Reason) -> Option<&'static str> {
     Some(match reason {
-        Reason::Readiness | Reason::Hook | Reason::Other => return None,
+        Reason::Readiness | Reason::Hook | Reason::Configuration | Reason::Other => return None,
+        Reason::Network => {
+            "If this peer is at another site, remove its `cluster.floatingAddresses`: it votes without \
+             them. Otherwise give the interface an address in a network of the other peers."
+        }
         Reason::Link => "Check the interface, its cable and its switch port.",
         Reason::Address => "Restore the address, or correct `cluster.publicAddresses`.",
         Reason::Listeners => "Make an entry point listen on the address, as on the other peers.",

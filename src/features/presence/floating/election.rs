@@ -101,6 +101,8 @@ impl Election {
         let was_paused = now > std::mem::replace(&mut self.last_step, now) + LIFETIME;
         for (slot, local) in self.slots.iter_mut().zip(locals) {
             slot.update(local, was_paused, now);
+            // A grade would not be enough, because the last candidate takes an address however unfit it is.
+            slot.local.usable &= !peers.own.fitness.is_remote(slot.address);
         }
         peers.own.floating = self.report(&peers.own.voters, now);
         let mut placement = Placement::new(peers, now);

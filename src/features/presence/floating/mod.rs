@@ -91,6 +91,8 @@ fn log_changes(shared: &Shared, orders: &[Order], before: &[Local], after: &[Loc
 fn release_reason(own: &Report, address: IpAddr, local: &Local, order: &Order) -> &'static str {
     if !local.usable {
         "the interface has failed"
+    } else if own.fitness.is_remote(address) {
+        "the interface is not on its network"
     } else if !own.ready {
         "this peer is not ready"
     } else if order.renew_until.is_some() || order.probe || !own.floating.quorum {

@@ -364,11 +364,13 @@ fn a_peer_that_missed_membership_changes_gets_no_majority_by_its_old_list() {
 
 #[test]
 fn an_address_goes_to_the_fittest_peer_and_stays_among_equals() {
-    use Grade::{Degraded, Down, Drained, Fit, Recovering};
+    use Grade::{Degraded, Down, Drained, Fit, Recovering, Standby};
     let mut world = World::new(3, 1, false, 0);
     for (grades, holder) in [
         ([Degraded, Down, Fit], 2),
         ([Fit, Fit, Recovering], 2),
+        ([Standby, Drained, Degraded], 0),
+        ([Standby, Down, Recovering], 2),
         ([Down, Drained, Down], 1),
         ([Down, Down, Down], 1),
     ] {

@@ -52,10 +52,11 @@ const drainButton = (peer, fitness) => {
   return own && h('button', {onclick: () => change(peer), 'aria-label': `${text}: ${peer.name}`}, text);
 };
 
-const GRADE_LEVELS = {fit: 'ok', down: 'bad', failing: 'bad'};
-/** A ready peer may still be drained or unfit. */
+const GRADE_LEVELS = {fit: 'ok', standby: 'ok', down: 'bad', failing: 'bad'};
+/** A ready peer may still be drained, unfit or a standby. */
 const readyState = (peer, fitness) => {
-  const fault = fitness.find(one => one.peer === peer.name && one.reason && one.reason !== 'readiness');
+  const lowered = fitness.filter(one => one.peer === peer.name && one.reason && one.reason !== 'readiness');
+  const fault = lowered.find(one => one.grade !== 'standby') ?? lowered[0];
   return fault ? badge(GRADE_LEVELS[fault.grade] ?? 'warn', fault.grade) : badge('ok', 'ready');
 };
 const state = (peer, fitness) => !peer.reachable ? badge('bad', 'unreachable')

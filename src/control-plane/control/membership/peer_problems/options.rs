@@ -22,10 +22,14 @@ pub(super) struct Digests {
     scheme: String,
     values: BTreeMap<String, String>,
     ports: BTreeMap<String, u16>,
+    waived: BTreeSet<String>,
 }
 
 impl Digests {
-    pub(super) fn new(SharedOptions { mut values, ports }: SharedOptions, key: &[u8]) -> Self {
+    pub(super) fn new(
+        SharedOptions { mut values, ports, waived }: SharedOptions,
+        key: &[u8],
+    ) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         let digest = |text: &str| {
             pontoon_base::hex::lower(
@@ -35,7 +39,7 @@ impl Digests {
         for (path, value) in &mut values {
             *value = digest(&format!("{path}={value}"));
         }
-        Self { scheme: digest(env!("CARGO_PKG_VERSION")), values, ports }
+        Self { scheme: digest(env!("CARGO_PKG_VERSION")), values, ports, waived }
     }
 }
 
@@ -51,7 +55,12 @@ pub(super) fn find(peers: &[Peer<'_>]) -> Vec<PeerProblem> {
     let mut by_distance: Vec<_> = peers.iter().collect();
     by_distance.sort_by_cached_key(|peer| (distance(peer), peer.status.name.clone()));
     let compare = |peer: &Peer<'_>| {
-        describe(peer, by_distance.iter().find(|it| it.digests.scheme == peer.digests.scheme)?)
+        let mut comparable =
+            by_distance.iter().filter(|it| it.digests.scheme == peer.digests.scheme);
+        let typical = comparable.clone().next()?;
+        // The typical peer may do without an option in which the others differ.
+        let complete = comparable.find(|it| it.digests.waived.is_subset(&peer.digests.waived))?;
+        describe(peer, typical).or_else(|| describe(peer, complete))
     };
     peers.iter().filter_map(compare).collect()
 }
@@ -94,7 +103,9 @@ fn differences<'a>(one: &Peer<'a>, other: &Peer<'a>) -> Vec<&'a str> {
         let address = format!("{path}.address");
         ours.ports.contains_key(&address) || theirs.ports.contains_key(&address)
     };
-    paths.iter().copied().filter(is_outermost).filter(|path| !is_entry_point(path)).collect()
+    let is_waived = |path: &str| ours.waived.contains(path) || theirs.waived.contains(path);
+    let outermost = paths.iter().copied().filter(is_outermost);
+    outermost.filter(|path| !is_entry_point(path) && !is_waived(path)).collect()
 }
 
 fn machine(peer: &PeerStatus) -> &str {

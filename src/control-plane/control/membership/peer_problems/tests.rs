@@ -130,6 +130,24 @@ fn the_minority_is_named_with_its_options_but_without_their_values() {
 }
 
 #[test]
+fn a_voter_may_lack_floating_addresses_and_a_standby_the_responder() {
+    let cluster = |options: Value| digests(json!({"cluster": options}), "key");
+    let floating = |ip: &str| cluster(json!({"floatingAddresses": [{"address": ip}]}));
+    let (plain, one, other) = (cluster(json!({})), floating("192.0.2.1"), floating("192.0.2.2"));
+    let names = ["a", "b", "c"];
+    assert!(compared(names, &plain, &one).is_empty());
+    let statuses = names.map(peer);
+    let peers = statuses.iter().zip([&plain, &one, &other]);
+    let peers: Vec<_> = peers.map(|(status, digests)| options::Peer { status, digests }).collect();
+    let details: Vec<_> = options::find(&peers).into_iter().map(|it| it.detail).collect();
+    assert_eq!(details, ["`cluster.floatingAddresses[0].address` differs."]);
+
+    let dns = cluster(json!({"dns": {"zone": "a.test"}}));
+    assert!(compared(names, &cluster(json!({"standby": true})), &dns).is_empty());
+    assert_eq!(compared(names, &plain, &dns), ["a: `cluster.dns` is not set on a."]);
+}
+
+#[test]
 fn ports_are_compared_only_between_machines() {
     let [odd, usual] =
         [":81", ":80"].map(|it| digests(json!({"entryPoints": {"web": {"address": it}}}), "key"));

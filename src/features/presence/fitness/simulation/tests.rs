@@ -245,3 +245,66 @@ fn reports_of_other_releases_are_fit_if_ready() {
     let later = r#"{"ready": true, "fitness": {"verdict": {"grade": "new", "reason": "new"}}}"#;
     assert_eq!(decode(later), Grade::Fit);
 }
+
+/// Peers from `first_standby` on are standbys.
+fn with_standbys(first_standby: usize) -> World {
+    let mut world = World::new(3, 0);
+    for node in &mut world.nodes[first_standby..] {
+        node.settings.is_standby = true;
+        node.replace_process(world.now);
+    }
+    world.run(2);
+    world
+}
+
+#[test]
+fn a_standby_gets_clients_only_while_no_other_peer_works() {
+    // A cut-off pair is the subject of the next test, and a strained peer still works.
+    let faults =
+        FAULTS.into_iter().filter(|(it, _)| ![Reason::Isolation, Reason::Load].contains(it));
+    for (reason, fault) in faults {
+        let mut world = with_standbys(2);
+        let healthy = world.machine(0).clone();
+        assert_eq!(world.in_traffic(), [0, 1]);
+        assert!(crate::fitness::status::problems(&world.nodes[2].peers, world.now).is_empty());
+        world.has_clients = true;
+        fault(world.machine(0));
+        assert_eq!(world.run(6), [[1]], "{reason:?}");
+        world.nodes[1].peers.own.fitness.drained = true;
+        world.run(2);
+        assert_eq!(world.in_traffic(), [2], "{reason:?}");
+        *world.machine(0) = healthy;
+        world.run(5);
+        assert_eq!(world.in_traffic(), [0], "{reason:?}");
+    }
+}
+
+#[test]
+fn a_standby_that_is_cut_off_takes_clients_only_once_the_regular_peers_fail_its_probes() {
+    let mut world = with_standbys(1);
+    for Node { machine, .. } in &mut world.nodes {
+        (machine.has_local_servers, machine.no_private_link) = (true, true);
+    }
+    let answers = |world: &World| {
+        Vec::from_iter(crate::dns::answers::select(&world.nodes[2].peers, world.now))
+    };
+    assert_eq!(world.run(6), NO_MOVE);
+    assert_eq!((world.in_traffic(), answers(&world)), (vec![0], vec![ip(0)]));
+    world.machine(0).no_carrier = true;
+    world.run(4);
+    // The regular peer hears no better one, so it does not withdraw itself, but nobody reaches it.
+    assert_eq!((world.in_traffic(), answers(&world)), (vec![0, 1, 2], vec![ip(2)]));
+}
+
+#[test]
+fn a_standby_is_sent_with_a_grade_that_older_releases_know() {
+    let mut world = with_standbys(2);
+    let node = &mut world.nodes[2];
+    let sent = serde_json::to_value(&node.peers.own).unwrap();
+    assert_eq!(sent["fitness"]["verdict"]["grade"], "degraded");
+    assert_eq!(serde_json::from_value::<Report>(sent).unwrap().grade(None), Grade::Standby);
+
+    node.settings.is_standby = false;
+    node.replace_process(world.now);
+    assert_eq!(world.run(1), [[0, 1, 2]], "an upgrade has removed the option");
+}
