@@ -93,7 +93,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("dns_update", &["src/configuration/acme/dns"]),
     ("instant_acme", &["src/configuration/acme"]),
     ("x509_ocsp", &["src/protocols/tls/ocsp.rs", "src/protocols/tls/ocsp"]),
-    ("clap", &["src/cli", "jepsen-like/src/main.rs"]),
+    ("clap", &["src/cli", "jepsen-like/src/main.rs", "jepsen-like/src/live/options.rs"]),
     ("opentelemetry_proto", &["src/protocols/observe"]),
     (
         "prost",

@@ -4,7 +4,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
@@ -67,8 +69,8 @@ impl Response {
 }
 
 /// A connection that stays open between requests.
-pub(crate) struct Connection {
-    stream: BufReader<TcpStream>,
+pub(crate) struct Connection<S = TcpStream> {
+    stream: BufReader<S>,
     reusable: bool,
     sent: Option<Instant>,
 }
@@ -97,7 +99,13 @@ impl Connection {
             .map_err(|_elapsed| Error::ConnectTimeout)?
             .map_err(Error::Connect)?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream), reusable: true, sent: None })
+        Ok(Self::over(stream))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    pub(crate) fn over(stream: S) -> Self {
+        Self { stream: BufReader::new(stream), reusable: true, sent: None }
     }
 
     /// False after an answer that was the last one, or after an error.
@@ -140,6 +148,7 @@ impl Connection {
         let taken = self.stream.write(&request).await?;
         self.sent = Some(Instant::now());
         self.stream.write_all(request.get(taken..).unwrap_or_default()).await?;
+        self.stream.flush().await?;
         loop {
             let mut response = self.head().await?;
             if (100..200).contains(&response.status) {

@@ -10,6 +10,7 @@ mod http;
 mod identity_provider;
 mod interrupt;
 mod journal;
+mod live;
 mod liveness;
 mod model;
 mod nemesis;
@@ -39,10 +40,10 @@ use random::Random;
 use schedule::{BaselineNetwork, Length, Plan};
 use workload::{WORKLOADS, Workload};
 
-/// Starts real peers of Pontoon, puts them under load, injects faults, and checks their guarantees.
+/// Injects faults into a cluster of Pontoon under load, and checks its guarantees.
 ///
-/// The proxy is the `pontoon` binary in the same directory, or the one in `PONTOON_BIN`. The exit code is 1 if a guarantee
-/// was violated.
+/// `live` tests your running cluster. `run` starts peers of its own, from the `pontoon` binary in the same directory or the
+/// one in `PONTOON_BIN`. The exit code is 1 if a guarantee was violated.
 #[derive(Debug, Parser)]
 #[command(name = "pontoon-jepsen", version, max_term_width = 100)]
 struct Arguments {
@@ -52,6 +53,10 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Injects faults into your running cluster, one at a time, and reports what its visitors lose
+    ///
+    /// It checks the cluster, prints its plan and asks before the first fault. Each machine undoes its fault by itself.
+    Live(Box<live::Options>),
     /// Lists workloads, faults and checkers, and what this machine lacks for them
     List,
     /// Runs workloads while injecting faults, and checks the history
@@ -267,6 +272,7 @@ fn check(path: &Path) -> anyhow::Result<bool> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let held = match Arguments::parse().command {
+        Command::Live(options) => return live::main(*options, new_seed()),
         Command::List => {
             list();
             true

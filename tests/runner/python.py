@@ -58,6 +58,7 @@ def black_box_test(binary: Path, path: Path, method: str, name: str, needs: Need
         "PONTOON": str(binary),
         "PYTHONPATH": os.pathsep.join(map(str, libraries)),
         "no_proxy": "*",
+        "COMPOSE": str(INSTALLED / "compose/bin/docker-compose"),
         "CROWDSEC": str(INSTALLED / "crowdsec"),
         "DEBIAN": str(INSTALLED / "debian"),
         "HELM": shutil.which("helm") or str(INSTALLED / "kubernetes-helm/bin/helm"),

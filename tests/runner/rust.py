@@ -59,6 +59,8 @@ class Workspace:
         """Makes all tests use `binary`, or else the one that cargo builds, whatever the caller's variables name."""
         for variable in (BINARY_VARIABLE, "PONTOON_BIN"):
             os.environ.pop(variable, None)
+        # `deploy/release` names the packaged one.
+        os.environ.setdefault("PONTOON_JEPSEN", str(self.target / "debug/pontoon-jepsen"))
         if not binary:
             yield
             return
@@ -77,7 +79,9 @@ class Workspace:
             # `tests/lint clippy` repeats this build, and gets its warnings from cargo's cache.
             return ["--workspace", "--all-targets"]
         if not selection.package:
-            return ["--workspace", *(["--test=it"] if {"unit", "faults"}.isdisjoint(selection.stages) else [])]
+            # The last two stages run `pontoon-jepsen`.
+            needs_all = {"unit", "faults", "release"}.intersection(selection.stages)
+            return ["--workspace", *([] if needs_all else ["--test=it"])]
         targets = self.packages[selection.package]["targets"]
         tests = [f"--test={target['name']}" for target in targets if target["kind"] == ["test"]]
         if any(target["kind"] == ["bin"] for target in targets):

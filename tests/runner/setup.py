@@ -28,8 +28,19 @@ DOWNLOADS = {
 BINARIES = {"upgrade": ["PONTOON_TEST_PREVIOUS"], "release": list(RELEASES)}
 # Debian packages, each with the command or file that shows that it is installed.
 MODULES = "/usr/lib/python3/dist-packages"
+# For the machines on which `pontoon-jepsen live` is tested.
+MACHINES = {
+    "busybox-static": "busybox",
+    "nftables": "nft",
+    "openssh-client": "ssh",
+    "openssh-server": "sshd",
+    "procps": "pgrep",
+    "systemd": "systemd-run",
+    "unbound": "unbound",
+}
 PACKAGES = {
     "faults": {
+        **MACHINES,
         "bird2": "bird",
         "curl": "curl",
         "e2fsprogs": "mkfs.ext4",
@@ -92,6 +103,7 @@ PACKAGES = {
 PACKAGES["previous"] = PACKAGES["peers"]
 PACKAGES["release"] = {
     **PACKAGES["peers"],
+    **MACHINES,
     "e2fsprogs": "mkfs.ext4",
     "mmdebstrap": "mmdebstrap",
     "qemu-system-x86": "qemu-system-x86_64",

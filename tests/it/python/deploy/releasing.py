@@ -28,6 +28,7 @@ SUITE = """#!/bin/sh
 set -e
 test $# = 2 && test "$1" = --binary && test ! -e target/release-files
 cp "$2" ../tested
+cp "$PONTOON_JEPSEN" ../tested-harness
 exit "$SUITE_STATUS"
 """
 
@@ -47,6 +48,8 @@ class Release(unittest.TestCase):
         for arguments in ["init", "add .", "-c user.name=Ann -c user.email=ann@example.com commit -m Release"]:
             run("git", *arguments.split(), cwd=self.clone)
         run("cc", "-x", "c", "-o", self.directory / "program", "-", stdin=PROGRAM.encode())
+        harness = PROGRAM.replace("Version:", "pontoon-jepsen")
+        run("cc", "-x", "c", "-o", self.directory / "pontoon-jepsen", "-", stdin=harness.encode())
 
     def release(self, suite_status):
         command = [self.clone / "deploy/release", f"v{VERSION}", "--program", self.directory / "program"]
@@ -63,6 +66,8 @@ class Release(unittest.TestCase):
         run("dpkg-deb", "--extract", *files.glob("*.deb"), self.directory / "installed")
         tested = (self.directory / "tested").read_bytes()
         self.assertEqual(tested, (self.directory / "installed/usr/bin/pontoon").read_bytes())
+        harness = (self.directory / "installed/usr/bin/pontoon-jepsen").read_bytes()
+        self.assertEqual((self.directory / "tested-harness").read_bytes(), harness)
         self.assertNotEqual(tested, (self.directory / "program").read_bytes(), "packaging strips the binary")
 
     def test_failed_tests_leave_nothing_to_publish(self):
