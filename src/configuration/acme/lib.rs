@@ -7,6 +7,7 @@
 //! - `circuit` tracks the outages and limits of each CA, and [`status`] shows them to all peers.
 //! - [`on_demand`] runs on every peer, and requests certificates during handshakes.
 //! - [`storage`] reads and writes Traefik's `acme.json`.
+//! - [`addresses`] uses the providers of DNS-01 for A and AAAA records.
 
 mod accounts;
 mod agenda;
@@ -50,3 +51,5 @@ pub mod status;
 pub mod storage;
 mod wanted;
 pub mod worker;
+
+pub use dns::addresses;

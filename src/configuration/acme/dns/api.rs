@@ -29,6 +29,7 @@ pub(super) struct Api {
     timeout: Duration,
     headers: Vec<(&'static str, String)>,
     route: Route,
+    retries: u32,
 }
 
 /// Headers, by name.
@@ -42,12 +43,18 @@ impl Api {
             timeout,
             headers: headers.map(|&(name, value)| (name, value.to_owned())).collect(),
             route: Route::EnvironmentOrAll,
+            retries: RETRIES,
         }
     }
 
     /// For cloud metadata, which only this machine can reach.
     pub(super) fn without_proxy(self) -> Self {
         Self { route: Route::Direct, ..self }
+    }
+
+    /// For callers whose request may be outdated after a pause.
+    pub(super) fn without_retries(self) -> Self {
+        Self { retries: 0, ..self }
     }
 
     pub(super) fn base(&self) -> &str {
@@ -63,7 +70,7 @@ impl Api {
         body: &Value,
     ) -> Result<Value, Refused> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let mut retries = 0..RETRIES;
+        let mut retries = 0..self.retries;
         let text = loop {
             match (self.send(method.clone(), path, headers, body.clone()).await, retries.next()) {
                 (Err(Refused::Status { status: 429 | 503, retry_after, .. }), Some(retry)) => {

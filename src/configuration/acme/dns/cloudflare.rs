@@ -19,11 +19,17 @@ struct Cloudflare {
 }
 
 pub(super) fn new(v: &Variables, terms: &Terms) -> Box<dyn Records> {
+    let (zones, records) = apis(v, terms);
+    Box::new(Cloudflare { zones, records, ttl: terms.ttl })
+}
+
+/// The API with the credentials that find zones, and with those that change records.
+pub(super) fn apis(v: &Variables, terms: &Terms) -> (Api, Api) {
     let server = v.public("CLOUDFLARE_BASE_URL").unwrap_or_else(|| SERVER.to_owned());
     let email = v.any(&["CF_API_EMAIL", "CLOUDFLARE_EMAIL"]);
     let key = v.any(&["CF_API_KEY", "CLOUDFLARE_API_KEY"]);
     let api = |headers: &[(&'static str, &str)]| Api::new(&server, terms.limit, headers);
-    let (zones, records) = if let Some((email, key)) = email.zip(key) {
+    if let Some((email, key)) = email.zip(key) {
         let headers = [("x-auth-email", &*email), ("x-auth-key", &*key)];
         (api(&headers), api(&headers))
     } else {
@@ -35,8 +41,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Box<dyn Records> {
         let of_zones = v.any(&["CF_ZONE_API_TOKEN", "CLOUDFLARE_ZONE_API_TOKEN"]);
         let with = |token: &str| api(&[("authorization", &format!("Bearer {token}"))]);
         (with(of_zones.as_deref().unwrap_or(&token)), with(&token))
-    };
-    Box::new(Cloudflare { zones, records, ttl: terms.ttl })
+    }
 }
 
 impl Cloudflare {

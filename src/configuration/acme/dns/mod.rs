@@ -9,6 +9,7 @@
 //! rejected by name.
 
 mod acmedns;
+pub mod addresses;
 mod allinkl;
 mod api;
 mod azure;

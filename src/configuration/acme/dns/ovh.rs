@@ -33,7 +33,7 @@ enum Auth {
     Token(String),
 }
 
-struct Ovh {
+pub(super) struct Ovh {
     api: Api,
     auth: Auth,
     ttl: u32,
@@ -42,46 +42,64 @@ struct Ovh {
 }
 
 pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, String> {
-    let endpoint = v.public("OVH_ENDPOINT").unwrap_or_else(|| "ovh-eu".to_owned());
-    let known = ENDPOINTS.iter().find(|(name, ..)| *name == endpoint);
-    let (server, tokens) = match known {
-        Some((_, server, tokens)) => ((*server).to_owned(), (*tokens).to_owned()),
-        None if endpoint.contains("://") => {
-            let tokens = format!("{}/auth/oauth2/token", endpoint.trim_end_matches('/'));
-            (endpoint, tokens)
-        }
-        None => {
-            let names: Vec<&str> = ENDPOINTS.iter().map(|(name, ..)| *name).collect();
-            return Err(format!("OVH_ENDPOINT is `{endpoint}`, not one of: {}", names.join(", ")));
-        }
-    };
-    let client = v.optional("OVH_CLIENT_ID").zip(v.optional("OVH_CLIENT_SECRET"));
-    let names = ["OVH_APPLICATION_KEY", "OVH_APPLICATION_SECRET", "OVH_CONSUMER_KEY"];
-    let auth = if let Some((id, secret)) = client {
-        if tokens.is_empty() {
-            return Err("OVH_CLIENT_ID: this endpoint does not support OAuth2 clients".to_owned());
-        }
-        Auth::Client {
-            api: Api::new(&tokens, terms.limit, &[]),
-            id,
-            secret,
-            token: TokenCache::default(),
-        }
-    } else if let Some(token) = v.optional("OVH_ACCESS_TOKEN") {
-        Auth::Token(token)
-    } else if names.iter().all(|name| v.optional(name).is_none()) {
-        v.record_missing("OVH_APPLICATION_KEY with OVH_APPLICATION_SECRET and OVH_CONSUMER_KEY, or OVH_CLIENT_ID with OVH_CLIENT_SECRET, or OVH_ACCESS_TOKEN");
-        Auth::Token(String::new())
-    } else {
-        let [application, secret, consumer] = names.map(|name| v.need(name));
-        Auth::Keys { application, secret, consumer }
-    };
-    let api = Api::new(&server, terms.limit, &[]);
-    Ok(Box::new(Ovh { api, auth, ttl: terms.ttl, ids: Mutex::default() }))
+    Ok(Box::new(Ovh::new(v, terms)?))
 }
 
 impl Ovh {
-    async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Refused> {
+    pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Self, String> {
+        let endpoint = v.public("OVH_ENDPOINT").unwrap_or_else(|| "ovh-eu".to_owned());
+        let known = ENDPOINTS.iter().find(|(name, ..)| *name == endpoint);
+        let (server, tokens) = match known {
+            Some((_, server, tokens)) => ((*server).to_owned(), (*tokens).to_owned()),
+            None if endpoint.contains("://") => {
+                let tokens = format!("{}/auth/oauth2/token", endpoint.trim_end_matches('/'));
+                (endpoint, tokens)
+            }
+            None => {
+                let names: Vec<&str> = ENDPOINTS.iter().map(|(name, ..)| *name).collect();
+                return Err(format!(
+                    "OVH_ENDPOINT is `{endpoint}`, not one of: {}",
+                    names.join(", ")
+                ));
+            }
+        };
+        let client = v.optional("OVH_CLIENT_ID").zip(v.optional("OVH_CLIENT_SECRET"));
+        let names = ["OVH_APPLICATION_KEY", "OVH_APPLICATION_SECRET", "OVH_CONSUMER_KEY"];
+        let auth = if let Some((id, secret)) = client {
+            if tokens.is_empty() {
+                return Err(
+                    "OVH_CLIENT_ID: this endpoint does not support OAuth2 clients".to_owned()
+                );
+            }
+            Auth::Client {
+                api: Api::new(&tokens, terms.limit, &[]),
+                id,
+                secret,
+                token: TokenCache::default(),
+            }
+        } else if let Some(token) = v.optional("OVH_ACCESS_TOKEN") {
+            Auth::Token(token)
+        } else if names.iter().all(|name| v.optional(name).is_none()) {
+            v.record_missing("OVH_APPLICATION_KEY with OVH_APPLICATION_SECRET and OVH_CONSUMER_KEY, or OVH_CLIENT_ID with OVH_CLIENT_SECRET, or OVH_ACCESS_TOKEN");
+            Auth::Token(String::new())
+        } else {
+            let [application, secret, consumer] = names.map(|name| v.need(name));
+            Auth::Keys { application, secret, consumer }
+        };
+        let api = Api::new(&server, terms.limit, &[]);
+        Ok(Self { api, auth, ttl: terms.ttl, ids: Mutex::default() })
+    }
+
+    pub(super) fn without_retries(self) -> Self {
+        Self { api: self.api.without_retries(), ..self }
+    }
+
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Result<Value, Refused> {
         let headers: Vec<(&'static str, String)> = match &self.auth {
             Auth::Token(token) => vec![("authorization", format!("Bearer {token}"))],
             Auth::Client { api, id, secret, token } => {

@@ -323,13 +323,40 @@ fn unknown(code: &str) -> Error {
     Error::NotBuilt { code, instead }
 }
 
+/// `code`, or the code that it is an alias of.
+pub(super) fn canonical_code(code: &str) -> &str {
+    ALIASES.iter().find(|(alias, _)| *alias == code).map_or(code, |(_, name)| name)
+}
+
+/// The settings of the provider with this canonical code.
+pub(super) fn terms_of(code: &str, variables: &Variables) -> Option<Terms> {
+    KNOWN.iter().find(|known| known.code == code).map(|known| known.terms(variables))
+}
+
+impl Known {
+    fn prefixed(&self, name: &str) -> Vec<String> {
+        self.prefixes.iter().map(|prefix| format!("{prefix}_{name}")).collect()
+    }
+
+    fn time(&self, variables: &Variables, name: &str) -> Option<Duration> {
+        let found = self.prefixed(name).iter().find_map(|name| variables.time(name));
+        found.map(|time| time.min(TIME_MAX))
+    }
+
+    fn terms(&self, variables: &Variables) -> Terms {
+        let [_, _, default_ttl] = self.times;
+        let ttl = self.prefixed("TTL").iter().find_map(|name| variables.number(name));
+        let limit = self.time(variables, "HTTP_TIMEOUT").unwrap_or(CALL_MAX);
+        Terms { limit, ttl: ttl.unwrap_or(default_ttl) }
+    }
+}
+
 /// The provider with this code.
 pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Error> {
     if code.is_empty() {
         return Err(Error::NoProvider { known: codes() });
     }
-    let of_alias = ALIASES.iter().find(|(alias, _)| *alias == code);
-    let name = of_alias.map_or(code, |(_, name)| name);
+    let name = canonical_code(code);
     let known = KNOWN.iter().find(|known| known.code == name);
     let known = known.ok_or_else(|| unknown(code))?;
     let uses_library =
@@ -337,19 +364,10 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
     if uses_library && !*HAS_HTTP_CLIENT {
         return Err(Error::NoAuthorities { code: code.to_owned() });
     }
-    let prefixed = |name: &str| -> Vec<String> {
-        known.prefixes.iter().map(|prefix| format!("{prefix}_{name}")).collect()
-    };
-    let time = |name: &str| {
-        let found = prefixed(name).iter().find_map(|name| variables.time(name));
-        found.map(|time| time.min(TIME_MAX))
-    };
-    let [propagation_timeout, interval, ttl] = known.times;
+    let time = |name: &str| known.time(variables, name);
+    let [propagation_timeout, interval, _] = known.times;
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
-    let terms = Terms {
-        limit: time("HTTP_TIMEOUT").unwrap_or(CALL_MAX),
-        ttl: prefixed("TTL").iter().find_map(|name| variables.number(name)).unwrap_or(ttl),
-    };
+    let terms = known.terms(variables);
     let records = match &known.client {
         Client::Library(make) => {
             let updater = make(variables, Some(terms.limit));

@@ -29,26 +29,50 @@ pub(super) fn name_server(variables: &Variables) -> Option<String> {
     variable(variables, "NAMESERVER")
 }
 
+/// The server that receives updates, and the key that signs them.
+pub(super) struct Settings {
+    pub(super) server: String,
+    pub(super) key: Option<DecodedKey>,
+}
+
+pub(super) struct DecodedKey {
+    pub(super) name: String,
+    pub(super) secret: Vec<u8>,
+    pub(super) algorithm: TsigAlgorithm,
+}
+
+impl Settings {
+    pub(super) fn read(variables: &Variables) -> Result<Self, String> {
+        let [now, before] = names("NAMESERVER");
+        let servers = NameServers::new(&[variables.first(&[&now, &before])])?;
+        let server = servers.each().first().cloned().unwrap_or_default();
+        let file = names("TSIG_FILE").iter().find_map(|name| variables.content(name));
+        let key = if let Some(text) = file {
+            Some(of_file(&text).ok_or("DNSUPDATE_TSIG_FILE is not what tsig-keygen writes")?)
+        } else {
+            of_variables(variables)?
+        };
+        let Some(key) = key else { return Ok(Self { server, key: None }) };
+        let secret = BASE64_STANDARD.decode(key.secret.trim());
+        let secret = secret.map_err(|_error| "DNSUPDATE_TSIG_SECRET is not base64".to_owned())?;
+        let algorithm = algorithm(&key.algorithm)?;
+        Ok(Self { server, key: Some(DecodedKey { name: key.name, secret, algorithm }) })
+    }
+}
+
 pub(super) fn new(variables: &Variables, terms: &Terms) -> Result<Box<dyn Records>, String> {
-    let [now, before] = names("NAMESERVER");
-    let servers = NameServers::new(&[variables.first(&[&now, &before])])?;
-    let server = servers.each().first().cloned().unwrap_or_default();
-    let file = names("TSIG_FILE").iter().find_map(|name| variables.content(name));
-    let key = if let Some(text) = file {
-        Some(of_file(&text).ok_or("DNSUPDATE_TSIG_FILE is not what tsig-keygen writes")?)
-    } else {
-        of_variables(variables)?
-    };
+    let Settings { server, key } = Settings::read(variables)?;
     let Some(key) = key else { return Ok(Box::new(Unsigned { server, ttl: terms.ttl })) };
-    let secret = BASE64_STANDARD.decode(key.secret.trim());
-    let secret = secret.map_err(|_error| "DNSUPDATE_TSIG_SECRET is not base64".to_owned())?;
-    let algorithm = algorithm(&key.algorithm)?;
     let address = std::net::ToSocketAddrs::to_socket_addrs(&server);
     let address = address.ok().and_then(|mut all| all.next());
     let address =
         address.ok_or_else(|| format!("DNSUPDATE_NAMESERVER `{server}` has no address"))?;
-    let updater =
-        DnsUpdater::new_rfc2136_tsig(format!("tcp://{address}"), key.name, secret, algorithm);
+    let updater = DnsUpdater::new_rfc2136_tsig(
+        format!("tcp://{address}"),
+        key.name,
+        key.secret,
+        key.algorithm,
+    );
     let updater = updater.map_err(|error| error.to_string())?;
     Ok(Box::new(Updates::new(updater, terms.ttl)))
 }

@@ -24,7 +24,7 @@ const PAGES_MAX: usize = 100;
 /// The default region.
 const REGION: &str = "us-east-1";
 
-struct Route53 {
+pub(super) struct Route53 {
     service: Service,
     credentials: Credentials,
     region: String,
@@ -54,12 +54,26 @@ fn region(v: &Variables) -> String {
 }
 
 pub(super) fn route53(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, String> {
-    let region = region(v);
-    let service = Service::of_all_regions("route53", &region).map_err(|error| error.to_string())?;
-    Ok(Box::new(Route53::new(service, region, v, terms)))
+    Ok(Box::new(Route53::from_variables(v, terms)?))
+}
+
+/// A change of one whole set of records.
+pub(super) struct SetChange<'a> {
+    pub(super) action: &'static str,
+    pub(super) name: &'a str,
+    pub(super) kind: &'static str,
+    pub(super) ttl: u32,
+    pub(super) values: Vec<String>,
 }
 
 impl Route53 {
+    pub(super) fn from_variables(v: &Variables, terms: &Terms) -> Result<Self, String> {
+        let region = region(v);
+        let service =
+            Service::of_all_regions("route53", &region).map_err(|error| error.to_string())?;
+        Ok(Self::new(service, region, v, terms))
+    }
+
     fn new(service: Service, region: String, v: &Variables, terms: &Terms) -> Self {
         let zone = v.public("AWS_HOSTED_ZONE_ID");
         Self {
@@ -72,7 +86,12 @@ impl Route53 {
         }
     }
 
-    async fn call(&self, method: Method, target: &str, body: String) -> Result<Element, String> {
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        target: &str,
+        body: String,
+    ) -> Result<Element, String> {
         let keys = self.credentials.keys(&self.region).await.map_err(|error| error.to_string())?;
         let target = format!("{VERSION}{target}");
         let call =
@@ -90,11 +109,10 @@ impl Route53 {
     }
 
     /// The zone whose name matches exactly. It is public unless a private one is configured.
-    async fn zone(&self, txt: &Txt<'_>) -> Result<String, String> {
-        if let Some(zone) = &self.zone {
-            return Ok(zone.clone());
+    pub(super) async fn find_zone(&self, wanted: &str) -> Result<Option<String>, String> {
+        if self.zone.is_some() {
+            return Ok(self.zone.clone());
         }
-        let wanted = txt.zone.trim_end_matches('.');
         let mut next = vec![("dnsname", wanted.to_owned())];
         for _ in 0..PAGES_MAX {
             let query: Vec<(&str, &str)> =
@@ -110,10 +128,12 @@ impl Route53 {
                     zone.child("Name").map(|name| name.text.trim_end_matches('.').to_owned());
                 if !name.is_some_and(|name| name.eq_ignore_ascii_case(wanted)) {
                     // They come in the order of their names.
-                    return Err(self.unknown(wanted));
+                    return Ok(None);
                 }
                 if (text(zone, "PrivateZone") == "true") == self.private {
-                    return Ok(text(zone, "Id").trim_start_matches("/hostedzone/").to_owned());
+                    return Ok(Some(
+                        text(zone, "Id").trim_start_matches("/hostedzone/").to_owned(),
+                    ));
                 }
             }
             if text(&page, "IsTruncated") != "true" {
@@ -124,7 +144,24 @@ impl Route53 {
                 ("hostedzoneid", text(&page, "NextHostedZoneId")),
             ];
         }
-        Err(self.unknown(wanted))
+        Ok(None)
+    }
+
+    pub(super) async fn submit(&self, zone: &str, change: &SetChange<'_>) -> Result<(), String> {
+        let SetChange { action, name, kind, ttl, values } = change;
+        let path = format!("/hostedzone/{}/rrset", escaped(zone));
+        let record = |value: &String| {
+            format!("<ResourceRecord><Value>{}</Value></ResourceRecord>", escape(&**value))
+        };
+        let body = format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\
+             <ChangeResourceRecordSetsRequest xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\"><ChangeBatch><Changes>\
+             <Change><Action>{action}</Action><ResourceRecordSet><Name>{}</Name><Type>{kind}</Type><TTL>{ttl}</TTL>\
+             <ResourceRecords>{}</ResourceRecords></ResourceRecordSet></Change></Changes></ChangeBatch></ChangeResourceRecordSetsRequest>",
+            escape(*name),
+            values.iter().map(record).collect::<String>(),
+        );
+        self.call(Method::POST, &path, body).await.map(drop)
     }
 
     fn unknown(&self, zone: &str) -> String {
@@ -142,7 +179,9 @@ impl Route53 {
 #[async_methods]
 impl Sets for Route53 {
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String> {
-        let path = format!("/hostedzone/{}/rrset", escaped(&self.zone(txt).await?));
+        let zone_name = txt.zone.trim_end_matches('.');
+        let zone = self.find_zone(zone_name).await?.ok_or_else(|| self.unknown(zone_name))?;
+        let path = format!("/hostedzone/{}/rrset", escaped(&zone));
         let query = form(&[("maxitems", "1"), ("name", &txt.name), ("type", "TXT")]);
         let found = self.call(Method::GET, &format!("{path}?{query}"), String::new()).await?;
         // The list begins at this name, and may have nothing but others.
@@ -162,24 +201,13 @@ impl Sets for Route53 {
         if wanted == there {
             return Ok(());
         }
-        let known = set.and_then(|set| set.child("TTL")).map(|ttl| ttl.text.clone());
+        let known = set.and_then(|set| set.child("TTL")).and_then(|ttl| ttl.text.parse().ok());
         // A deletion must match the existing record exactly.
         let (action, values, ttl) = match known {
-            Some(ttl) if wanted.is_empty() => ("DELETE", &there, ttl),
-            _ => ("UPSERT", &wanted, self.ttl.to_string()),
+            Some(ttl) if wanted.is_empty() => ("DELETE", there, ttl),
+            _ => ("UPSERT", wanted, self.ttl),
         };
-        let record = |value: &String| {
-            format!("<ResourceRecord><Value>{}</Value></ResourceRecord>", escape(&**value))
-        };
-        let body = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\
-             <ChangeResourceRecordSetsRequest xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\"><ChangeBatch><Changes>\
-             <Change><Action>{action}</Action><ResourceRecordSet><Name>{}</Name><Type>TXT</Type><TTL>{ttl}</TTL>\
-             <ResourceRecords>{}</ResourceRecords></ResourceRecordSet></Change></Changes></ChangeBatch></ChangeResourceRecordSetsRequest>",
-            escape(&*txt.name),
-            values.iter().map(record).collect::<String>(),
-        );
-        self.call(Method::POST, &path, body).await.map(drop)
+        self.submit(&zone, &SetChange { action, name: &txt.name, kind: "TXT", ttl, values }).await
     }
 }
 

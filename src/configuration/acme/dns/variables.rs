@@ -4,6 +4,7 @@
 //! can be redacted from the provider's errors.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::str::FromStr as _;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub(super) struct Variables {
     file_error: RefCell<Option<Error>>,
     /// The values to redact, most of which are credentials.
     values: RefCell<Vec<String>>,
+    used: RefCell<BTreeMap<String, String>>,
 }
 
 impl Variables {
@@ -47,6 +49,7 @@ impl Variables {
             missing: RefCell::default(),
             file_error: RefCell::default(),
             values: RefCell::default(),
+            used: RefCell::default(),
         }
     }
 
@@ -59,16 +62,24 @@ impl Variables {
 
     /// The value of a variable that is no secret, and may be shown in errors.
     pub(super) fn public(&self, name: &str) -> Option<String> {
-        (self.read)(name).filter(|value| !value.is_empty()).or_else(|| {
+        let value = (self.read)(name).filter(|value| !value.is_empty()).or_else(|| {
             let path = (self.read)(&format!("{name}_FILE")).filter(|path| !path.is_empty())?;
             self.file(&format!("{name}_FILE"), path)
-        })
+        })?;
+        self.used.borrow_mut().insert(name.to_owned(), value.clone());
+        Some(value)
     }
 
     /// The content of a file that a variable names.
     pub(super) fn content(&self, name: &str) -> Option<String> {
         let path = (self.read)(name).filter(|path| !path.is_empty())?;
+        self.used.borrow_mut().insert(name.to_owned(), path.clone());
         self.file(name, path)
+    }
+
+    /// The variables that were read and are set. One that came from `NAME_FILE` is listed as `NAME`, with the file's content.
+    pub(super) fn used(&self) -> BTreeMap<String, String> {
+        self.used.borrow().clone()
     }
 
     fn file(&self, name: &str, path: String) -> Option<String> {

@@ -1,0 +1,93 @@
+//! `hetzner` (the Cloud API) adds to a set and removes from it, in actions that finish after their response.
+
+use std::time::Duration;
+
+use pontoon_async_methods::async_methods;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::super::api::{Api, Refused, escaped, text_at};
+use super::super::variables::{Terms, Variables};
+use super::{
+    AddressApi, Listing, PAGES_MAX, Record, Write, Zone, is_address_kind, list, number_at,
+    relative, too_many_pages, unless_missing,
+};
+
+const SERVER: &str = "https://api.hetzner.cloud/v1";
+/// Hetzner's own client polls an action at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+struct Hetzner(Api);
+
+pub(super) fn new(variables: &Variables, terms: &Terms) -> Box<dyn AddressApi> {
+    let token = format!("Bearer {}", variables.need("HETZNER_API_TOKEN"));
+    Box::new(Hetzner(Api::new(SERVER, terms.limit, &[("authorization", &token)]).without_retries()))
+}
+
+impl Hetzner {
+    /// Waits for the action in `response`, so that no removal overtakes an addition. The caller sets the timeout.
+    async fn finish(&self, mut response: Value) -> Result<(), Refused> {
+        while text_at(&response, "/action/status") == "running" {
+            sleep(POLL_INTERVAL).await;
+            let id = response.pointer("/action/id").map(ToString::to_string).unwrap_or_default();
+            response = self.0.get(&format!("/actions/{}", escaped(&id))).await?;
+        }
+        if text_at(&response, "/action/status") == "error" {
+            let reason = text_at(&response, "/action/error/message");
+            return Err(format!("the change has failed: {reason}").into());
+        }
+        Ok(())
+    }
+
+    async fn default_ttl(&self, zone: &Zone) -> Result<Option<u32>, Refused> {
+        Ok(number_at(&self.0.get(&format!("/zones/{}", zone.id)).await?, "/zone/ttl"))
+    }
+}
+
+#[async_methods]
+impl AddressApi for Hetzner {
+    async fn zone(&self, name: &str) -> Result<Option<Zone>, Refused> {
+        let found = unless_missing(self.0.get(&format!("/zones/{name}")).await)?;
+        Ok(found.map(|_| Zone::new(name, name)))
+    }
+
+    async fn read(&self, zone: &Zone, name: &str) -> Result<Listing, Refused> {
+        let name = relative(name, zone);
+        let mut listing = Listing::default();
+        for page in 1..=PAGES_MAX {
+            let query = format!("name={}&per_page=50&page={page}", escaped(name));
+            let response = self.0.get(&format!("/zones/{}/rrsets?{query}", zone.id)).await?;
+            for set in list(&response, "/rrsets")? {
+                if text_at(set, "/name") == name && is_address_kind(text_at(set, "/type"))? {
+                    for found in list(set, "/records")? {
+                        let ttl = number_at(set, "/ttl");
+                        listing.records.push(Record::new(text_at(found, "/value"), ttl)?);
+                    }
+                }
+            }
+            if number_at(&response, "/meta/pagination/next_page").is_none() {
+                if listing.records.iter().any(|record| record.ttl_seconds.is_none()) {
+                    listing.default_ttl_seconds = self.default_ttl(zone).await?;
+                }
+                return Ok(listing);
+            }
+        }
+        Err(too_many_pages())
+    }
+
+    async fn write(&self, write: &Write<'_>) -> Result<(), Refused> {
+        let (action, body) = if write.added.is_empty() {
+            let records = write.removed.iter().map(|record| json!({"value": record.address}));
+            ("remove_records", json!({"records": records.collect::<Value>()}))
+        } else {
+            let records = write.added.iter().map(|address| json!({"value": address}));
+            (
+                "add_records",
+                json!({"records": records.collect::<Value>(), "ttl": write.ttl_seconds}),
+            )
+        };
+        let set = format!("{}/{}", relative(write.name, write.zone), write.kind);
+        let path = format!("/zones/{}/rrsets/{set}/actions/{action}", write.zone.id);
+        self.finish(self.0.post(&path, &body).await?).await
+    }
+}

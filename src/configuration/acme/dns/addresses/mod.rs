@@ -1,0 +1,378 @@
+//! Reads and changes the A and AAAA records of a name at a DNS provider, with the codes and variables of DNS-01.
+//!
+//! The caller decides what changes. This module keeps the rest as it is: other records, the TTL, and Cloudflare's proxy flag. The
+//! clients of `dns-update` neither report nor keep a TTL, so each provider has a few calls of its own here.
+
+mod cloudflare;
+mod connect;
+mod desec;
+mod digitalocean;
+mod hetzner;
+mod ovh;
+mod powerdns;
+mod program;
+mod rfc2136;
+mod route53;
+mod variables_file;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use self::connect::Connection;
+pub use self::connect::{Account, SetupError};
+use super::api::Refused;
+
+/// The TTL of a name that has no address yet. It is the shortest one that most providers accept.
+const TTL_SECONDS: u32 = 60;
+/// Longest wait for the records of one name, including the search for its zone.
+const READ_MAX: Duration = Duration::from_secs(20);
+/// Longest time from a decision to its last write. After that, the peers may have changed, so the caller must decide again.
+const WRITE_MAX: Duration = Duration::from_secs(20);
+/// No name has this many pages of records.
+const PAGES_MAX: u32 = 20;
+
+/// The address records of one name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Published {
+    pub addresses: BTreeSet<IpAddr>,
+    /// The longest TTL that resolvers see for them, if it is known.
+    pub ttl_seconds: Option<u32>,
+}
+
+/// One write. Its addresses are of one IP family.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    Add(BTreeSet<IpAddr>),
+    Remove(BTreeSet<IpAddr>),
+}
+
+/// Chooses the steps for the records that have just been read.
+pub type Decide<'a> = &'a (dyn Fn(&Published) -> Vec<Step> + Send + Sync);
+
+/// Why the records cannot be read or changed. The message contains no credential.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    pub message: String,
+    /// The provider has asked for at least this pause. It is zero for a rate limit that names no time.
+    pub retry_after: Option<Duration>,
+}
+
+/// A zone at a provider.
+#[derive(Debug, Clone, Default)]
+struct Zone {
+    /// It has no final dot.
+    name: String,
+    /// The provider's handle of the zone, for the paths of its API.
+    id: String,
+    ttl_seconds_min: u32,
+}
+
+#[derive(Debug, Clone)]
+struct Record {
+    address: IpAddr,
+    /// It is empty at providers that change whole sets.
+    id: String,
+    /// `None` stands for the zone's default.
+    ttl_seconds: Option<u32>,
+    is_proxied: bool,
+}
+
+/// What a provider has under one name.
+#[derive(Debug, Default)]
+struct Listing {
+    records: Vec<Record>,
+    /// The zone's default, if a record uses it.
+    default_ttl_seconds: Option<u32>,
+}
+
+/// One step, in the terms of both kinds of provider: those with single records, and those that replace a set.
+struct Write<'a> {
+    name: &'a str,
+    zone: &'a Zone,
+    /// It is `A` or `AAAA`.
+    kind: &'static str,
+    added: Vec<IpAddr>,
+    removed: Vec<Record>,
+    /// The whole set after this write.
+    result: Vec<IpAddr>,
+    ttl_seconds: Option<u32>,
+    is_proxied: bool,
+}
+
+/// The calls of one provider. Names have no final dot.
+#[async_methods]
+trait AddressApi: Send + Sync {
+    /// The zone of exactly this name, if the provider has one.
+    async fn zone(&self, name: &str) -> Result<Option<Zone>, Refused>;
+
+    async fn read(&self, zone: &Zone, name: &str) -> Result<Listing, Refused>;
+
+    async fn write(&self, write: &Write<'_>) -> Result<(), Refused>;
+
+    /// Passes earlier writes to the name servers, where that needs a call of its own.
+    async fn deploy(&self, _zone: &Zone) -> Result<(), Refused> {
+        Ok(())
+    }
+}
+
+/// The address records in one account. Calls for different names may run concurrently.
+pub struct AddressClient {
+    account: Account,
+    /// A failure drops it, so that the next call reads the credentials and finds the zones again.
+    session: Mutex<Option<Arc<Session>>>,
+    /// The names whose last write may not have been deployed.
+    undeployed: Mutex<BTreeSet<String>>,
+}
+
+struct Session {
+    connection: Connection,
+    zones: Mutex<BTreeMap<String, Zone>>,
+}
+
+impl AddressClient {
+    pub fn new(account: Account) -> Self {
+        Self { account, session: Mutex::default(), undeployed: Mutex::default() }
+    }
+
+    /// Reads the records of `name`, carries out the steps of `decide` in their order, and returns what the provider has then.
+    pub async fn update(&self, name: &str, decide: Decide<'_>) -> Result<Published, Failure> {
+        let session = self.session().await?;
+        let result = self.update_in(&session, name, decide).await;
+        result.map_err(|refused| {
+            let retry_after = if let Refused::Status { status, retry_after, .. } = &refused {
+                retry_after.or((*status == 429).then_some(Duration::ZERO))
+            } else {
+                None
+            };
+            // A new session makes more calls, which would prolong a rate limit.
+            if retry_after.is_none() {
+                *self.session.lock() = None;
+            }
+            let message = session.connection.secrets.redact(&refused.to_string());
+            Failure { message, retry_after }
+        })
+    }
+
+    async fn session(&self) -> Result<Arc<Session>, Failure> {
+        if let Some(session) = self.session.lock().clone() {
+            return Ok(session);
+        }
+        let failure = |message: String| Failure { message, retry_after: None };
+        let account = self.account.clone();
+        let connected = tokio::task::spawn_blocking(move || account.connect()).await;
+        let connected = connected.map_err(|error| failure(error.to_string()))?;
+        let connection = connected.map_err(|error| failure(error.to_string()))?;
+        let session = Arc::new(Session { connection, zones: Mutex::default() });
+        *self.session.lock() = Some(session.clone());
+        Ok(session)
+    }
+
+    async fn update_in(
+        &self,
+        session: &Session,
+        name: &str,
+        decide: Decide<'_>,
+    ) -> Result<Published, Refused> {
+        let api = &*session.connection.api;
+        let (zone, listing) = session.read(name).await?;
+        let before = listing.published();
+        let steps = decide(&before);
+        if steps.is_empty() && !self.undeployed.lock().contains(name) {
+            return Ok(before);
+        }
+        let writes = async {
+            let mut records = listing.records;
+            for write in steps.iter().filter_map(|it| Write::new(name, &zone, it, &mut records)) {
+                api.write(&write).await?;
+                self.undeployed.lock().insert(name.to_owned());
+            }
+            api.deploy(&zone).await
+        };
+        // The deadline comes first, so that a process that was frozen sends no outdated write.
+        tokio::select! {
+            biased;
+            () = sleep(WRITE_MAX) => return Err(no_response(WRITE_MAX)),
+            written = writes => written?,
+        }
+        self.undeployed.lock().remove(name);
+        let after = session.read(name).await?.1.published();
+        if !steps.is_empty() && after.addresses == before.addresses {
+            return Err("it has accepted a change, but lists the records as before"
+                .to_owned()
+                .into());
+        }
+        Ok(after)
+    }
+}
+
+impl Session {
+    async fn read(&self, name: &str) -> Result<(Zone, Listing), Refused> {
+        let read = async {
+            let zone = self.zone_of(name).await?;
+            let listing = self.connection.api.read(&zone, name).await?;
+            Ok((zone, listing))
+        };
+        timeout(READ_MAX, read).await.map_err(|_elapsed| no_response(READ_MAX))?
+    }
+
+    /// Asks the provider instead of a resolver, so that a failover does not depend on a third party.
+    async fn zone_of(&self, name: &str) -> Result<Zone, Refused> {
+        if let Some(zone) = self.zones.lock().get(name) {
+            return Ok(zone.clone());
+        }
+        let mut candidate = name.strip_prefix("*.").unwrap_or(name);
+        loop {
+            if let Some(zone) = self.connection.api.zone(candidate).await? {
+                self.zones.lock().insert(name.to_owned(), zone.clone());
+                return Ok(zone);
+            }
+            let parent = candidate.split_once('.').map(|(_, parent)| parent);
+            candidate = parent.filter(|parent| parent.contains('.')).ok_or_else(|| {
+                format!("it has no zone for `{name}` that these credentials may read")
+            })?;
+        }
+    }
+}
+
+impl Zone {
+    fn new(name: &str, id: &str) -> Self {
+        Self { name: name.to_owned(), id: id.to_owned(), ttl_seconds_min: 0 }
+    }
+}
+
+impl Listing {
+    fn published(&self) -> Published {
+        // Behind Cloudflare's proxy, resolvers never see the record.
+        let direct = self.records.iter().filter(|record| !record.is_proxied);
+        Published {
+            addresses: self.records.iter().map(|record| record.address).collect(),
+            ttl_seconds: direct.filter_map(|it| it.ttl_seconds.or(self.default_ttl_seconds)).max(),
+        }
+    }
+}
+
+impl Record {
+    /// Parses a value of an A or AAAA record. A value that is no address is an error, because a rewritten set would lose it.
+    fn new(value: &str, ttl_seconds: Option<u32>) -> Result<Self, Refused> {
+        let address = value.trim().parse().map_err(|_error| {
+            format!("it lists `{}`, which is not an IP address", value.escape_debug())
+        })?;
+        Ok(Self { address, id: String::new(), ttl_seconds, is_proxied: false })
+    }
+}
+
+impl<'a> Write<'a> {
+    /// Applies `step` to `records`. Returns `None` if the step has no address.
+    fn new(name: &'a str, zone: &'a Zone, step: &Step, records: &mut Vec<Record>) -> Option<Self> {
+        let (Step::Add(addresses) | Step::Remove(addresses)) = step;
+        let is_ipv4 = addresses.first()?.is_ipv4();
+        let is_in_set = |record: &&Record| record.address.is_ipv4() == is_ipv4;
+        // A new record resembles its set, or else the records of the other IP family.
+        let model = records.iter().find(is_in_set).or(records.first());
+        let ttl_seconds =
+            model.map_or(Some(TTL_SECONDS.max(zone.ttl_seconds_min)), |it| it.ttl_seconds);
+        let is_proxied = model.is_some_and(|it| it.is_proxied);
+        let (added, removed) = match step {
+            Step::Add(_) => (addresses.iter().copied().collect(), Vec::new()),
+            Step::Remove(_) => {
+                let removed = records.extract_if(.., |it| addresses.contains(&it.address));
+                (Vec::new(), removed.collect())
+            }
+        };
+        let record = |&address| Record { address, id: String::new(), ttl_seconds, is_proxied };
+        records.extend(added.iter().map(record));
+        let result = records.iter().filter(is_in_set).map(|record| record.address).collect();
+        let kind = if is_ipv4 { "A" } else { "AAAA" };
+        Some(Self { name, zone, kind, added, removed, result, ttl_seconds, is_proxied })
+    }
+
+    /// For providers that have no default TTL.
+    fn ttl(&self) -> u32 {
+        self.ttl_seconds.unwrap_or(TTL_SECONDS)
+    }
+}
+
+/// Whether a record of this type is an address record. An alias is an error, because no address can be added beside it.
+fn is_address_kind(kind: &str) -> Result<bool, Refused> {
+    match kind {
+        "A" | "AAAA" => Ok(true),
+        "CNAME" => Err("the name is an alias (CNAME): list its target instead".to_owned().into()),
+        _ => Ok(false),
+    }
+}
+
+/// The elements of a list in a response. A missing list is an error, because an empty name would get a new set.
+fn list<'a>(response: &'a Value, pointer: &str) -> Result<&'a [Value], Refused> {
+    let found = response.pointer(pointer).and_then(Value::as_array);
+    Ok(found.ok_or_else(|| "its response lacks the expected list".to_owned())?)
+}
+
+fn number_at(response: &Value, pointer: &str) -> Option<u32> {
+    response.pointer(pointer)?.as_u64()?.try_into().ok()
+}
+
+/// Turns the status 404 into `None`.
+fn unless_missing(response: Result<Value, Refused>) -> Result<Option<Value>, Refused> {
+    match response {
+        Err(refused) if refused.is_missing() => Ok(None),
+        response => response.map(Some),
+    }
+}
+
+/// The name within its zone, or `@` for the zone itself.
+fn relative<'a>(name: &'a str, zone: &Zone) -> &'a str {
+    Some(super::api::within(name, &zone.name)).filter(|it| !it.is_empty()).unwrap_or("@")
+}
+
+fn no_response(limit: Duration) -> Refused {
+    format!("no response within {limit:?}").into()
+}
+
+fn too_many_pages() -> Refused {
+    format!("the name has more than {PAGES_MAX} pages of records").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(texts: &[&str]) -> BTreeSet<IpAddr> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn new_records_resemble_their_set_or_else_the_other_family() {
+        let zone = Zone { ttl_seconds_min: 3600, ..Zone::default() };
+        let add = |records: &mut Vec<Record>, address: &str| {
+            let step = Step::Add(addresses(&[address]));
+            let write = Write::new("a.test", &zone, &step, records).unwrap();
+            (write.kind, write.ttl_seconds, write.is_proxied, write.result.len())
+        };
+        assert_eq!(add(&mut Vec::new(), "192.0.2.1"), ("A", Some(3600), false, 1));
+        let proxied = Record { is_proxied: true, ..Record::new("192.0.2.9", None).unwrap() };
+        let mut records = vec![proxied.clone()];
+        assert_eq!(add(&mut records, "192.0.2.1"), ("A", None, true, 2));
+        assert_eq!(add(&mut records, "2001:db8::1"), ("AAAA", None, true, 1));
+        let mut records = vec![proxied, Record::new("2001:db8::9", Some(7)).unwrap()];
+        assert_eq!(add(&mut records, "2001:db8::1"), ("AAAA", Some(7), false, 2));
+    }
+
+    #[test]
+    fn a_removal_takes_every_copy_of_its_address_and_nothing_else() {
+        let values = ["192.0.2.1", "192.0.2.2", "192.0.2.1", "2001:db8::1"];
+        let mut records = values.map(|value| Record::new(value, Some(5)).unwrap()).to_vec();
+        let (zone, step) = (Zone::default(), Step::Remove(addresses(&["192.0.2.1"])));
+        let write = Write::new("a.test", &zone, &step, &mut records).unwrap();
+        assert_eq!(write.removed.len(), 2);
+        assert_eq!(write.result, Vec::from_iter(addresses(&["192.0.2.2"])));
+        assert_eq!(records.len(), 2);
+    }
+}

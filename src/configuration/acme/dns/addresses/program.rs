@@ -1,0 +1,72 @@
+//! `exec` runs the operator's program: `list NAME. TYPE`, `add NAME. TYPE ADDRESS` and `remove NAME. TYPE ADDRESS`.
+
+use std::process::Stdio;
+
+use pontoon_async_methods::async_methods;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::Command;
+
+use super::super::api::Refused;
+use super::super::variables::Variables;
+use super::{AddressApi, Listing, Record, Write, Zone};
+
+/// This is enough for a thousand addresses.
+const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+
+struct Program(String);
+
+pub(super) fn new(variables: &Variables) -> Box<dyn AddressApi> {
+    Box::new(Program(variables.need("EXEC_PATH")))
+}
+
+impl Program {
+    /// Returns the standard output. The program inherits standard error, and is killed at the caller's timeout.
+    async fn run(&self, arguments: &[&str]) -> Result<String, Refused> {
+        let failed = |reason: String| format!("`{} {}`: {reason}", self.0, arguments.join(" "));
+        let mut command = Command::new(&self.0);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
+        let mut output = String::new();
+        if let Some(stdout) = child.stdout.take() {
+            let mut bounded = stdout.take(OUTPUT_BYTES_MAX);
+            bounded.read_to_string(&mut output).await.map_err(|error| failed(error.to_string()))?;
+            if bounded.limit() == 0 {
+                return Err(failed(format!("it prints {OUTPUT_BYTES_MAX} bytes or more")).into());
+            }
+        }
+        let status = child.wait().await.map_err(|error| failed(error.to_string()))?;
+        if status.success() { Ok(output) } else { Err(failed(status.to_string()).into()) }
+    }
+}
+
+#[async_methods]
+impl AddressApi for Program {
+    /// The program finds the zone itself.
+    async fn zone(&self, name: &str) -> Result<Option<Zone>, Refused> {
+        Ok(Some(Zone::new(name, name)))
+    }
+
+    async fn read(&self, _zone: &Zone, name: &str) -> Result<Listing, Refused> {
+        let mut listing = Listing::default();
+        for kind in ["A", "AAAA"] {
+            for line in self.run(&["list", &format!("{name}."), kind]).await?.lines() {
+                let mut words = line.split_whitespace();
+                let Some(address) = words.next() else { continue };
+                let record = Record::new(address, words.next().and_then(|ttl| ttl.parse().ok()))?;
+                listing.records.push(record);
+            }
+        }
+        Ok(listing)
+    }
+
+    async fn write(&self, write: &Write<'_>) -> Result<(), Refused> {
+        let name = format!("{}.", write.name);
+        for address in &write.added {
+            self.run(&["add", &name, write.kind, &address.to_string()]).await?;
+        }
+        for record in &write.removed {
+            self.run(&["remove", &name, write.kind, &record.address.to_string()]).await?;
+        }
+        Ok(())
+    }
+}
