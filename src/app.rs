@@ -1,5 +1,6 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
+pub(crate) mod address_records;
 pub(crate) mod allocator;
 mod causes;
 mod components;

@@ -29,6 +29,7 @@ use pontoon_startup::{Current, Settings, Startup};
 use pontoon_webhooks::Webhooks;
 use tokio::sync::watch;
 
+use super::address_records::DnsProvider;
 use super::presence::{PublicNetwork, RegularRole};
 use super::{crowdsec, services};
 
@@ -86,6 +87,7 @@ impl Features {
             ai_services: Arc::new(pontoon_ai::service::Services(gateway)),
             dependencies: vec![
                 Arc::new(crowdsec::Streams(adapters)),
+                Arc::new(DnsProvider(presence.clone())),
                 Arc::new(RegularRole(presence.clone())),
                 Arc::new(PublicNetwork(presence)),
             ],

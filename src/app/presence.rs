@@ -34,8 +34,9 @@ pub(super) fn start(
     let (store, zone) = (store.clone(), zone.unwrap_or_default());
     let txt: TxtSource = Arc::new(move |name| txt_records(&store, &zone, name));
     let upstreams = Box::new(RelayedUpstreams);
-    let (presence, service) =
-        Presence::start(Inputs { options, cluster, is_ready, txt, helper, upstreams })?;
+    let provider = options.address_records.as_ref().map(super::address_records::provider);
+    let inputs = Inputs { options, cluster, is_ready, txt, helper, upstreams, provider };
+    let (presence, service) = Presence::start(inputs)?;
     endpoint.get_or_init(|| Arc::new(presence.clone()));
     Ok((Some(presence), Some(service)))
 }

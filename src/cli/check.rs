@@ -175,6 +175,8 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     errors.extend(app::startup_errors(startup));
     errors.extend(startup::ports(startup));
     errors.extend(startup::resolvers(startup));
+    let (unusable_account, missing_credentials) = startup::address_records(startup);
+    errors.extend(unusable_account);
     add(&mut findings.errors, errors.into_iter().map(placed));
     let vain = loaded.warnings.iter().cloned();
     add(
@@ -183,6 +185,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     );
     let mut warnings = loaded.deprecated.clone();
     warnings.extend(startup::log_formats(startup));
+    warnings.extend(missing_credentials);
     if let Err(error) = rehearsal::rehearse(startup, &mut warnings) {
         findings.errors.push(placed(output::with_causes(&error)));
     }

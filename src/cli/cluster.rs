@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use super::address_records;
 use super::call::Call;
 use super::client::{Api, escape, print};
 use super::config::diff;
@@ -87,8 +88,8 @@ enum Command {
     },
     /// Take a peer out of traffic until `undrain`; it keeps running and voting
     ///
-    /// The peer leaves the DNS answers, gives up its floating addresses and responds 503 at `/ready/fit`, also after a restart. It
-    /// still serves clients that reach it. The last peer that can take clients cannot be drained.
+    /// The peer leaves the DNS answers and address records, gives up its floating addresses and responds 503 at `/ready/fit`, also
+    /// after a restart. It still serves clients that reach it. The last peer that can take clients cannot be drained.
     Drain {
         /// The peer, as `pontoon cluster status` names it
         name: String,
@@ -198,6 +199,7 @@ fn table(status: &Value) -> Vec<String> {
     lines.extend(margins(status));
     lines.extend(timings(status));
     lines.extend(presence(status));
+    lines.extend(address_records::lines(status));
     lines.extend(fitness(status));
     lines.extend(status["problems"].as_array().into_iter().flatten().map(|problem| {
         format!("{}. {} {}", text(problem, "title"), text(problem, "detail"), text(problem, "hint"))

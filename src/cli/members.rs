@@ -53,11 +53,12 @@ pub(super) fn leave(api: &Api) -> anyhow::Result<ExitCode> {
 pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
     api.json(&Call::new("POST", format!("/api/cluster/drain?name={}", escape(name))))?;
     output::line(&output::one_line(&format!("{name} is drained")));
-    output::note(
+    // The drain has succeeded, so a failure of the further calls must not fail the command.
+    let status = api.json(&Call::new("GET", "/api/cluster")).unwrap_or_default();
+    output::note(super::address_records::drain_advice(&status).as_deref().unwrap_or(
         "New clients go to other peers where the DNS responder, a floating address or `/ready/fit` steers them. Wait for the TTL \
          before you stop it.",
-    );
-    // The drain has succeeded, so a failure of this check must not fail the command.
+    ));
     let warning = match server::all(api, None) {
         Ok(servers) => dependency_warning(&servers, name),
         Err(error) => Some(format!("cannot check which services depend on {name}: {error}")),

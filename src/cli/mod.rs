@@ -1,5 +1,6 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
+mod address_records;
 mod ai;
 mod ai_shadow;
 mod apply;

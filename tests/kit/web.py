@@ -94,7 +94,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else body)
 
-    do_GET = do_POST = do_HEAD = do_PUT = do_DELETE = serve
+    do_GET = do_POST = do_HEAD = do_PUT = do_PATCH = do_DELETE = serve
 
     def log_message(self, format: str, *args: object) -> None:
         pass

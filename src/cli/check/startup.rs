@@ -1,5 +1,6 @@
 //! What a start would say of the startup configuration, or stumble over.
 
+use pontoon_acme::addresses::SetupError;
 use pontoon_acme::resolver::Resolver;
 use pontoon_acme::storage;
 use pontoon_compile::Sources;
@@ -8,6 +9,7 @@ use pontoon_observe as observe;
 use pontoon_startup::Startup;
 
 use super::findings::Findings;
+use crate::app::address_records::account;
 
 /// A plugin that cannot be loaded is only a warning if no middleware uses it, and a start goes on without it.
 pub(super) fn excuse_unused_plugins(startup: &Startup, sources: &Sources, findings: &mut Findings) {
@@ -59,6 +61,24 @@ pub(super) fn resolvers(startup: &Startup) -> Vec<String> {
         Some(format!("certificatesResolvers.{name}: {error}: it gets no certificates"))
     });
     wrong.collect()
+}
+
+/// Why the account of the address records cannot be used. The first is an error. The second only concerns this environment,
+/// which may not be the service's.
+pub(super) fn address_records(startup: &Startup) -> (Option<String>, Option<String>) {
+    let options = startup.cluster.as_ref().and_then(|cluster| cluster.address_records.as_ref());
+    match options.and_then(|options| account(options).check().err()) {
+        None => (None, None),
+        Some(error @ SetupError::Unsupported(_)) => {
+            (Some(format!("cluster.addressRecords.provider: {error}")), None)
+        }
+        Some(SetupError::Invalid(error)) => {
+            (Some(format!("cluster.addressRecords: {error}")), None)
+        }
+        Some(SetupError::Missing(error)) => {
+            (None, Some(format!("cluster.addressRecords: {error}")))
+        }
+    }
 }
 
 /// Files that a start rejects for their mode. They are only notes, because a checkout's copy may have another mode than the

@@ -13,10 +13,10 @@ use pontoon_control::membership::admission::{TTL_MAX, USES_MAX, invite};
 use pontoon_startup::Startup;
 use serde_json::{Value, json};
 
-use super::docker;
 use super::files::{Existing, Options, Place, address};
 use super::section::{cluster_options, parse, with_cluster};
 use super::starter::{self, PACKAGED, PACKAGED_0_3, RESOLVER};
+use super::{docker, records};
 use crate::cli::output;
 
 const PORT: u16 = 7300;
@@ -41,6 +41,8 @@ pub(crate) struct Arguments {
     /// How long the join tokens are valid
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     ttl: Duration,
+    #[command(flatten)]
+    records: records::RecordOptions,
     #[command(flatten)]
     options: Options,
 }
@@ -76,6 +78,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let is_on_port = unedited(&place).is_some();
         write!(text, "{}", api(&place.path("tokens"), is_on_port))?;
     }
+    files.extend(arguments.records.configure(&place, &mut cluster)?);
     cluster.extend(place.cluster(&name, &advertise));
     // With `initialPeers` it would found another cluster whenever its data is lost.
     cluster.insert("join".to_owned(), json!([advertise]));

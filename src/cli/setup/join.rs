@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     /// Address at which the other peers reach this one; default: the one that this machine calls them from, also behind 1:1 NAT, with their port
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
-    /// IP address at which clients reach this peer, for `cluster.dns`; repeatable. Default: this machine's address on its route to the other peer's
+    /// IP address at which clients reach this peer, for address records and `cluster.dns`; repeatable. Default: this machine's address on its route to the other peer's
     #[arg(long, value_name = "IP")]
     public_address: Vec<IpAddr>,
     /// Serve traffic, but do not vote
@@ -315,13 +315,13 @@ fn own_addresses(theirs: &Startup, there: &str, here: &str) -> Vec<(String, Stri
         .collect()
 }
 
-/// Those that were given; otherwise, for the DNS responder, this machine's addresses on the networks of the other peer's.
+/// Those that were given; otherwise, for DNS, this machine's addresses on the networks of the other peer's.
 fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<Vec<IpAddr>> {
-    let cluster = theirs
-        .cluster
-        .as_ref()
-        .filter(|it| it.dns.is_some() && arguments.public_address.is_empty());
-    let Some(cluster) = cluster else { return Ok(arguments.public_address.clone()) };
+    let cluster =
+        theirs.cluster.as_ref().filter(|it| it.dns.is_some() || it.address_records.is_some());
+    let Some(cluster) = cluster.filter(|_| arguments.public_address.is_empty()) else {
+        return Ok(arguments.public_address.clone());
+    };
     let mut found: Vec<IpAddr> =
         cluster.public_addresses.iter().filter_map(|text| source_for(text.parse().ok()?)).collect();
     found.sort_unstable();
@@ -331,7 +331,13 @@ fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<V
         !found.is_empty() || !resolvers.any(Acme::uses_own_dns),
         "`cluster.dns` needs the address at which clients reach this machine: pass --public-address"
     );
-    output::line(&if found.is_empty() {
+    anyhow::ensure!(
+        !found.is_empty() || cluster.address_records.is_none() || arguments.standby,
+        "`cluster.addressRecords` needs the address at which clients reach this machine: pass --public-address"
+    );
+    output::line(&if found.is_empty() && cluster.dns.is_none() {
+        "This machine's public address is unknown, so it gets no visitors: add `cluster.publicAddresses` if it should.".to_owned()
+    } else if found.is_empty() {
         "This machine's public address is unknown: add `cluster.publicAddresses` and `cluster.dns` yourself.".to_owned()
     } else {
         format!(
@@ -379,6 +385,7 @@ fn shared_options(theirs: &Startup) -> Map<String, Value> {
         "syncInterval",
         "holdLevel",
         "backups",
+        "addressRecords",
         "dns",
         "fitness",
         "floatingAddresses",

@@ -4,5 +4,6 @@ mod docker;
 mod files;
 pub(super) mod init;
 pub(super) mod join;
+mod records;
 mod section;
 pub(super) mod starter;

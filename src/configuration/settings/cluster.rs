@@ -9,7 +9,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Dns, Fitness, FloatingAddress};
+use super::{AddressRecords, Dns, Fitness, FloatingAddress};
 
 /// `cluster`. Absent: one peer alone, nothing on disk. With `dataDir` and nobody else: one peer that keeps what is written
 /// through its API, and that others may join later.
@@ -89,10 +89,11 @@ pub struct Cluster {
     /// least every 250 ms. Default: 50 ms.
     #[default(Duration::from_millis(50))]
     pub sync_interval: Duration,
-    /// IP addresses at which clients reach this peer, for the answers of `dns` and the probes of `fitness`. Required with
-    /// `dns`. Default: none.
+    /// IP addresses at which clients reach this peer, for `addressRecords`, the answers of `dns` and the probes of `fitness`.
+    /// Required with `dns`. Default: none.
     #[schemars(extend("x-machine-specific" = true))]
     pub public_addresses: Vec<String>,
+    pub address_records: Option<AddressRecords>,
     pub dns: Option<Dns>,
     /// IP addresses that move to a ready peer; the same on all peers that can hold them. A voter on another network leaves
     /// the option out. Needs `CAP_NET_ADMIN` and `CAP_NET_RAW`. Default: none.

@@ -3,6 +3,7 @@
 //! They are a crate of their own because the whole startup configuration depends on the providers, ACME and the entry points. A
 //! feature that imported it would be compiled again after every edit in those.
 
+mod address_records;
 mod cluster;
 mod dns_records;
 mod experimental;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+pub use address_records::AddressRecords;
 pub use cluster::{Backups, Cluster};
 pub use dns_records::{DnsRecord, RecordData, StaticRecord};
 pub use experimental::{Experimental, FastProxy, Plugin, PluginSettings};

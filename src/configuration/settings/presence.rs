@@ -136,6 +136,9 @@ pub(super) fn check(cluster: &Cluster, problems: &mut Vec<String>) {
     if let Some(fitness) = &cluster.fitness {
         fitness.validate(problems);
     }
+    if let Some(records) = &cluster.address_records {
+        records.check(problems);
+    }
     let name_servers = cluster.dns.as_ref().map_or(0, |dns| dns.name_servers.len());
     for (key, count) in [
         ("publicAddresses", cluster.public_addresses.len()),

@@ -27,9 +27,9 @@ pub use arguments::is_switch;
 pub use check::{ignored_names, is_startup, misplaced, unknown};
 
 pub use pontoon_settings::{
-    Backups, Cluster, Dns, DnsRecord, Experimental, Fitness, FloatingAddress, GeoIp, HttpCache,
-    Hub, Notifications, Plugin, PluginSettings, RecordData, Settings, StaticRecord, Waf, Webhook,
-    WebhookFormat,
+    AddressRecords, Backups, Cluster, Dns, DnsRecord, Experimental, Fitness, FloatingAddress,
+    GeoIp, HttpCache, Hub, Notifications, Plugin, PluginSettings, RecordData, Settings,
+    StaticRecord, Waf, Webhook, WebhookFormat,
 };
 
 pub use load::{Inputs, LoadError, Loaded, Origin, Selected, directories, load, load_document};

@@ -1,10 +1,12 @@
-//! Connects fitness, DNS and floating addresses to the core.
+//! Connects fitness, DNS, floating addresses and address records to the core.
 
 use std::sync::Arc;
 
+use pontoon_async_methods::async_methods;
 use pontoon_feature::api::{Access, Route, SchemaFn, Written, add_fields, schema_of};
-use pontoon_feature::{Diagnostic, Feature, Severity, Subject};
+use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subject};
 use pontoon_observe::family::Family;
+use pontoon_settings::Settings;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -13,6 +15,8 @@ use tokio::time::Instant;
 use crate::Presence;
 use crate::fitness::drain::{self, PeerDrain};
 use crate::fitness::status::{AddressFitness, table};
+use crate::records::runner::Runner;
+use crate::records::status::Status;
 use crate::status::{Dns, Floating, Problem};
 
 /// The feature. It is `None` without a cluster, where its endpoints exist only to say so.
@@ -24,10 +28,26 @@ pub struct Steering(pub Option<Presence>);
 struct SteeringStatus {
     dns: Option<Dns>,
     floating_addresses: Vec<Floating>,
+    address_records: Option<Status>,
     fitness: Vec<AddressFitness>,
 }
 
+#[async_methods]
 impl Feature for Steering {
+    async fn start(
+        self: Arc<Self>,
+        _settings: &Settings,
+        context: &Context,
+    ) -> Result<(), StartError> {
+        if let (Some(Presence(shared)), Some(cluster)) = (&self.0, context.replica.cluster())
+            && let Some(records) = shared.records.clone()
+        {
+            let runner = Runner { records, shared: shared.clone(), cluster: cluster.clone() };
+            context.tasks.spawn_until_stopped(context.replica.until_released(runner.run()));
+        }
+        Ok(())
+    }
+
     fn routes(self: Arc<Self>) -> Vec<Route> {
         let routes = [
             Route::new("POST", "/api/cluster/drain", Access::Admin, &self, |it, call| {
@@ -64,7 +84,8 @@ impl Feature for Steering {
         let Some(presence) = &self.0 else { return };
         let fitness = table(&presence.0.state.lock().peers, Instant::now());
         let (dns, floating_addresses) = (presence.dns(), presence.floating_addresses());
-        add_fields(status, &SteeringStatus { dns, floating_addresses, fitness });
+        let address_records = presence.0.records.as_ref().map(|records| records.status());
+        add_fields(status, &SteeringStatus { dns, floating_addresses, address_records, fitness });
     }
 
     fn status_schema(&self) -> Option<SchemaFn> {

@@ -1,7 +1,8 @@
-//! Steers clients to fit peers (`fitness/`), with a DNS responder (`dns/`) and with floating addresses (`floating/`).
+//! Steers clients to fit peers (`fitness/`), with a DNS responder (`dns/`), with floating addresses (`floating/`) and with address
+//! records at a DNS provider (`records/`).
 //!
-//! All rest on heartbeats that each peer sends to every other one (`heartbeat.rs`), so none needs a leader or the Raft
-//! log. They have a runtime of their own, because a busy control plane must not make a peer look dead.
+//! All rest on heartbeats that each peer sends to every other one (`heartbeat.rs`), so none needs the Raft log.
+//! They have a runtime of their own, because a busy control plane must not make a peer look dead.
 
 mod dns;
 mod feature;
@@ -12,6 +13,7 @@ mod handover;
 mod heartbeat;
 pub mod helper;
 mod peers;
+mod records;
 pub mod status;
 
 use std::io;
@@ -34,12 +36,14 @@ pub use feature::Steering;
 pub use fitness::networks::is_on_network;
 pub use fitness::upstreams::Upstreams;
 pub use handover::Upgrading;
+pub use records::provider as record_provider;
 
 use fitness::monitor::Monitor;
 use floating::election::Election;
 use handover::Readiness;
 use helper::Helper;
 use peers::{Peers, Report};
+use records::Records;
 
 /// One thread stays free for heartbeats during a flood of DNS queries.
 const THREADS: usize = 2;
@@ -84,6 +88,8 @@ pub struct Inputs<'a> {
     /// Present if there are floating addresses.
     pub helper: Option<Helper>,
     pub upstreams: Box<dyn Upstreams>,
+    /// Present if there are address records.
+    pub provider: Option<Box<dyn record_provider::Provider>>,
 }
 
 /// A handle for status and shutdown. Clones are cheap.
@@ -101,6 +107,7 @@ struct Shared {
     own_changed: Notify,
     dns: Option<dns::Summary>,
     floating: Vec<helper::Address>,
+    records: Option<Arc<Records>>,
     needs_quorum: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -133,7 +140,7 @@ struct Pending {
 impl Presence {
     /// Binds the DNS port.
     pub fn start(inputs: Inputs<'_>) -> Result<(Self, Service), Error> {
-        let Inputs { options, cluster, is_ready, txt, helper, upstreams } = inputs;
+        let Inputs { options, cluster, is_ready, txt, helper, upstreams, provider } = inputs;
         let has_addresses =
             !options.public_addresses.is_empty() || !options.floating_addresses.is_empty();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -156,6 +163,7 @@ impl Presence {
             ..Report::default()
         };
         let floating = helper::Address::all(options);
+        let records = options.address_records.as_ref().zip(provider);
         let state = State {
             peers: Peers::new(cluster.status().name, own),
             election: Election::new(&floating, Instant::now(), rand::random()),
@@ -171,6 +179,7 @@ impl Presence {
             own_changed: Notify::new(),
             dns,
             floating,
+            records: records.map(|(it, provider)| Arc::new(Records::new(it, data_dir, provider))),
             needs_quorum: OnceLock::new(),
         });
         let monitor = Monitor::new(shared.clone(), options, cluster.clone(), upstreams);
@@ -189,6 +198,17 @@ impl Presence {
     /// While `condition` holds, some routes fail without a quorum, so clients should avoid this peer if it is cut off.
     pub fn require_quorum_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.needs_quorum.get_or_init(|| Box::new(condition));
+    }
+
+    /// Whether the calls for the address records fail in a way that another leader might avoid; `None` without records.
+    pub fn fails_to_keep_records(&self) -> Option<bool> {
+        Some(self.0.records.as_ref()?.is_failing())
+    }
+
+    /// Asks the DNS provider whether this peer could keep the address records.
+    pub async fn can_keep_records(&self) -> bool {
+        let Some(records) = &self.0.records else { return false };
+        records.probe().await
     }
 
     /// Waits until new clients go to other peers. Call it once this peer is no longer ready, before its ports close.

@@ -174,6 +174,12 @@ impl Peers {
         silent.map(|(name, heard)| (name.as_str(), heard.as_ref().map(|heard| &heard.report)))
     }
 
+    /// The newest report of each member that has been heard, and this peer's own.
+    pub(crate) fn last_reports(&self, now: Instant) -> impl Iterator<Item = (&str, &Report)> {
+        let silent = self.silent(now).filter_map(|(name, report)| Some((name, report?)));
+        self.alive(now).chain(silent)
+    }
+
     /// Whether this peer has lost at least half of the members. Heartbeats show it sooner than Raft.
     pub(crate) fn is_isolated(&self, now: Instant) -> bool {
         let lost = self.silent(now).filter(|(_, report)| report.is_some()).count();

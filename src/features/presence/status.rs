@@ -120,6 +120,7 @@ impl Presence {
             is_severe: false,
             grace: Duration::ZERO,
         }));
+        found.extend(self.0.records.iter().flat_map(|records| records.problems(name)));
         let has_none = state.peers.ready_addresses(Instant::now()).is_empty();
         found.extend(self.0.dns.as_ref().filter(|_| has_none).map(|dns| Problem {
             kind: "dns_no_ready_peer",
@@ -156,8 +157,10 @@ impl Presence {
                 info!(kind, subject, "a problem has ended");
             }
             sleep(LOG_INTERVAL).await;
-            // Only the problems of DNS and of floating addresses can begin with the silence of another peer.
-            if known.is_empty() && self.0.dns.is_none() && self.0.floating.is_empty() {
+            // Only the problems of DNS, records and floating addresses can begin without a change in this peer's report.
+            let steers =
+                self.0.dns.is_some() || self.0.records.is_some() || !self.0.floating.is_empty();
+            if known.is_empty() && !steers {
                 self.0.own_changed.notified().await;
             }
         }
@@ -179,6 +182,7 @@ impl Presence {
                 family("pontoon_dns_answer_addresses", "Addresses in DNS answers.", vec![answers]),
             ]);
         }
+        families.extend(self.0.records.iter().flat_map(|records| records.families()));
         let floating = self.floating_addresses();
         let own = self.0.state.lock().peers.name.clone();
         let held = floating.iter().map(|it| Point {

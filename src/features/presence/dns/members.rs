@@ -60,8 +60,7 @@ impl Members {
 
     fn known(&self, peers: &mut Peers, now: Instant) -> BTreeMap<String, Report> {
         self.recall(peers, now);
-        let silent = peers.silent(now).filter_map(|(name, report)| Some((name, report?)));
-        let others = peers.alive(now).chain(silent).filter(|(name, _)| *name != peers.name);
+        let others = peers.last_reports(now).filter(|(name, _)| *name != peers.name);
         let lasting = |report: &Report| Report {
             addresses: report.addresses.clone(),
             ttl_seconds: report.ttl_seconds,

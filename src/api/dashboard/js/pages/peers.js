@@ -34,7 +34,7 @@ const act = (wish, peer) => withToken(async () => {
 const button = (wish, text, peer) => h('button', {onclick: () => act(wish, peer), 'aria-label': `${text}: ${peer.name}`}, text);
 
 const drain = ({name}) => withToken(async () => {
-  const text = 'It leaves the DNS answers, gives up its floating addresses and fails /ready/fit. It keeps running, voting and relaying. '
+  const text = 'It leaves the DNS answers and address records, gives up its floating addresses and fails /ready/fit. It keeps running, voting and relaying. '
     + 'A site whose servers only this peer reaches will fail when you stop it.';
   if (await dialog(`Drain ${name}?`, h('p', {}, text), [['', 'Cancel'], ['do', 'Drain it', 'main']]) !== 'do') return;
   await send('POST', 'cluster/drain', undefined, {name});
@@ -76,8 +76,16 @@ const differing = ({problems = []}) => problems.filter(one => one.kind === 'file
 
 const holder = ({holder, quorum}) => !holder ? badge('bad', 'no holder')
   : badge(quorum ? 'ok' : 'warn', h('span', {}, 'held by ', isolate(holder), !quorum && ' without a quorum'));
-/** Where clients are sent: the DNS answers and the floating addresses. */
-const presence = ({dns, floatingAddresses = []}) => [
+const addresses = list => h('code', {}, list.join(', ') || 'none');
+const recordState = ({wanted, published, foreign, error}, dryRun) => error ? badge('bad', 'provider fails')
+  : !published ? badge('warn', 'not read yet')
+  : wanted.length + foreign.length === published.length && wanted.every(one => published.includes(one)) ? badge('ok', 'up to date')
+  : badge('warn', dryRun ? 'dry run' : 'to be changed');
+const records = ({names, dryRun}) => names.map(one => h('p', {class: 'part'}, 'Address records of ', h('code', {}, one.name),
+  ': wanted ', addresses(one.wanted), one.published && ['; published ', addresses(one.published)], ' ', recordState(one, dryRun)));
+/** Where clients are sent: the address records, the DNS answers and the floating addresses. */
+const presence = ({addressRecords, dns, floatingAddresses = []}) => [
+  ...addressRecords ? records(addressRecords) : [],
   ...dns ? [h('p', {class: 'part'}, 'DNS zone ', h('code', {}, dns.zone), ' answers with ', h('code', {}, dns.answers.join(', ')))] : [],
   ...floatingAddresses.map(one => h('p', {class: 'part'}, 'Floating address ', h('code', {}, one.address), ' ', holder(one)))];
 

@@ -1,0 +1,90 @@
+//! The flags of `pontoon cluster init` for address records. They try the credentials, and show what the start will change.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use pontoon_acme::addresses::{AddressClient, Published};
+use pontoon_startup::AddressRecords;
+use serde_json::{Map, Value, json};
+
+use super::files::Place;
+use crate::app::address_records::account;
+use crate::cli::address_records::list;
+use crate::cli::output;
+
+const CREDENTIALS_FILE: &str = "dns.env";
+
+#[derive(Args)]
+pub(super) struct RecordOptions {
+    /// IP address at which clients reach this peer; repeatable
+    #[arg(long, value_name = "IP")]
+    public_address: Vec<IpAddr>,
+    /// Keep the A and AAAA records at this DNS provider equal to the fit peers' addresses: cloudflare, desec, digitalocean, exec, hetzner, ovh, pdns, rfc2136 or route53. Its variables, as for DNS-01, are copied from the environment to the file `dns.env`
+    #[arg(long, value_name = "CODE", requires_all = ["dns_name", "public_address"])]
+    dns_provider: Option<String>,
+    /// A name whose records are kept, such as example.com or '*.example.com'; repeatable
+    #[arg(long, value_name = "NAME", requires = "dns_provider")]
+    dns_name: Vec<String>,
+    /// Let the cluster only show what it would change at the DNS provider
+    #[arg(long, requires = "dns_provider")]
+    dns_dry_run: bool,
+}
+
+impl RecordOptions {
+    /// Adds the options to the section `cluster`, and returns the file of credentials. It only reads from the provider.
+    pub(super) fn configure(
+        &self,
+        place: &Place,
+        cluster: &mut Map<String, Value>,
+    ) -> anyhow::Result<Option<(PathBuf, String)>> {
+        if !self.public_address.is_empty() {
+            cluster.insert("publicAddresses".to_owned(), json!(self.public_address));
+        }
+        let Some(provider) = self.dns_provider.clone() else { return Ok(None) };
+        let mut options = AddressRecords {
+            provider,
+            names: self.dns_name.clone(),
+            credentials_file: String::new(),
+            dry_run: self.dns_dry_run,
+        };
+        let mut problems = Vec::new();
+        options.check(&mut problems);
+        ensure!(problems.is_empty(), "--dns-name: {}", problems.join("; "));
+        let credentials = account(&options).credentials().context("--dns-provider")?;
+        self.preview(&options)?;
+        let path = place.path(CREDENTIALS_FILE);
+        options.credentials_file = path.display().to_string();
+        cluster.insert("addressRecords".to_owned(), json!(options));
+        Ok(Some((path, credentials)))
+    }
+
+    fn preview(&self, options: &AddressRecords) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (client, provider) = (AddressClient::new(account(options)), &options.provider);
+        let own: BTreeSet<IpAddr> = self.public_address.iter().copied().collect();
+        let verb = if options.dry_run { "would add" } else { "will add" };
+        let mut has_others = false;
+        output::line(&output::one_line(&format!("Reading the address records at {provider}:")));
+        for name in options.canonical_names() {
+            let read = runtime.block_on(client.update(&name, &|_| Vec::new()));
+            let Published { addresses, ttl_seconds } =
+                read.with_context(|| format!("reading {name} at {provider}; nothing was written"))?;
+            let ttl = ttl_seconds.map(|seconds| format!(" (TTL {seconds} s)")).unwrap_or_default();
+            let (current, added) = (list(&addresses), list(&(&own - &addresses)));
+            output::line(&format!("  {name} has {current}{ttl}; this peer {verb} {added}"));
+            has_others |= !addresses.is_subset(&own);
+        }
+        if has_others {
+            output::line("The other addresses stay, unless they belong to a peer that joins.");
+        }
+        output::line(if options.dry_run {
+            "This is a dry run: `pontoon cluster status` will show what would change.\n"
+        } else {
+            "Visitors arrive as soon as a peer has started. To set up the sites first, set `cluster.addressRecords.dryRun` before the start.\n"
+        });
+        Ok(())
+    }
+}
