@@ -80,19 +80,23 @@ def install(world: World, floating: list[dict[str, object]]) -> None:
         host.configure("cluster", floatingAddresses=floating)
     world.start(world.hosts)
     setups.open_sites(world)
+    start_unbound(ZONE, [host.public for host in world.hosts])
+
+
+def start_unbound(zone: str, name_servers: list[str]) -> None:
     server = 'username: ""\nchroot: ""\npidfile: ""\nuse-syslog: no\nmodule-config: iterator\n'
     server += "local-zone: test. nodefault"
-    stubs = "".join(f"stub-addr: {host.public}\n" for host in world.hosts)
-    (WORK / "unbound.conf").write_text(f"server:\n{server}\nstub-zone:\nname: {ZONE}\n{stubs}")
+    stubs = "".join(f"stub-addr: {address}\n" for address in name_servers)
+    (WORK / "unbound.conf").write_text(f"server:\n{server}\nstub-zone:\nname: {zone}\n{stubs}")
     spawn(["unbound", "-d", "-c", WORK / "unbound.conf"], "unbound.log", WORK)
 
 
-def resolve(server: str = "127.0.0.1") -> set[str]:
+def resolve(server: str = "127.0.0.1", name: str = f"www.{ZONE}") -> set[str]:
     """By default through Unbound. The timeout is that of the C library."""
-    name = b"".join(bytes([len(label)]) + label.encode() for label in f"www.{ZONE}.".split("."))
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in f"{name}.".split("."))
     with socket.socket(type=socket.SOCK_DGRAM) as client, suppress(OSError):
         client.settimeout(5)
-        client.sendto(struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + name + struct.pack(">2H", 1, 1), (server, 53))
+        client.sendto(struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + labels + struct.pack(">2H", 1, 1), (server, 53))
         records = re.findall(rb"\xc0\x0c\x00\x01\x00\x01....\x00\x04(....)", client.recv(512), re.DOTALL)
         return set(map(socket.inet_ntoa, records))
     return set()

@@ -19,6 +19,7 @@ def drill(binary: Path, name: str, victim: str) -> Test:
 def tests(binary: Path) -> list[Test]:
     return [
         Test("lint", "drills-cover-the-manual", [RUN, "--check"], evidence="the drills cover the manual"),
+        drill(binary, "records-drain-and-power-loss", "leader"),
         *(drill(binary, name, victim) for victim, name in DRILLS.items()),
         drill(binary, "anycast-drain-and-power-loss", "leader"),
     ]

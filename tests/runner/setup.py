@@ -45,7 +45,9 @@ PACKAGES = {
         "curl": "curl",
         "e2fsprogs": "mkfs.ext4",
         "iproute2": "ip",
-        **{name: name for name in ["faketime", "openssl", "pebble", "redis-server", "strace"]},
+        "knot": "knotd",
+        "knot-dnsutils": "kdig",
+        **{name: name for name in ["faketime", "openssl", "pebble", "redis-server", "strace", "unbound"]},
     },
     "peers": {
         "binutils": "strip",
