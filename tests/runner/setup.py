@@ -106,6 +106,7 @@ PACKAGES["previous"] = PACKAGES["peers"]
 PACKAGES["release"] = {
     **PACKAGES["peers"],
     **MACHINES,
+    "sudo": "sudo",
     "e2fsprogs": "mkfs.ext4",
     "mmdebstrap": "mmdebstrap",
     "qemu-system-x86": "qemu-system-x86_64",

@@ -207,8 +207,10 @@ async fn execute(run: &Arc<Run>, interrupt: &CancellationToken) -> anyhow::Resul
 async fn record_roles(run: Arc<Run>, peer: usize) {
     let Some(observed) = run.cluster.peers.get(peer) else { return };
     loop {
-        let at = run.clock.now();
-        let role = observed.status().await.map_or(Role::Down, |status| status.role());
+        // A frozen peer responds late, so a role counts from the response, and a failure from the request.
+        let asked = run.clock.now();
+        let status = observed.status().await;
+        let (at, role) = status.map_or((asked, Role::Down), |it| (run.clock.now(), it.role()));
         run.roles.lock().push(RoleChange { peer, at, role });
         sleep(ROLE_INTERVAL).await;
     }

@@ -29,7 +29,7 @@ BOOT = """
         mount -t overlay -o lowerdir=/$path,upperdir=$LAYERS/$path,workdir=$LAYERS/$path.work overlay /$path
     done
     mkdir -p /mnt /etc/systemd/system; mount --rbind /run/lab/shared /mnt
-    for path in /run /root /tmp /etc/systemd/system /usr/lib/systemd/system /usr/lib/systemd/system-generators; do
+    for path in /run /root /home /tmp /etc/systemd/system /usr/lib/systemd/system /usr/lib/systemd/system-gen*; do
         mount -t tmpfs -o mode=755 tmpfs $path
     done
     chmod 1777 /tmp; mkdir /run/dev /run/sshd /root/.ssh; mount -t tmpfs -o mode=755 tmpfs /run/dev
@@ -70,6 +70,8 @@ UNBOUND = """server:
     local-zone: shop.example. transparent
     local-zone: . refuse
 """
+# In the output of `ps`: a stopped process, a fault, a session, or a command of one.
+LEFTOVER = r"^T|pontoon-jepsen|sshd: (root|admin)|^[^Z]\S* +(sh$|sleep|timeout)"
 PLAIN_NAMES = ["blog.example", "wiki.example", "local.example"]
 
 
@@ -112,7 +114,7 @@ class Machine:
     def leftovers(self):
         """The processes, files and firewall rules of the harness."""
         processes = self.run("ps -eo stat,args").splitlines()
-        found = [it for it in processes if re.search(r"^T|pontoon-jepsen|sshd: root|^[^Z]\S* +(sh$|sleep|timeout)", it)]
+        found = [it for it in processes if re.search(LEFTOVER, it)]
         return found + re.findall(r"\S*jepsen\S*", self.run("nft list ruleset; ls /run"))
 
     def power_off(self):

@@ -206,6 +206,22 @@ class Safety(Case):
         self.assert_refused(SHOP, "edge-3: no systemd unit or Docker container named pontoon is running")
         self.assert_nothing_is_left()
 
+    def test_the_other_ways_of_the_guide_reach_the_machines(self):
+        self.start(shop=EVERYWHERE)
+        self.lab.on_each("""useradd -m -p '*' admin; install -D -o admin /mnt/key.pub ~admin/.ssh/authorized_keys
+            echo 'admin ALL=NOPASSWD: ALL' >/etc/sudoers.d/admin
+            sed -i 's/writable: true/writable: false/' /etc/pontoon/pontoon.yml; systemctl reload pontoon""")
+        with open("/etc/ssh/ssh_config", "a") as configuration:
+            configuration.writelines(f"Host {it.name}\nHostName {it.address}\n" for it in self.lab.machines)
+        self.lab.wait_healthy()
+        self.assert_refused(f"{SHOP} --exec 'ssh admin@{{address}}'", "run as admin, not as root")
+        self.assert_refused(SHOP, "cannot be written; --no-writes")
+        ways = f"--exec 'ssh admin@{{name}} sudo' --host edge-1 --cacert {self.lab.shared}/site.pem --no-writes"
+        faults = "--only edge-2 --faults network --fault-seconds 5 --max-gap 60"
+        status, output = self.lab.run_harness(f"{ways} {faults} --site shop.example", SSL_CERT_FILE="/dev/null")
+        self.assertEqual((status, len(rows(output))), (0, 1))
+        self.assert_nothing_is_left()
+
     def test_the_token_of_the_api_appears_nowhere(self):
         self.start(shop=EVERYWHERE)
         self.first.run("sed -i 's/127.0.0.1:8080/:8080/' /etc/pontoon/pontoon.yml; systemctl restart pontoon")
