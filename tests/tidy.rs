@@ -78,8 +78,9 @@ const HOMES: &[(&str, &[&str])] = &[
             "cluster/src/transport",
         ],
     ),
-    ("quinn", &["src/protocols/http/h3", "src/data-plane/entrypoint"]),
+    ("quinn", &["src/protocols/http/h3", "src/data-plane/entrypoint", "jepsen-like/src/workload"]),
     ("quinn_proto", &["src/protocols/tls/quic.rs", "src/data-plane/entrypoint/quic"]),
+    ("plotters", &["jepsen-like/src/page"]),
     ("prometheus", &["src/protocols/observe"]),
     (
         "hickory_proto",
@@ -88,6 +89,7 @@ const HOMES: &[(&str, &[&str])] = &[
             "src/features/presence/dns",
             "src/protocols/tls/proof.rs",
             "src/protocols/upstream/resolver",
+            "jepsen-like/src/workload/steering.rs",
         ],
     ),
     ("dns_update", &["src/configuration/acme/dns"]),

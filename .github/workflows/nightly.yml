@@ -65,6 +65,19 @@ jobs:
           name: faults
           path: target/nightly
 
+  checkers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # Release 0.4.0 is built from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: .ci/container tests/nightly checkers
+        env:
+          PACKAGES: e2fsprogs
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 330

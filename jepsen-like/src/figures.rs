@@ -47,6 +47,7 @@ pub(crate) fn figures(history: &History) -> Vec<String> {
         let [served, refused] = [&seen.served, &seen.refused].map(|all| all.iter().sum::<u64>());
         figures.push(format!("{}: {served} requests served, {refused} rejected", guard.name()));
     }
+    figures.extend(checker::steering::figures(history));
     figures.extend(failover(history));
     figures
 }

@@ -17,7 +17,9 @@ use crate::nemesis::lasting::{Impairment, LastingFault};
 use crate::roles::RoleChange;
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
+use crate::workload::protocols::{Protocol, ProtocolResults};
 use crate::workload::revocations::Revocation;
+use crate::workload::steering::Survey;
 
 /// A fault, from its injection until it was healed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -389,6 +391,8 @@ enum Record {
     Revoked(Revocation, RevocationResults),
     Relays(RelayResults),
     Reloads(ReloadResults),
+    Protocol(Protocol, ProtocolResults),
+    Survey(Survey),
     Stall(Span),
     Calm(Calm),
     Round(Round),
@@ -429,6 +433,8 @@ pub(crate) struct History {
     pub(crate) revoked: BTreeMap<Revocation, RevocationResults>,
     pub(crate) relays: RelayResults,
     pub(crate) reloads: ReloadResults,
+    pub(crate) protocols: BTreeMap<Protocol, ProtocolResults>,
+    pub(crate) surveys: Vec<Survey>,
     /// When this program did not run.
     pub(crate) stalls: Vec<Span>,
     pub(crate) calms: Vec<Calm>,
@@ -486,6 +492,8 @@ impl History {
             Record::Revoked(kind, seen) => drop(self.revoked.insert(kind, seen)),
             Record::Relays(all) => self.relays = all,
             Record::Reloads(all) => self.reloads = all,
+            Record::Protocol(protocol, seen) => drop(self.protocols.insert(protocol, seen)),
+            Record::Survey(one) => self.surveys.push(one),
             Record::Stall(one) => self.stalls.push(one),
             Record::Calm(one) => self.calms.push(one),
             Record::Round(one) => self.rounds.push(one),
@@ -521,6 +529,8 @@ impl History {
             .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
             .chain(self.revoked.into_iter().map(|(kind, seen)| Record::Revoked(kind, seen)))
             .chain([Record::Relays(self.relays), Record::Reloads(self.reloads)])
+            .chain(self.protocols.into_iter().map(|(one, seen)| Record::Protocol(one, seen)))
+            .chain(self.surveys.into_iter().map(Record::Survey))
             .chain(self.stalls.into_iter().map(Record::Stall))
             .chain(self.calms.into_iter().map(Record::Calm))
             .chain(self.rounds.into_iter().map(Record::Round))
@@ -595,6 +605,7 @@ impl Journal {
             (history.completions.len(), "requests to the model"),
             (history.relays.paths.iter().map(|path| path.served).sum(), "requests relayed"),
             (history.reloads.acknowledged.len(), "reloads"),
+            (history.protocols.values().map(|seen| seen.timings.len()).sum(), "streams over TLS"),
         ];
         let done = counts.into_iter().filter(|(count, _)| *count > 0);
         done.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")

@@ -167,10 +167,8 @@ impl RunArguments {
         };
         let mut workloads = if self.workloads.is_empty() {
             let all = WORKLOADS.iter().map(|(workload, ..)| *workload);
-            // Floating addresses need short round trips and move the run into a network namespace.
             let is_default = |workload: &Workload| {
-                *workload != Workload::Floating
-                    && available(workload.name(), workload.missing_requirement())
+                workload.is_default() && available(workload.name(), workload.missing_requirement())
             };
             all.filter(|workload| self.all || is_default(workload)).collect()
         } else {

@@ -13,7 +13,7 @@ use crate::history::{Clock, Outage, Timestamp};
 use crate::nemesis::outside::ExternalServices;
 use crate::nemesis::{clock, damage, disk, packets};
 use crate::network::{Links, Network};
-use crate::workload::floating;
+use crate::workload::{floating, steering};
 
 /// The largest cluster, without the guest.
 pub(crate) const PEERS_MAX: usize = 5;
@@ -78,6 +78,12 @@ pub(crate) struct Environment {
     pub(crate) disks: Option<disk::Provisioning>,
     /// The peers have floating addresses.
     pub(crate) floating: bool,
+    /// The TLS entry point also serves HTTP/3.
+    pub(crate) http3: bool,
+    /// The peers have public addresses and DNS responders.
+    pub(crate) steering: bool,
+    /// The directory of the DNS provider at which they publish those addresses.
+    pub(crate) records: Option<PathBuf>,
 }
 
 /// The peers of one cluster, and the folder that they live in.
@@ -173,14 +179,15 @@ pub(crate) fn addresses(peers: usize) -> anyhow::Result<Vec<Address>> {
 }
 
 /// The startup configuration of a peer; `members` says how it finds the others.
-fn configuration(address: &Address, folder: &Path, members: &str, more: &str) -> String {
+fn configuration(address: &Address, folder: &Path, members: &str, around: &Environment) -> String {
     let Address { name, web, api, secure, cluster, relay } = address;
-    let folder = folder.display();
+    let (folder, more) = (folder.display(), &around.more);
+    let http3 = if around.http3 { "    http3: {}\n" } else { "" };
     // A restart is to take as long as the peer needs, not as long as balancers do.
     let at_once = "transport: {lifeCycle: {requestAcceptGraceTimeout: 0}}";
     format!(
         "entryPoints:\n  web:\n    address: {web}\n    {at_once}\n  \
-         secure:\n    address: {secure}\n    {at_once}\n  \
+         secure:\n    address: {secure}\n{http3}    {at_once}\n  \
          traefik:\n    address: {api}\n    {at_once}\n\
          api:\n  insecure: true\n  writable: true\n  tokenFile: {folder}/tokens\n\
          ping: {{}}\n{more}\
@@ -270,9 +277,12 @@ impl Peers {
     fn add(&self, address: &Address, members: &str) -> anyhow::Result<PathBuf> {
         let home = self.folder.path().join(&address.name);
         std::fs::create_dir(&home)?;
-        let mut text = configuration(address, self.folder.path(), members, &self.surroundings.more);
+        let mut text = configuration(address, self.folder.path(), members, &self.surroundings);
         if self.surroundings.floating {
             text += &floating::startup(&address.name);
+        }
+        if self.surroundings.steering {
+            text += &steering::startup(address, self.surroundings.records.as_deref());
         }
         std::fs::write(home.join("pontoon.yml"), text)?;
         std::fs::write(home.join("clock"), clock::NO_SKEW)?;

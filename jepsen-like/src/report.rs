@@ -21,7 +21,6 @@ pub(crate) fn page(history: &History, wrong: &[String]) -> Page {
     };
     let workloads: Vec<&str> = plan.workloads.iter().map(|workload| workload.name()).collect();
     let mut series = visits(history);
-    let tables = vec![losses_by_fault(&history.troubles, &series)];
     series.extend(api_calls(history));
     Page {
         title: format!("Seed {}", plan.seed),
@@ -33,7 +32,7 @@ pub(crate) fn page(history: &History, wrong: &[String]) -> Page {
         ),
         verdict: Verdict { passed, text },
         violations: wrong.iter().map(|text| Violation::from_finding(text)).collect(),
-        tables,
+        tables: vec![losses_by_fault(history)],
         series,
         faults: history.troubles.iter().map(fault).collect(),
         lanes: (0..plan.peers).map(|peer| lane(peer, history)).collect(),
@@ -45,7 +44,10 @@ pub(crate) fn page(history: &History, wrong: &[String]) -> Page {
 
 /// The proxied requests, by protocol.
 fn visits(history: &History) -> Vec<Series> {
-    vec![proxied("HTTP/1.1", &history.timings, &history.losses)]
+    let others = history.protocols.iter();
+    let others =
+        others.map(|(protocol, seen)| proxied(protocol.name(), &seen.timings, &seen.losses));
+    [proxied("HTTP/1.1", &history.timings, &history.losses)].into_iter().chain(others).collect()
 }
 
 fn proxied(name: &str, served: &[Timing], losses: &[Loss]) -> Series {
@@ -101,28 +103,31 @@ fn lane(peer: usize, history: &History) -> Lane {
 }
 
 /// One row for each kind of fault. A request counts for every kind that it overlaps.
-fn losses_by_fault(troubles: &[FaultPeriod], visits: &[Series]) -> Table {
+fn losses_by_fault(history: &History) -> Table {
     let mut kinds: BTreeMap<&str, Vec<Span>> = BTreeMap::new();
-    for FaultPeriod { fault, from, to, .. } in troubles {
+    for FaultPeriod { fault, from, to, .. } in &history.troubles {
         kinds.entry(fault).or_default().push(Span { from: *from, to: *to });
     }
-    let requests = visits.iter().flat_map(|series| &series.requests);
-    let failed: Vec<&Request> = requests.filter(|it| it.outcome == Outcome::Failed).collect();
+    let absences = history.absences();
+    let others = history.protocols.values().flat_map(|seen| &seen.losses);
+    let mut losses: Vec<&Loss> = history.losses.iter().chain(others).collect();
+    losses.retain(|loss| {
+        !absences.iter().any(|it| it.peer == loss.peer && it.overlaps(loss.start, loss.end))
+    });
     let rows = kinds.into_iter().map(|(kind, spans)| {
-        let lost = failed.iter().filter(|request| {
-            let end = request.start.after(request.latency);
-            spans.iter().any(|span| span.from <= end && request.start <= span.to)
-        });
+        let overlaps =
+            |loss: &Loss| spans.iter().any(|it| it.from <= loss.end && loss.start <= it.to);
+        let lost = losses.iter().filter(|loss| overlaps(loss)).count();
         let length: Duration = spans.iter().map(|span| span.length()).sum();
         let cells = vec![
             kind.to_owned(),
             spans.len().to_string(),
             format!("{:.1} s", length.as_secs_f64()),
-            lost.count().to_string(),
+            lost.to_string(),
         ];
-        Row { cells, failed: false }
+        Row { cells, failed: lost > 0 }
     });
-    let columns = ["fault", "times", "total length", "failed requests, also at stopped peers"];
+    let columns = ["fault", "times", "total length", "requests lost at running peers"];
     Table {
         title: "Summary".to_owned(),
         columns: columns.map(str::to_owned).into(),
@@ -133,7 +138,7 @@ fn losses_by_fault(troubles: &[FaultPeriod], visits: &[Series]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Timestamp;
+    use crate::history::{Outage, Timestamp};
     use crate::page::model::Role;
     use crate::roles::RoleChange;
 
@@ -152,7 +157,13 @@ mod tests {
         };
         let history = History {
             timings: vec![Timing::new(Span::from_seconds(1, 3))],
-            losses: vec![loss(3), loss(7)],
+            losses: vec![loss(1), loss(3), loss(7)],
+            outages: vec![Outage {
+                peer: 1,
+                from: Timestamp::second(3),
+                to: Some(kill.to),
+                graceful: false,
+            }],
             troubles: vec![kill],
             roles: vec![RoleChange { peer: 1, at: Timestamp::second(2), role: Role::Down }],
             ..History::default()

@@ -1,6 +1,6 @@
 //! One test run: starts the peers, runs the workloads and the nemesis, and checks the history.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use crate::workload::guards::{self, Guard};
 use crate::workload::revocations::{self, Revocation};
 use crate::workload::{
     RunContext, Workload, budgets, certificates, changes, documents, floating, limits as limited,
-    members, provider, relays, reloads, sessions, sets, slow_limits, traffic, watch,
+    members, protocols, provider, relays, reloads, sessions, sets, slow_limits, steering, traffic,
+    watch,
 };
 use crate::{calm, liveness, output, page, report, roles, server, stalls};
 
@@ -104,7 +105,10 @@ impl Load {
                 | Workload::Members
                 | Workload::Relays
                 | Workload::Reloads
-                | Workload::Floating => {}
+                | Workload::Floating
+                | Workload::Protocols
+                | Workload::Steering
+                | Workload::Records => {}
                 Workload::Provider => {
                     for peer in 0..plan.peers {
                         tasks.spawn(provider::run(peer, setting.clone()));
@@ -170,6 +174,8 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         half: Arc::default(),
         authority: authority.as_ref().and_then(|authority| authority.process()),
     };
+    let records = plan.has(Workload::Records).then(steering::Provider::new).transpose()?;
+    let records = records.as_ref().map(steering::Provider::directory);
     let mut more = authority.as_ref().map(|authority| authority.resolver()).unwrap_or_default();
     if plan.has(Workload::Provider) {
         let source = provider::Source::new(clock, stop.clone(), outside.half.clone());
@@ -182,15 +188,8 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     if plan.has(Workload::Sessions) {
         more += sessions::STARTUP;
     }
-    let surroundings = Environment {
-        seed: plan.seed,
-        links: plan.distance.links(plan.seed),
-        more,
-        outside,
-        clocks: plan.kinds().any(|kind| kind == Kind::Clock).then(clock::library).flatten(),
-        disks: plan.disks(),
-        floating: plan.has(Workload::Floating),
-    };
+    let surroundings =
+        Environment { more, outside, records: records.clone(), ..environment(&plan) };
     let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
     let setting = RunContext {
         client: Client::new(peers.addresses(), peers.token()),
@@ -203,7 +202,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         absence: Arc::default(),
         quiet: Arc::default(),
     };
-    let others = Fixtures { servers, authority, guest };
+    let others = Fixtures { servers, authority, guest, records };
     let work = execute(&plan, &mut peers, &setting, others);
     let worked = interrupt.at_once.run_until_cancelled(work).await;
     let result = worked.unwrap_or_else(|| Err(anyhow!("interrupted")));
@@ -232,6 +231,22 @@ struct Fixtures {
     authority: Option<Arc<Authority>>,
     /// Where the peer is that comes and goes.
     guest: Option<Address>,
+    /// The directory of the DNS provider.
+    records: Option<PathBuf>,
+}
+
+/// The part of the peers' environment that the plan alone decides.
+fn environment(plan: &Plan) -> Environment {
+    Environment {
+        seed: plan.seed,
+        links: plan.distance.links(plan.seed),
+        clocks: plan.kinds().any(|kind| kind == Kind::Clock).then(clock::library).flatten(),
+        disks: plan.disks(),
+        floating: plan.has(Workload::Floating),
+        http3: plan.has(Workload::Protocols),
+        steering: plan.steers(),
+        ..Environment::default()
+    }
 }
 
 fn announce(plan: &Plan, program: &Path) {
@@ -318,9 +333,23 @@ async fn execute(
     } else {
         Vec::new()
     };
+    let identity = if plan.has(Workload::Protocols) {
+        Some(protocols::set_up(servers, setting).await?)
+    } else {
+        None
+    };
     output::progress(clock.now(), "all peers follow one leader; the load begins");
     let mut load = Load::start(plan, setting, &homes, revision);
     relays::start(&owned, peers.network().processes(), &mut load.tasks, setting);
+    if let Some(identity) = &identity {
+        protocols::start(identity, &mut load.tasks, setting)?;
+    }
+    if plan.steers() {
+        let guest = others.guest.clone().filter(|_| plan.has(Workload::Members));
+        let all = peers.addresses().into_iter().chain(guest).collect();
+        servers.spawn(steering::observe(all, others.records, setting.clone()));
+        load.tasks.spawn(steering::operate(setting.clone()));
+    }
     if plan.has(Workload::Reloads) {
         reloads::start(peers, &mut load.tasks, setting)?;
     }
@@ -385,6 +414,9 @@ async fn finish(
     }
     if plan.has(Workload::SlowLimits) {
         slow_limits::return_after_all(setting).await;
+    }
+    if plan.steers() {
+        Box::pin(steering::force_takeovers(peers, setting)).await?;
     }
     output::progress(clock.now(), &journal.progress());
     damage::ensure_none_found(peers)

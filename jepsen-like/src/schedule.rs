@@ -96,6 +96,11 @@ impl Plan {
         has_disks.then_some(Provisioning::Plain)
     }
 
+    /// Whether the peers have public addresses, whose sources are surveyed.
+    pub(crate) fn steers(&self) -> bool {
+        self.has(Workload::Steering) || self.has(Workload::Records)
+    }
+
     pub(crate) fn has(&self, workload: Workload) -> bool {
         self.workloads.contains(&workload)
     }

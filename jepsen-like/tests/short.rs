@@ -37,6 +37,10 @@ fn holds(seed: &str, more: &[&str]) {
     if !more.contains(&"slow-limits") {
         run.args(["--without", "slow-limits"]);
     }
+    // It has a run of its own too, to spare the others its load.
+    if !more.iter().any(|names| names.contains("protocols")) {
+        run.args(["--without", "protocols"]);
+    }
     let output = run.output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -56,6 +60,12 @@ fn nothing_is_lost_when_peers_are_killed_under_load() {
 #[test]
 fn promises_hold_while_links_break_and_peers_stand_still() {
     holds("7", &["--steps", "10", "--faults", "partition,link,pause,restart", "--no-liveness"]);
+}
+
+#[test]
+fn every_protocol_is_served_and_clients_are_sent_to_living_peers() {
+    let faults = ["--faults", "kill,restart,partition", "--no-liveness"];
+    holds("4", &[&["--steps", "5", "--workloads", "protocols,steering"][..], &faults].concat());
 }
 
 #[test]

@@ -14,6 +14,7 @@ pub(crate) mod limits;
 pub(crate) mod linearizable;
 pub(crate) mod liveness;
 pub(crate) mod members;
+pub(crate) mod protocols;
 pub(crate) mod provider;
 pub(crate) mod registers;
 pub(crate) mod relays;
@@ -22,6 +23,7 @@ pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
 pub(crate) mod slow_limits;
+pub(crate) mod steering;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 
@@ -52,6 +54,9 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("relays", "only its owner connects to a server, and every peer that reaches it serves it"),
     ("reloads", "each reload succeeds, keeps connections open, and applies to their next request"),
     ("floating", "no floating address is on two peers at once"),
+    ("protocols", "no HTTP/2, HTTP/3, WebSocket or gRPC stream breaks at a peer that is not down"),
+    ("resumption", "every peer resumes the TLS sessions of every other"),
+    ("steering", "DNS answers, /ready/fit and published records never keep naming only dead peers"),
     (
         "liveness",
         "a majority accepts writes under a stable leader; other peers are current or not ready",
@@ -132,9 +137,7 @@ pub(crate) fn check_all(history: &History) -> Vec<String> {
     if has(Workload::Reloads) {
         say("reloads", reloads::check(history));
     }
-    if has(Workload::Floating) {
-        say("floating", floating::check(&workload::floating::ADDRESSES, &history.holdings));
-    }
+    check_ingress(history, &mut say);
     for guard in history.plan.workloads.iter().filter_map(|workload| workload.guard()) {
         let seen = history.guarded.get(&guard).cloned().unwrap_or_default();
         say(guard.name(), guards::check(guard, &seen, &absences, stalls));
@@ -147,6 +150,23 @@ pub(crate) fn check_all(history: &History) -> Vec<String> {
     say("agreement", agreement::check(&history.ends));
     say("excuses", excuses::check(history, &tallies(history)));
     wrong
+}
+
+/// The checkers of how clients find and reach a peer.
+fn check_ingress(history: &History, say: &mut impl FnMut(&str, Vec<String>)) {
+    if history.plan.has(Workload::Floating) {
+        say("floating", floating::check(&workload::floating::ADDRESSES, &history.holdings));
+    }
+    if history.plan.has(Workload::Protocols) {
+        say("protocols", protocols::check(history));
+        say("resumption", protocols::check_resumption(history));
+    }
+    if history.plan.steers() {
+        say("steering", steering::check(history));
+    }
+    if history.plan.steers() && !history.ends.is_empty() {
+        say("steering", steering::check_coverage(history));
+    }
 }
 
 /// How much each checker that has excuses has judged and excused.
@@ -172,6 +192,7 @@ pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
             .iter()
             .map(|(kind, seen)| (kind.name(), revocations::tally(seen, &history.troubles))),
     );
+    tallies.extend(protocols::tallies(history));
     tallies.retain(|(_, tally)| tally.judged > 0);
     tallies
 }

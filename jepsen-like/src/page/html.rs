@@ -181,7 +181,9 @@ fn totals(series: &Series) -> String {
         parts.push(format!("p99 {}", latency_label(latency.p99)));
         parts.push(format!("slowest {}", latency_label(latency.max)));
     }
-    parts.join(", ")
+    // A line may break only between the figures.
+    let parts = parts.iter().map(|part| format!("<span>{part}</span>"));
+    parts.collect::<Vec<_>>().join(", ")
 }
 
 fn faults(digest: &Digest) -> String {

@@ -99,6 +99,7 @@ fn requests_are_aggregated_and_roles_are_merged() {
         ..Page::default()
     };
     let (html, json) = written(&page);
+    let html = html.replace("<span>", "").replace("</span>", "");
     assert!(html.contains("100 succeeded, 1 failed, 1 unknown, median 50 ms, p99 99 ms"));
     let json: Value = serde_json::from_str(&json).unwrap();
     let latency = json!({ "median": 50.0, "p99": 99.0, "max": 100.0 });

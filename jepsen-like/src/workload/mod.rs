@@ -8,6 +8,7 @@ pub(crate) mod floating;
 pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod members;
+pub(crate) mod protocols;
 pub(crate) mod provider;
 pub(crate) mod relays;
 pub(crate) mod reloads;
@@ -15,6 +16,7 @@ pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
 pub(crate) mod slow_limits;
+pub(crate) mod steering;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 
@@ -54,6 +56,9 @@ pub(crate) enum Workload {
     Relays,
     Reloads,
     Floating,
+    Protocols,
+    Steering,
+    Records,
 }
 
 /// Name and what it does.
@@ -105,11 +110,32 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
     (Workload::Relays, "relays", "requests through every peer to servers that another peer owns"),
     (Workload::Reloads, "reloads", "startup files that change and are reloaded under the load"),
     (Workload::Floating, "floating", "floating addresses; only if it is named, or with --all"),
+    (
+        Workload::Protocols,
+        "protocols",
+        "HTTP/2, HTTP/3, WebSocket and gRPC over TLS, with sessions that resume at other peers",
+    ),
+    (
+        Workload::Steering,
+        "steering",
+        "DNS answers and /ready/fit, while peers are drained; only if it is named, or with --all",
+    ),
+    (
+        Workload::Records,
+        "records",
+        "`steering` with address records at a DNS provider; only if it is named, or with --all",
+    ),
 ];
 
 impl Workload {
     pub(crate) fn name(self) -> &'static str {
         WORKLOADS.iter().find(|(one, ..)| *one == self).map_or("", |(_, name, _)| name)
+    }
+
+    /// The others change how the peers are set up: floating addresses need short round trips and a network namespace, and a
+    /// DNS responder delays each shutdown.
+    pub(crate) fn is_default(self) -> bool {
+        !matches!(self, Self::Floating | Self::Steering | Self::Records)
     }
 
     /// The middleware that it tries, for the workloads of `guards`.
