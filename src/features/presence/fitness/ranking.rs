@@ -100,6 +100,14 @@ impl Peers {
         self.rivals(report, address, now).all(|(_, grade)| grade <= rank)
     }
 
+    /// Lists this peer's public addresses that are in traffic, and at which it serves at least some sites.
+    pub(crate) fn own_working_addresses(&self, now: Instant) -> impl Iterator<Item = IpAddr> {
+        self.own.addresses.iter().copied().filter(move |&address| {
+            self.fitness(&self.name, address, now) >= Grade::Degraded
+                && self.is_in_traffic(&self.name, Some(address), now)
+        })
+    }
+
     pub(super) fn report_of(&self, peer: &str, now: Instant) -> Option<&Report> {
         self.alive(now).find(|(name, _)| *name == peer).map(|(_, report)| report)
     }

@@ -14,7 +14,6 @@ use super::owners::Owners;
 use super::plan;
 use super::provider::{Failure, Published, Step};
 use super::tracker::{Tracker, Verdicts};
-use crate::dns::answers;
 use crate::peers::Peers;
 
 /// A follower reads only to prove that it could take over, so it reads less often than the leader by this factor.
@@ -128,8 +127,7 @@ impl Keeper {
         }
         let role = self.choose_role(peers, leadership, has_quorum, now);
         if role == Role::Stranded {
-            let own = peers.own.addresses.iter().copied().collect();
-            let wanted = &answers::select(peers, now) & &own;
+            let wanted = peers.own_working_addresses(now).collect();
             self.verdicts = Verdicts { wanted, unwanted: BTreeSet::new() };
             self.serving_elsewhere = peers.serving_beyond_partition(now).collect();
         }
@@ -157,7 +155,7 @@ impl Keeper {
     ) -> Role {
         let is_led = has_quorum && leadership.leader.is_some();
         let is_member = !peers.own.voters.is_empty();
-        if is_led || !is_member || !peers.can_serve() {
+        if is_led || !is_member || peers.own_working_addresses(now).next().is_none() {
             self.stranded_since = None;
             return if is_led && leadership.me { Role::Leader } else { Role::Follower };
         }

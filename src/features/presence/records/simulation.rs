@@ -24,6 +24,9 @@ const FOREIGN: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(198, 51, 100, 1));
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Fit,
+    /// It has lost something that only some sites need.
+    Degraded,
+    Recovering,
     Unreachable,
     Drained,
     Unready,
@@ -90,7 +93,16 @@ impl Peer {
 
     fn report(&mut self) -> Report {
         let own = &mut self.peers.own;
-        let grade = if self.condition == Condition::Unreachable { Grade::Down } else { Grade::Fit };
+        let grade = match self.condition {
+            Condition::Unreachable => Grade::Down,
+            Condition::Degraded => Grade::Degraded,
+            Condition::Recovering => Grade::Recovering,
+            Condition::Fit
+            | Condition::Drained
+            | Condition::Unready
+            | Condition::Frozen
+            | Condition::Off => Grade::Fit,
+        };
         own.fitness = fitness::Report::with_grade(own.addresses[0], grade);
         own.fitness.drained = self.condition == Condition::Drained;
         own.ready = self.condition != Condition::Unready;
@@ -221,7 +233,7 @@ impl World {
     }
 
     fn disturb(&mut self, random: &mut StdRng) {
-        use Condition::{Drained, Fit, Frozen, Off, Unreachable, Unready};
+        use Condition::{Degraded, Drained, Fit, Frozen, Off, Unreachable, Unready};
         use Outage::{RateLimit, Reads, Responses, Writes};
         let index = random.random_range(0..self.peers.len());
         match random.random_range(0..10) {
@@ -230,7 +242,8 @@ impl World {
             2 => self.outage = [Reads, Writes, Responses, RateLimit][random.random_range(0..4)],
             3 | 4 => self.outage = Outage::None,
             _ => {
-                let conditions = [Fit, Fit, Fit, Fit, Unreachable, Drained, Unready, Frozen, Off];
+                let conditions =
+                    [Fit, Fit, Fit, Fit, Degraded, Unreachable, Drained, Unready, Frozen, Off];
                 self.set(index, conditions[random.random_range(0..conditions.len())]);
                 // The client gives up on a call that has outlasted its deadline.
                 if self.peers[index].condition == Frozen {
@@ -314,6 +327,19 @@ fn restarts_write_nothing() {
 }
 
 #[test]
+fn a_short_fault_writes_nothing_during_its_hold_down_unless_it_returns() {
+    let mut world = World::new(3);
+    for (condition, seconds) in [(Condition::Unreachable, 2), (Condition::Recovering, 10)] {
+        world.set(1, condition);
+        world.run(seconds);
+    }
+    assert_eq!(world.writes, 0);
+    world.set(1, Condition::Unreachable);
+    world.run(1);
+    assert_eq!(world.published(), [0, 2]);
+}
+
+#[test]
 fn a_quiet_cluster_only_reads_and_an_outage_causes_no_more_than_a_call_a_minute() {
     let mut world = World::new(3);
     world.run(600);
@@ -344,17 +370,23 @@ fn a_flapping_peer_is_held_back() {
 }
 
 #[test]
-fn the_last_survivor_restores_its_own_address_and_removes_none() {
-    let mut world = World::new(3);
-    world.set(2, Condition::Off);
-    world.run(10);
-    world.set(0, Condition::Off);
-    world.set(1, Condition::Off);
-    world.set(2, Condition::Fit);
-    world.run(7);
-    assert_eq!(world.published(), [0, 1, 2]);
-    world.run(120);
-    assert_eq!(world.published(), [0, 1, 2]);
+fn the_last_survivor_restores_its_own_address_if_it_serves_and_removes_none() {
+    use Condition::{Degraded, Drained, Fit, Off, Unready};
+    for (condition, is_restored) in
+        [(Fit, true), (Degraded, true), (Drained, false), (Unready, false)]
+    {
+        let mut world = World::new(3);
+        world.set(2, Off);
+        world.run(10);
+        world.set(0, Off);
+        world.set(1, Off);
+        world.set(2, condition);
+        for seconds in [7, 120] {
+            world.run(seconds);
+            let expected: &[usize] = if is_restored { &[0, 1, 2] } else { &[0, 1] };
+            assert_eq!(world.published(), expected, "{condition:?}");
+        }
+    }
 }
 
 #[test]

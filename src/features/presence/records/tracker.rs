@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::dns::answers;
+use crate::fitness::Grade;
 use crate::peers::{Peers, Report};
 
 /// How long an address may fail before it is withdrawn. A service manager restarts a crashed process within this time.
@@ -70,7 +71,14 @@ impl Tracker {
             let history = self.histories.entry(address).or_default();
             if serving.contains(&address) {
                 history.serving_since.get_or_insert(now);
-            } else if history.note_absence(last_report(peers, address, now), now) {
+                continue;
+            }
+            history.serving_since = None;
+            let owner = peers.last_reports(now).find(|(_, it)| it.addresses.contains(&address));
+            // Its fault has ended. The hold-down that follows must not turn a moment's fault into a withdrawal.
+            let is_recovering = owner
+                .is_some_and(|(name, _)| peers.fitness(name, address, now) == Grade::Recovering);
+            if !is_recovering && history.note_absence(owner.map(|(_, report)| report), now) {
                 verdicts.unwanted.insert(address);
             }
         }
@@ -105,7 +113,6 @@ impl Tracker {
 impl History {
     /// Returns whether the address is unwanted.
     fn note_absence(&mut self, report: Option<&Report>, now: Instant) -> bool {
-        self.serving_since = None;
         let absence = self.absence.get_or_insert(Absence { since: now, grace: GRACE });
         if report.is_none_or(|report| !report.ready) {
             absence.grace = RESTART_GRACE;
@@ -138,8 +145,4 @@ impl History {
         }
         true
     }
-}
-
-fn last_report(peers: &Peers, address: IpAddr, now: Instant) -> Option<&Report> {
-    peers.last_reports(now).map(|(_, report)| report).find(|it| it.addresses.contains(&address))
 }
