@@ -2,8 +2,8 @@
 
 use super::excuses::Tally;
 use super::traffic;
-use crate::history::Outage;
-use crate::journal::History;
+use crate::journal::{FaultPeriod, History};
+use crate::nemesis::Kind;
 use crate::workload::protocols::{Handshake, OfferedTicket, Protocol};
 
 pub(crate) fn check(history: &History) -> Vec<String> {
@@ -25,7 +25,7 @@ pub(crate) fn check_resumption(history: &History) -> Vec<String> {
     for (protocol, seen) in &history.protocols {
         let name = protocol.name();
         let rejected = seen.tickets.iter().filter(|ticket| !ticket.is_resumed);
-        for ticket in rejected.filter(|ticket| !is_excused(ticket, &history.outages)) {
+        for ticket in rejected.filter(|ticket| !is_excused(ticket, &history.troubles)) {
             let [issued, offered] = [ticket.issued, ticket.offered]
                 .map(|it| format!("[{}, peer {}]", it.span, it.peer + 1));
             wrong.push(format!(
@@ -50,24 +50,25 @@ pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
         tallies.push((protocol.name(), tally));
         let rejected = seen.tickets.iter().filter(|ticket| !ticket.is_resumed);
         resumption.judged += seen.tickets.len();
-        resumption.excused += rejected.filter(|it| is_excused(it, &history.outages)).count();
+        resumption.excused += rejected.filter(|it| is_excused(it, &history.troubles)).count();
     }
     tallies.push(("resumption", resumption));
     tallies
 }
 
-/// As for `traffic`, nothing is expected of a peer that is down: one that has lost its store has no keys yet.
-fn is_excused(ticket: &OfferedTicket, outages: &[Outage]) -> bool {
-    let is_down = |Handshake { peer, span }: Handshake| {
-        outages.iter().any(|outage| outage.peer == peer && outage.overlaps(span.from, span.to))
+/// A peer whose store is damaged may have lost the keys, until it has rejoined.
+fn is_excused(ticket: &OfferedTicket, faults: &[FaultPeriod]) -> bool {
+    let is_damaged = |Handshake { peer, span }: Handshake| {
+        let mut damages = faults.iter().filter(|fault| fault.fault == Kind::Damage.name());
+        damages.any(|it| it.peers.contains(&peer) && it.from <= span.to && span.from <= it.to)
     };
-    is_down(ticket.issued) || is_down(ticket.offered)
+    is_damaged(ticket.issued) || is_damaged(ticket.offered)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Loss, Span, Timestamp};
+    use crate::history::{Loss, Outage, Span, Timestamp};
     use crate::workload::protocols::ProtocolResults;
 
     fn ticket(issuer: usize, peer: usize, second: u64, is_resumed: bool) -> OfferedTicket {
@@ -105,13 +106,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_handshake_between_running_peers_is_found() {
+    fn only_a_damaged_store_excuses_a_full_handshake() {
+        let (from, to, fault) = (Timestamp::second(10), Timestamp::second(16), "damage".to_owned());
+        let damage = FaultPeriod { from, to, fault, peers: vec![0], ..FaultPeriod::default() };
         let rejected = |issuer, peer, second| {
             let ticket = ticket(issuer, peer, second, false);
-            check_resumption(&history(|results| results.tickets.push(ticket))).len()
+            let history = history(|results| results.tickets.push(ticket));
+            check_resumption(&History { troubles: vec![damage.clone()], ..history }).len()
         };
         assert_eq!((rejected(0, 1, 15), rejected(1, 0, 15)), (0, 0));
-        assert_eq!((rejected(1, 2, 15), rejected(0, 1, 21), rejected(0, 1, 9)), (1, 1, 1));
+        assert_eq!((rejected(1, 2, 15), rejected(0, 1, 17), rejected(0, 1, 9)), (1, 1, 1));
     }
 
     #[test]

@@ -108,11 +108,12 @@ impl Duty for Rotation {
 }
 
 /// Puts the keys in force that the store has, until `stop`.
-pub async fn follow(store: Store, stop: CancellationToken) {
+///
+/// The present keys are in force when this returns, since entry points may accept before the future is first polled.
+pub fn follow(store: Store, stop: CancellationToken) -> impl Future<Output = ()> {
     let mut watch = store.watch();
     let mut known = Revision(0);
-    loop {
-        watch.borrow_and_update();
+    let mut apply = move || {
         let (keys, revision) = stored(&store);
         if revision != known {
             known = revision;
@@ -121,9 +122,12 @@ pub async fn follow(store: Store, stop: CancellationToken) {
             });
             tickets::put(decoded.collect());
         }
-        match stop.run_until_cancelled(watch.changed()).await {
-            Some(Ok(())) => {}
-            _ => return,
+    };
+    watch.borrow_and_update();
+    apply();
+    async move {
+        while let Some(Ok(())) = stop.run_until_cancelled(watch.changed()).await {
+            apply();
         }
     }
 }
