@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::checker::traffic;
 use crate::figures::figures;
 use crate::history::{self, Action, Loss, Span, Timing};
 use crate::journal::{FaultPeriod, History};
@@ -111,9 +112,7 @@ fn losses_by_fault(history: &History) -> Table {
     let absences = history.absences();
     let others = history.protocols.values().flat_map(|seen| &seen.losses);
     let mut losses: Vec<&Loss> = history.losses.iter().chain(others).collect();
-    losses.retain(|loss| {
-        !absences.iter().any(|it| it.peer == loss.peer && it.overlaps(loss.start, loss.end))
-    });
+    losses.retain(|loss| !traffic::excused(loss, &absences, &history.stalls));
     let rows = kinds.into_iter().map(|(kind, spans)| {
         let overlaps =
             |loss: &Loss| spans.iter().any(|it| it.from <= loss.end && loss.start <= it.to);
@@ -127,7 +126,7 @@ fn losses_by_fault(history: &History) -> Table {
         ];
         Row { cells, failed: lost > 0 }
     });
-    let columns = ["fault", "times", "total length", "requests lost at running peers"];
+    let columns = ["fault", "times", "total length", "requests lost at peers that were up"];
     Table {
         title: "Summary".to_owned(),
         columns: columns.map(str::to_owned).into(),

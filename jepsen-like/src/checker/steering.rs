@@ -1,5 +1,6 @@
 //! `steering`: while a peer is ready, no source of addresses keeps naming only dead peers.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ fn named_by(source: Source, survey: &Survey) -> Option<&[usize]> {
     survey.named.iter().find(|(one, _)| *one == source).map(|(_, named)| named.as_slice())
 }
 
-/// In the order of their starts. Only the time between the first and the last survey counts.
+/// In the order of their starts, and then longest first. Only the time between the first and the last survey counts.
 fn lapses(source: Source, history: &History) -> Vec<Lapse<'_>> {
     let mut lapses = Vec::new();
     for ready in 0..=history.plan.peers {
@@ -101,7 +102,7 @@ fn lapses(source: Source, history: &History) -> Vec<Lapse<'_>> {
             lapses.push(Lapse { span, ready, named: named_by(source, last).unwrap_or_default() });
         }
     }
-    lapses.sort_by_key(|lapse| lapse.span.from);
+    lapses.sort_by_key(|lapse| (lapse.span.from, Reverse(lapse.span.to)));
     lapses
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn tally(
     Tally { judged: answered.saturating_add(losses.len()), excused }
 }
 
-fn excused(loss: &Loss, outages: &[Outage], stalls: &[Span]) -> bool {
+pub(crate) fn excused(loss: &Loss, outages: &[Outage], stalls: &[Span]) -> bool {
     let down = |outage: &Outage| {
         // Who is asked to end finishes what is under way.
         let early = |sent| outage.from.since(sent) > IN_FLIGHT_GRACE;
