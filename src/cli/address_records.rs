@@ -23,6 +23,13 @@ struct Entry {
     ttl_seconds: Option<u32>,
 }
 
+/// A peer without addresses has one such row.
+#[derive(Deserialize)]
+struct Fitness {
+    peer: String,
+    address: Option<IpAddr>,
+}
+
 impl Records {
     /// `status` is the response of `GET /api/cluster`.
     fn of(status: &Value) -> Option<Self> {
@@ -30,9 +37,9 @@ impl Records {
     }
 }
 
-/// One line for each name.
+/// One line for each name, and one for each running peer that the records can never name.
 pub(super) fn lines(status: &Value) -> Vec<String> {
-    let Records { dry_run, names } = Records::of(status).unwrap_or_default();
+    let Some(Records { dry_run, names }) = Records::of(status) else { return Vec::new() };
     let line = |Entry { name, wanted, published, foreign, .. }| {
         let start = format!("address records of {name}: wanted {}", list(&wanted));
         let Some(published) = published else { return format!("{start}; not read yet") };
@@ -48,7 +55,11 @@ pub(super) fn lines(status: &Value) -> Vec<String> {
         all.extend(parts.map(|(label, addresses)| format!("{label} {}", list(addresses))));
         all.join("; ") + if dry_run { " (dry run)" } else { "" }
     };
-    names.into_iter().map(line).collect()
+    let rows = status.get("fitness").and_then(|it| Vec::<Fitness>::deserialize(it).ok());
+    let unnamed = rows.into_iter().flatten().filter(|row| row.address.is_none()).map(|row| {
+        format!("address records never name {}: it has no `cluster.publicAddresses`", row.peer)
+    });
+    names.into_iter().map(line).chain(unnamed).collect()
 }
 
 /// When a drained peer may be stopped; `None` without address records.

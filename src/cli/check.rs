@@ -195,6 +195,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     findings
         .notes
         .extend(pontoon_adapters::version_notes(&startup.settings()).into_iter().map(placed));
+    findings.notes.extend(startup::unpublished_peer(startup).map(placed));
     findings.notes.extend(startup::egress_proxy().map(Error::unplaced));
 }
 

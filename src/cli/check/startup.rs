@@ -81,6 +81,14 @@ pub(super) fn address_records(startup: &Startup) -> (Option<String>, Option<Stri
     }
 }
 
+/// It is only a note, because a peer may be meant to get no visitors.
+pub(super) fn unpublished_peer(startup: &Startup) -> Option<String> {
+    let cluster = startup.cluster.as_ref().filter(|it| it.address_records.is_some())?;
+    (cluster.public_addresses.is_empty() && !cluster.standby).then(|| {
+        "cluster.addressRecords: the records never name this peer, because it has no `cluster.publicAddresses`".to_owned()
+    })
+}
+
 /// Files that a start rejects for their mode. They are only notes, because a checkout's copy may have another mode than the
 /// proxy's, and a cluster imports the file only once.
 pub(super) fn exposed_storages(startup: &Startup) -> Vec<String> {

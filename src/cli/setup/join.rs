@@ -340,8 +340,9 @@ fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<V
     } else if found.is_empty() {
         "This machine's public address is unknown: add `cluster.publicAddresses` and `cluster.dns` yourself.".to_owned()
     } else {
+        let when = if arguments.standby { " as the last resort" } else { "" };
         format!(
-            "DNS will name this peer by {found:?}; correct `cluster.publicAddresses` if clients reach it elsewhere."
+            "DNS will name this peer by {found:?}{when}; correct `cluster.publicAddresses` if clients reach it elsewhere."
         )
     });
     Ok(found)

@@ -44,7 +44,7 @@ pub(super) struct DecodedKey {
 impl Settings {
     pub(super) fn read(variables: &Variables) -> Result<Self, String> {
         let [now, before] = names("NAMESERVER");
-        let servers = NameServers::new(&[variables.first(&[&now, &before])])?;
+        let servers = NameServers::new(&[variables.first_public(&[&now, &before])])?;
         let server = servers.each().first().cloned().unwrap_or_default();
         let file = names("TSIG_FILE").iter().find_map(|name| variables.content(name));
         let key = if let Some(text) = file {

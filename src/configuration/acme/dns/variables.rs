@@ -106,6 +106,14 @@ impl Variables {
         })
     }
 
+    /// The same for a value that is no secret, and may be shown in errors.
+    pub(super) fn first_public(&self, names: &[&str]) -> String {
+        names.iter().find_map(|name| self.public(name)).unwrap_or_else(|| {
+            self.record_missing(&names.join(" or "));
+            String::new()
+        })
+    }
+
     /// Records required variables as missing.
     pub(super) fn record_missing(&self, names: &str) {
         self.missing.borrow_mut().push(names.to_owned());

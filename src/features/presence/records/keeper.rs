@@ -49,6 +49,8 @@ pub(super) struct Keeper {
     stranded_since: Option<Instant>,
     /// The addresses of silent peers that serve, by this peer's own probes.
     serving_elsewhere: BTreeSet<IpAddr>,
+    /// The addresses of the other silent peers. It is empty unless this peer is stranded.
+    pub(super) unconfirmed: BTreeSet<IpAddr>,
     /// The provider has asked for no calls until then. Rate limits apply to the account, not to a name.
     limited_until: Option<Instant>,
 }
@@ -106,6 +108,7 @@ impl Keeper {
             verdicts: Verdicts::default(),
             stranded_since: None,
             serving_elsewhere: BTreeSet::new(),
+            unconfirmed: BTreeSet::new(),
             limited_until: None,
         }
     }
@@ -126,10 +129,14 @@ impl Keeper {
             self.verdicts = Verdicts::default();
         }
         let role = self.choose_role(peers, leadership, has_quorum, now);
+        self.unconfirmed.clear();
         if role == Role::Stranded {
             let wanted = peers.own_working_addresses(now).collect();
             self.verdicts = Verdicts { wanted, unwanted: BTreeSet::new() };
             self.serving_elsewhere = peers.serving_beyond_partition(now).collect();
+            let heard = peers.alive(now).flat_map(|(_, report)| &report.addresses).copied();
+            self.unconfirmed =
+                &(&self.owners.addresses() - &heard.collect()) - &self.serving_elsewhere;
         }
         if std::mem::replace(&mut self.role, role) != role && role != Role::Follower {
             for name in self.names.values_mut() {
@@ -271,7 +278,7 @@ impl Keeper {
         }
         let published = name.published.clone().unwrap_or_default().addresses;
         let steps = self.outstanding(&published);
-        &plan::apply(published, &steps) & &self.owners.addresses()
+        &plan::apply(published, &steps) & &(&self.owners.addresses() - &self.unconfirmed)
     }
 
     /// The steps that would correct a name.

@@ -386,6 +386,9 @@ fn the_last_survivor_restores_its_own_address_if_it_serves_and_removes_none() {
             let expected: &[usize] = if is_restored { &[0, 1, 2] } else { &[0, 1] };
             assert_eq!(world.published(), expected, "{condition:?}");
         }
+        let keeper = &world.peers[2].keeper;
+        let wanted = keeper.wanted(&keeper.names[NAMES[0]]);
+        assert_eq!(wanted.iter().eq(&addresses(2)), is_restored, "{wanted:?}");
     }
 }
 

@@ -148,11 +148,14 @@ impl NameStatus {
     /// Only a peer that writes reports it, because the others may not know why an address is held back.
     fn difference(&self, keeper: &Keeper) -> Option<Problem> {
         let published = self.published.as_ref().filter(|_| keeper.role != Role::Follower)?;
-        if keeper.outstanding(published).is_empty() {
+        let has_unconfirmed = !published.is_disjoint(&keeper.unconfirmed);
+        if keeper.outstanding(published).is_empty() && !has_unconfirmed {
             return None;
         }
         let hint = if keeper.is_dry_run {
-            "This is a dry run. If the change is right, remove `cluster.addressRecords.dryRun` on all peers."
+            "This is a dry run. If the change is right, set `cluster.addressRecords.dryRun` to false on each peer, and restart it."
+        } else if has_unconfirmed {
+            "Without a quorum, nothing is removed. If the other machines are down, delete their addresses at the provider by hand."
         } else {
             "The change is retried. If the provider stays unavailable, make it by hand."
         };
@@ -228,7 +231,7 @@ fn failing(names: &[NameStatus], peer: &str, provider: &str) -> Option<Problem> 
         subject: peer.to_owned(),
         title: format!("{peer} cannot keep the address records at {provider}"),
         detail: format!("{}: {error}. {}{others}", first.name, first.comparison()),
-        hint: "As the leader, it could not withdraw a dead peer. Check its credentials, and the provider's status.",
+        hint: "As the leader, it could not withdraw a dead peer. Check its variables, and the provider's status.",
         is_severe: false,
         grace: capped(RETRY_GRACE),
     })

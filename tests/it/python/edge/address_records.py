@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 import unittest
+import unittest.mock
 from pathlib import Path
 
 import dns_providers as mocks
@@ -196,6 +197,21 @@ class Failures(Case):
             self.assertEqual(dict(re.findall(sample, metrics)), {"wanted": "0", "published": "1"})
         eventually(lambda: any(f"wanted: {own}; published: {own}" in it.body.decode() for it in receiver.calls), 90)
 
+    def test_a_lone_survivor_says_that_the_dead_address_stays(self):
+        self.start(servers.Program(self, self.root, OTHERS), environment=SHORT)
+        self.wait_published("edge-1", "edge-2")
+        self.peers["edge-2"].kill()
+        problem = self.problem("address_records_differ", words=WILDCARD)
+        self.assertIn("wanted: 192.0.2.1; published: 192.0.2.1, 192.0.2.2", problem["detail"])
+        self.assertIn("by hand", problem["hint"])
+        self.wait_published("edge-1", "edge-2")
+
+    def test_status_names_a_peer_without_a_public_address(self):
+        with unittest.mock.patch.dict(ADDRESSES, {"edge-2": []}):
+            self.start(servers.Program(self, self.root, OTHERS))
+        self.wait_published("edge-1")
+        eventually(lambda: "address records never name edge-2" in (self.command("cluster", "status") or ""))
+
     def test_a_dry_run_shows_the_change_and_writes_nothing(self):
         provider = servers.Program(self, self.root, [(ZONE, "A", "192.0.2.2", 3600)])
         self.start(provider, names=[ZONE], environment=SHORT, dryRun=True)
@@ -269,10 +285,13 @@ class Commands(Case):
 
     def test_check_names_each_mistake(self):
         (self.root / "bad.env").write_text("# a comment\nsecret-without-a-name\n")
+        (self.root / "exec.env").write_text("EXEC_PATH=/absent/program\n")
         for options, status, words in [
             ({"provider": "vultr"}, 1, "use one of cloudflare, desec"),
             ({"names": ["www"]}, 1, "`www` is not a full domain name"),
             ({"credentialsFile": "bad.env"}, 1, "bad.env:2"),
+            ({"provider": "exec", "credentialsFile": "exec.env"}, 0, "`/absent/program` is not"),
+            ({}, 0, "never name this peer"),
             ({}, 0, "needs the variables: HETZNER_API_TOKEN"),
         ]:
             records = {"provider": "hetzner", "names": [ZONE], **options}

@@ -102,7 +102,7 @@ impl Account {
         let text = pontoon_config::value::read_text(path)
             .map_err(|error| SetupError::Missing(format!("reading `{path}`: {error}")))?;
         let in_file = variables_file::read(&text).map_err(|line| {
-            SetupError::Invalid(format!("{path}:{line}: the line is not `NAME=value`"))
+            SetupError::Invalid(format!("{path}:{line}: the line is not a single `NAME=value`"))
         })?;
         Ok(Variables::new(move |name| {
             in_file.get(name).cloned().or_else(|| pontoon_config::machine::variable(name))
@@ -141,6 +141,6 @@ mod tests {
     fn a_malformed_line_is_named_but_not_quoted() {
         let (account, _file) = account("hetzner", "# token\nsecret-token\n");
         let error = account.check().unwrap_err().to_string();
-        assert!(error.ends_with(":2: the line is not `NAME=value`"), "{error}");
+        assert!(error.ends_with(":2: the line is not a single `NAME=value`"), "{error}");
     }
 }

@@ -205,7 +205,7 @@ impl AddressClient {
         self.undeployed.lock().remove(name);
         let after = session.read(name).await?.1.published();
         if !steps.is_empty() && after.addresses == before.addresses {
-            return Err("it has accepted a change, but lists the records as before"
+            return Err("the provider has accepted a change, but lists the records as before"
                 .to_owned()
                 .into());
         }
@@ -236,7 +236,7 @@ impl Session {
             }
             let parent = candidate.split_once('.').map(|(_, parent)| parent);
             candidate = parent.filter(|parent| parent.contains('.')).ok_or_else(|| {
-                format!("it has no zone for `{name}` that these credentials may read")
+                format!("the provider has no zone for `{name}` that these credentials may read")
             })?;
         }
     }
@@ -263,7 +263,7 @@ impl Record {
     /// Parses a value of an A or AAAA record. A value that is no address is an error, because a rewritten set would lose it.
     fn new(value: &str, ttl_seconds: Option<u32>) -> Result<Self, Refused> {
         let address = value.trim().parse().map_err(|_error| {
-            format!("it lists `{}`, which is not an IP address", value.escape_debug())
+            format!("the provider lists `{}`, which is not an IP address", value.escape_debug())
         })?;
         Ok(Self { address, id: String::new(), ttl_seconds, is_proxied: false })
     }
@@ -312,7 +312,7 @@ fn is_address_kind(kind: &str) -> Result<bool, Refused> {
 /// The elements of a list in a response. A missing list is an error, because an empty name would get a new set.
 fn list<'a>(response: &'a Value, pointer: &str) -> Result<&'a [Value], Refused> {
     let found = response.pointer(pointer).and_then(Value::as_array);
-    Ok(found.ok_or_else(|| "its response lacks the expected list".to_owned())?)
+    Ok(found.ok_or_else(|| "the provider's response lacks the expected list".to_owned())?)
 }
 
 fn number_at(response: &Value, pointer: &str) -> Option<u32> {

@@ -32,7 +32,9 @@ impl Ovh {
             );
         }
         if ids.len() > RECORDS_MAX {
-            return Err(format!("it lists more than {RECORDS_MAX} records for the name").into());
+            return Err(
+                format!("the provider lists more than {RECORDS_MAX} records for the name").into()
+            );
         }
         Ok(ids)
     }

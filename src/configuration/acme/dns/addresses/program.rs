@@ -1,5 +1,7 @@
 //! `exec` runs the operator's program: `list NAME. TYPE`, `add NAME. TYPE ADDRESS` and `remove NAME. TYPE ADDRESS`.
 
+use std::fs::Metadata;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use pontoon_async_methods::async_methods;
@@ -16,7 +18,14 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 struct Program(String);
 
 pub(super) fn new(variables: &Variables) -> Box<dyn AddressApi> {
-    Box::new(Program(variables.need("EXEC_PATH")))
+    let path = variables.first_public(&["EXEC_PATH"]);
+    // A bare name is looked up in `PATH` at each call.
+    let is_executable = |it: Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+    if path.contains('/') && !std::fs::metadata(&path).is_ok_and(is_executable) {
+        variables
+            .record_missing(&format!("EXEC_PATH with an executable file, which `{path}` is not"));
+    }
+    Box::new(Program(path))
 }
 
 impl Program {
@@ -35,7 +44,12 @@ impl Program {
             }
         }
         let status = child.wait().await.map_err(|error| failed(error.to_string()))?;
-        if status.success() { Ok(output) } else { Err(failed(status.to_string()).into()) }
+        if !status.success() {
+            return Err(
+                failed(format!("{status}; its own messages are in Pontoon's output")).into()
+            );
+        }
+        Ok(output)
     }
 }
 

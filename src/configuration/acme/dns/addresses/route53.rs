@@ -32,7 +32,8 @@ impl AddressApi for Route53 {
         let path = format!("/hostedzone/{}/rrset?{query}", escaped(&zone.id));
         let response = self.call(Method::GET, &path, String::new()).await?;
         let sets = response.find("ResourceRecordSets");
-        let sets = sets.ok_or_else(|| "its response lacks the expected list".to_owned())?;
+        let sets =
+            sets.ok_or_else(|| "the provider's response lacks the expected list".to_owned())?;
         let mut listing = Listing::default();
         for set in &sets.children {
             // Responses have the asterisk of a wildcard as an octal escape.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The error is the number of the first line that is neither an assignment nor a comment.
+/// The error is the number of the first line that is neither a single assignment nor a comment.
 pub(super) fn read(text: &str) -> Result<BTreeMap<String, String>, usize> {
     let mut variables = BTreeMap::new();
     for (number, line) in (1_usize..).zip(text.lines().map(str::trim)) {
@@ -12,13 +12,24 @@ pub(super) fn read(text: &str) -> Result<BTreeMap<String, String>, usize> {
         }
         let assignment = line.strip_prefix("export ").unwrap_or(line);
         let (name, value) = assignment.split_once('=').ok_or(number)?;
-        let name = name.trim();
-        if name.is_empty() || !name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_') {
+        let (name, value) = (name.trim(), value.trim());
+        if !is_name(name) || has_further_assignment(value) {
             return Err(number);
         }
-        variables.insert(name.to_owned(), bare(value.trim()).to_owned());
+        variables.insert(name.to_owned(), bare(value).to_owned());
     }
     Ok(variables)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+}
+
+/// A shell takes `A=1 B=2` for two variables, but systemd and Docker take it for one.
+fn has_further_assignment(value: &str) -> bool {
+    let mut further = value.split_whitespace().skip(1).take_while(|word| !word.starts_with('#'));
+    !value.starts_with(['"', '\''])
+        && further.any(|word| word.split_once('=').is_some_and(|(name, _)| is_name(name)))
 }
 
 /// A value without its quotes, and without a comment behind it.
@@ -56,6 +67,7 @@ mod tests {
             assert_eq!(read(line).unwrap()["A"], "b=", "{line}");
         }
         assert_eq!(read("A=1\nB: c=d"), Err(2));
+        assert_eq!(read("export A=1 B=2"), Err(1));
     }
 
     proptest! {
