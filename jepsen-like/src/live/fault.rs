@@ -69,14 +69,22 @@ impl FromStr for Kind {
     }
 }
 
-/// Returns once the fault is undone, which `interrupt` brings forward. If a killed peer has stayed down, the result is the
-/// restart policy of its service.
+/// What the service manager has done during a fault.
+#[derive(Default)]
+pub(super) struct Reaction {
+    /// The restart policy, if the peer has stayed down after a kill.
+    pub(super) stayed_down: Option<String>,
+    /// The watchdog has replaced a frozen process, and thereby ended the fault early.
+    pub(super) was_replaced: bool,
+}
+
+/// Returns once the fault is undone, which `interrupt` brings forward.
 pub(super) async fn inject(
     kind: Kind,
     peer: &Peer,
     configured: Duration,
     interrupt: &CancellationToken,
-) -> anyhow::Result<Option<String>> {
+) -> anyhow::Result<Reaction> {
     let length = kind.length(configured);
     let script = format!("fault {kind} {} {}", length.as_secs(), peer.name);
     // Repeated, because it may arrive before the fault has begun.
@@ -98,5 +106,8 @@ pub(super) async fn inject(
     let said = said.join(" ");
     ensure!(event("injected").is_some(), "it could not be injected: {}", said.trim());
     ensure!(event("undone").is_some(), "it could NOT BE UNDONE: {}", said.trim());
-    Ok(event("stayed down ").map(ToOwned::to_owned))
+    Ok(Reaction {
+        stayed_down: event("stayed down ").map(ToOwned::to_owned),
+        was_replaced: event("replaced").is_some(),
+    })
 }

@@ -10,6 +10,8 @@ detect() {
     if [ "$(id -u)" != 0 ]; then
         echo "the commands run as $(id -un), not as root: log in as root, or end --exec with sudo"
         return 1
+    elif ! require_no_fault; then
+        return 1
     elif systemctl is-active --quiet "$service.service" 2>/dev/null; then
         manager=systemd
     elif [ "$(docker container inspect -f '{{.State.Running}}' "$service" 2>/dev/null)" = true ]; then
@@ -87,10 +89,10 @@ inject() {
     esac
 }
 
-# A restart and a kill end as soon as a new process runs.
+# A restart and a kill end as soon as a new process runs. So does a freeze, if the watchdog has replaced the process.
 is_over() {
     case $kind in
-        restart | kill) pid=$(main_pid) && [ "$pid" != "$victim" ] ;;
+        restart | kill | freeze) pid=$(main_pid) && [ "$pid" != "$victim" ] ;;
         *) false ;;
     esac
 }
@@ -145,6 +147,7 @@ guard() {
         fi
         sleep 0.2
     done
+    if [ "$kind" = freeze ] && is_over; then echo "fault: replaced"; fi
 }
 
 # fault KIND SECONDS PEER: returns with the log of `guard` once the fault is undone. The harness has validated all words.

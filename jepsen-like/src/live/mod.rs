@@ -120,7 +120,7 @@ async fn test(options: Options, id: u64) -> anyhow::Result<u8> {
     let cluster = Cluster::connect(&options, &web).await?;
     if options.cleanup {
         writer::remove(&cluster).await?;
-        say("The cluster has no objects of the harness.");
+        say("The harness's objects are removed, if there were any.");
         return Ok(0);
     }
     say("Checking the cluster and the sites");

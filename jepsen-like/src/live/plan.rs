@@ -119,7 +119,9 @@ pub(super) fn print(run: &Run) {
     }
     let visited = run.sites.first().map_or(0, Site::peers);
     let rate = f64::from(options.rate) * (1.0 + visited as f64 / 2.0);
-    say(&format!("Sites: each gets {rate} GET requests per second, by its name and at each peer"));
+    say(&format!(
+        "Sites: each gets {rate} GET requests per second in all, by its name and at the peers"
+    ));
     for site in &run.sites {
         let status = site.expected.get().copied().unwrap_or_default();
         let remark = if status < 300 { "" } else { ", which may not come from its servers" };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::fault::{self, Kind};
+use super::fault::{self, Kind, Reaction};
 use super::loss::{Loss, streak};
 use super::machine::Word;
 use super::{Run, cause, writer};
@@ -22,8 +22,7 @@ pub(super) struct Step {
     pub(super) was_leader: bool,
     /// Until it was undone.
     pub(super) span: Span,
-    /// The restart policy, if the peer stayed down after a kill.
-    pub(super) stayed_down: Option<String>,
+    pub(super) reaction: Reaction,
     /// For each site, Pontoon's reason for a failed response.
     pub(super) reasons: Vec<Option<String>>,
 }
@@ -105,16 +104,16 @@ async fn perform(
         victim: victim.clone(),
         was_leader,
         span: Span { from, to: from },
-        stayed_down: None,
+        reaction: Reaction::default(),
         reasons: Vec::new(),
     };
     run.progress(&format!("[{}/{}] {kind} {}", run.count_step(), run.steps(), step.target()));
     let result = fault::inject(kind, peer, run.options.fault_seconds, interrupt).await;
     step.span.to = run.clock.now();
     let result = result.map_err(|error| Stop::Error(format!("{kind} of {victim}: {error:#}")));
-    let result = result.map(|stayed_down| {
-        step.stayed_down = stayed_down;
-        run.progress("  undone");
+    let result = result.map(|reaction| {
+        run.progress(if reaction.was_replaced { "  ended by the watchdog" } else { "  undone" });
+        step.reaction = reaction;
     });
     (step, result)
 }

@@ -1,5 +1,8 @@
 //! The result of a live run: its table and verdict for the terminal, and the contents of its report.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use super::loss::{Loss, Tally};
 use super::site::Site;
 use super::step::{Step, Stop};
@@ -15,6 +18,8 @@ const EVIDENCE_MAX: usize = 4;
 const COLUMNS: [&str; 7] =
     ["fault", "peer", "site", "failed by name", "at other peers", "longest gap", "cause"];
 
+const REMEDIES: &str = "The guide \"Testing your cluster\" has a remedy for each cause.";
+
 pub(super) struct Summary {
     pub(super) page: Page,
     /// 0 if it has passed, 1 if it has failed, and 2 without a verdict.
@@ -25,6 +30,7 @@ impl Summary {
     /// `findings` are those of the checkers.
     pub(super) fn new(run: &Run, steps: &[Step], stop: Option<&Stop>, findings: &[String]) -> Self {
         let (table, mut violations) = judge(run, steps);
+        let remedies = (!violations.is_empty()).then(|| REMEDIES.to_owned());
         violations.extend(findings.iter().map(|it| Violation::from_finding(it)));
         if let Some(Stop::NoRecovery(text)) = stop {
             violations
@@ -56,11 +62,15 @@ impl Summary {
             ),
             verdict: Verdict { passed: exit_status == 0, text: verdict.to_owned() },
             violations,
-            tables: vec![table],
+            tables: vec![overview(&table), table],
             series: run.sites.iter().flat_map(visits).chain(writes(&operations)).collect(),
             faults: steps.iter().map(|step| fault(run, step)).collect(),
             lanes: lanes(run),
-            notes: describe_writes(&operations).into_iter().chain(stopped).collect(),
+            notes: describe_writes(&operations)
+                .into_iter()
+                .chain(remedies)
+                .chain(stopped)
+                .collect(),
             // The token is used once, before the run, and no text here comes from that request.
             secrets: Vec::new(),
         };
@@ -69,7 +79,8 @@ impl Summary {
 
     pub(super) fn print(&self) {
         let page = &self.page;
-        for table in page.tables.iter().filter(|table| !table.rows.is_empty()) {
+        // The overview comes last, where it stays on the screen.
+        for table in page.tables.iter().rev().filter(|table| !table.rows.is_empty()) {
             say("");
             print_table(table);
         }
@@ -90,32 +101,40 @@ impl Summary {
 
 /// The visits from one fault until the next count for it.
 fn judge(run: &Run, steps: &[Step]) -> (Table, Vec<Violation>) {
-    let (mut rows, mut violations) = (Vec::new(), Vec::new());
+    let (mut rows, mut violations, mut excesses) = (Vec::new(), Vec::new(), Vec::new());
     let ends = steps.iter().skip(1).map(|next| next.span.from).chain([run.clock.now()]);
     for (step, to) in steps.iter().zip(ends) {
-        let stayed_down = step.stayed_down.as_ref().map(|policy| {
+        let stayed_down = step.reaction.stayed_down.as_ref().map(|policy| {
             format!("{} did not restart after a kill: its service has `{policy}`", step.victim)
         });
         violations.extend(stayed_down.clone().map(|text| violation("restart", text)));
+        let replaced = step.reaction.was_replaced.then(|| {
+            let seconds = step.span.length().as_secs();
+            format!(
+                "the watchdog restarted {} after {seconds} s, which ended the freeze",
+                step.victim
+            )
+        });
         for (site, reason) in run.sites.iter().zip(&step.reasons) {
             let loss = Loss::measure(site, step.peer, Span { from: step.span.from, to });
             let cause = cause::of_loss(&run.cluster, site, step, &loss, reason.as_deref());
             let is_over = loss.is_over_budget(&run.options);
             let (name, gap) = (site.target.shown(), format!("{:.1} s", loss.gap.as_secs_f64()));
+            let share = |it: &Tally| format!("{} of {}", it.failed.len(), it.visits.len());
             if is_over {
-                let (kind, victim, failed) = (step.kind, &step.victim, loss.failed());
+                let (kind, victim, failed) = (step.kind, &step.victim, share(&loss.by_name));
                 let text = format!(
-                    "{kind} of {victim}: {name} lost {failed} requests, with a gap of {gap}: {cause}"
+                    "{kind} of {victim}: {name} lost {failed} requests by its name, with a gap of {gap}: {cause}"
                 );
-                violations
-                    .push(Violation { operations: evidence(&loss), ..violation("budget", text) });
+                let found = Violation { operations: evidence(&loss), ..violation("budget", text) };
+                excesses.push((loss.failed(), found));
             }
             let causes: Vec<String> = [cause]
                 .into_iter()
                 .filter(|it| !it.is_empty())
                 .chain(stayed_down.clone())
+                .chain(replaced.clone())
                 .collect();
-            let share = |it: &Tally| format!("{} of {}", it.failed.len(), it.visits.len());
             let cells = vec![
                 step.kind.to_string(),
                 step.target(),
@@ -128,8 +147,28 @@ fn judge(run: &Run, steps: &[Step]) -> (Table, Vec<Violation>) {
             rows.push(Row { cells, failed: is_over || stayed_down.is_some() });
         }
     }
+    // The report shows only the first violations of a kind.
+    excesses.sort_by_key(|(failed, _)| Reverse(*failed));
+    violations.extend(excesses.into_iter().map(|(_, violation)| violation));
     let columns = COLUMNS.map(str::to_owned).into();
     (Table { title: "What visitors lost".to_owned(), columns, rows }, violations)
+}
+
+/// One row for each site, with the faults in which it has failed the run.
+fn overview(losses: &Table) -> Table {
+    let mut failures: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for row in &losses.rows {
+        let [fault, peer, site, ..] = row.cells.as_slice() else { continue };
+        failures.entry(site).or_default().extend(row.failed.then(|| format!("{fault} of {peer}")));
+    }
+    let rows = failures.into_iter().map(|(site, faults)| {
+        let failed = !faults.is_empty();
+        let result =
+            if failed { format!("failed: {}", faults.join(", ")) } else { "passed".to_owned() };
+        Row { cells: vec![site.to_owned(), result], failed }
+    });
+    let columns = ["site", "result"].map(str::to_owned).into();
+    Table { title: "Sites".to_owned(), columns, rows: rows.collect() }
 }
 
 fn violation(checker: &str, text: String) -> Violation {
@@ -176,7 +215,7 @@ fn describe_writes(operations: &[Operation]) -> Option<String> {
     let acknowledged = operations.iter().filter_map(Operation::acknowledged).count();
     let reads = operations.iter().filter(|it| it.seen().is_some()).count() - acknowledged;
     (writes > 0).then(|| {
-        format!("Configuration: {acknowledged} of {writes} writes were acknowledged, and {reads} reads succeeded.")
+        format!("Configuration: {acknowledged} of {writes} writes were acknowledged, and {reads} reads succeeded. Writes at a faulty peer may fail; a lost one would be a violation.")
     })
 }
 

@@ -32,12 +32,14 @@ pub(super) fn render(digest: &Digest) -> io::Result<String> {
          <h1>{title}: <span class=\"{class}\">{verdict}</span></h1>\n<p class=\"muted\">{}</p>",
         escape(&digest.description)
     )];
+    let filled = digest.tables.iter().filter(|one| !one.rows.is_empty());
+    let mut tables = filled.map(|one| format!("<h2>{}</h2>\n{}", escape(&one.title), table(one)));
+    // The first table is the summary. The others can be long, so they follow the plots.
+    parts.extend(tables.next());
     parts.push(violations(digest));
-    for one in digest.tables.iter().filter(|one| !one.rows.is_empty()) {
-        parts.push(format!("<h2>{}</h2>\n{}", escape(&one.title), table(one)));
-    }
     parts.push(lanes(digest)?);
     parts.push(requests(digest)?);
+    parts.extend(tables);
     parts.push(faults(digest));
     if !digest.notes.is_empty() {
         parts.push("<h2>Notes</h2>\n<ul>".to_owned());
@@ -55,7 +57,7 @@ fn violations(digest: &Digest) -> String {
     let mut parts = vec!["<h2>Violations</h2>".to_owned()];
     if digest.violations.len() < digest.violation_count {
         parts.push(format!(
-            "<p class=\"muted\">These are {} of {} violations: the first of each checker.</p>",
+            "<p class=\"muted\">These are {} of {} violations: the first ten of each kind.</p>",
             digest.violations.len(),
             digest.violation_count
         ));

@@ -88,6 +88,7 @@ class Mistakes(Case):
         self.assertRegex(output, r"budget: network of edge-2: https://wiki.example/ .*only server of wiki is on edge-2")
         self.assertNotRegex(output, r"kill of edge-2.*only server|registers:|linearizable:|recovery:")
         self.assertEqual(len(rows(output)), 4)
+        self.assertRegex(output, r"! https://wiki.example/ +failed: .*network of edge-2")
         self.assertIn("the records still name edge-2", (self.lab.directory / "pontoon-report/report.html").read_text())
         self.assert_nothing_is_left()
 
@@ -120,6 +121,12 @@ class Package(Case):
 
 @needs("sshd, systemd, nftables, unbound, busybox; minutes of faults", stage="release", given="root")
 class Safety(Case):
+    def test_a_freeze_that_the_watchdog_ends_is_reported_as_such(self):
+        self.start(shop=EVERYWHERE)
+        _, output = self.lab.run_harness(f"{SHOP} --only edge-2 --faults freeze --fault-seconds 120")
+        self.assertRegex(output, r"the watchdog restarted edge-2 after \d\d? s, which ended the freeze")
+        self.assert_nothing_is_left()
+
     def test_each_fault_undoes_itself_after_a_kill_of_the_harness(self):
         self.start(shop=EVERYWHERE)
         self.second.run(NO_RESTART)
