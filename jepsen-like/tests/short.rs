@@ -65,7 +65,7 @@ fn promises_hold_while_links_break_and_peers_stand_still() {
 #[test]
 fn every_protocol_is_served_and_clients_are_sent_to_living_peers() {
     let faults = ["--faults", "kill,restart,partition", "--no-liveness"];
-    holds("4", &[&["--steps", "5", "--workloads", "protocols,steering"][..], &faults].concat());
+    holds("4", &[&["--steps", "5", "--workloads", "protocols,records"][..], &faults].concat());
 }
 
 #[test]

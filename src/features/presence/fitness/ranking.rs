@@ -100,10 +100,10 @@ impl Peers {
         self.rivals(report, address, now).all(|(_, grade)| grade <= rank)
     }
 
-    /// Lists this peer's public addresses that are in traffic, and at which it serves at least some sites.
+    /// Lists this peer's public addresses that are in traffic, and at which it accepts clients. A drained peer is the last resort.
     pub(crate) fn own_working_addresses(&self, now: Instant) -> impl Iterator<Item = IpAddr> {
         self.own.addresses.iter().copied().filter(move |&address| {
-            self.fitness(&self.name, address, now) >= Grade::Degraded
+            self.fitness(&self.name, address, now) >= Grade::Drained
                 && self.is_in_traffic(&self.name, Some(address), now)
         })
     }

@@ -373,7 +373,7 @@ fn a_flapping_peer_is_held_back() {
 fn the_last_survivor_restores_its_own_address_if_it_serves_and_removes_none() {
     use Condition::{Degraded, Drained, Fit, Off, Unready};
     for (condition, is_restored) in
-        [(Fit, true), (Degraded, true), (Drained, false), (Unready, false)]
+        [(Fit, true), (Degraded, true), (Drained, true), (Unready, false)]
     {
         let mut world = World::new(3);
         world.set(2, Off);
