@@ -54,12 +54,6 @@ pub enum Error {
          recover` first, which says what is lost"
     )]
     Incomplete(String),
-    /// A backup might silently lack writes.
-    #[error(
-        "{0}, so a backup could lack writes: take it on another peer, or run `pontoon cluster \
-         recover` first"
-    )]
-    Unverified(String),
     /// The identity is lost, and the data does not tell which member it is of.
     #[error(
         "{0}, so it is unknown which member this is: recover another peer, or replace that file by \
@@ -200,13 +194,11 @@ impl Survivor {
         if let Some(loss) = self.losses.first() {
             return Err(Error::Incomplete(loss.clone()));
         }
-        if let Some(doubt) = &self.doubt {
-            return Err(Error::Unverified(doubt.clone()));
-        }
         let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
         let mut snapshot =
             Snapshot::new(keyring, &self.whole.replicated, self.name(), self.host.wall_clock_ms());
-        snapshot.backup.origin.is_possibly_stale = !self.others().is_empty();
+        snapshot.backup.origin.is_possibly_stale =
+            !self.others().is_empty() || self.doubt.is_some();
         Ok(snapshot)
     }
 

@@ -196,7 +196,7 @@ class Unverified(Stores):
         self.assertNotRegex(run("recover").stdout, "cannot tell|is damaged")
         truncate(self.data(0) / "written")
         self.assertIn("cannot tell whether its log is complete", run("recover").stdout)
-        self.assertIn("could lack writes", run("backup", "backup").stderr)
+        self.assertIn("possibly stale", run("backup", "backup").stdout)
         # The last known copy now proves the loss.
         os.truncate(self.data(0) / "log/db", 0)
         self.assertIn("Its data is damaged", run("recover").stdout)
