@@ -272,11 +272,14 @@ struct TimeAxis {
     step: f64,
 }
 
+/// The first and the last pixel of an axis, in the form that the trait of plotters prescribes.
+type PixelRange = (i32, i32);
+
 impl Ranged for TimeAxis {
     type FormatOption = DefaultFormatting;
     type ValueType = f64;
 
-    fn map(&self, value: &f64, limit: (i32, i32)) -> i32 {
+    fn map(&self, value: &f64, limit: PixelRange) -> i32 {
         RangedCoordf64::from(self.range()).map(value, limit)
     }
 

@@ -106,7 +106,7 @@ impl Variables {
         })
     }
 
-    /// The same for a value that is no secret, and may be shown in errors.
+    /// The first of `names` that is set, for a required value that is no secret and may be shown in errors.
     pub(super) fn first_public(&self, names: &[&str]) -> String {
         names.iter().find_map(|name| self.public(name)).unwrap_or_else(|| {
             self.record_missing(&names.join(" or "));

@@ -15,7 +15,7 @@ use crate::peers::{Peers, Report};
 
 /// How long an address may fail before it is withdrawn. A service manager restarts a crashed process within this time.
 const GRACE: Duration = Duration::from_secs(5);
-/// The same for a peer that is stopping or starting, or that this process has not heard yet.
+/// The grace period of a peer that is stopping or starting, or that this process has not heard yet.
 const RESTART_GRACE: Duration = Duration::from_secs(25);
 /// How long an address must serve before it is added, by the number of its recent withdrawals.
 const HOLDS: [Duration; 5] = [
