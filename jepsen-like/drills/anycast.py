@@ -36,7 +36,7 @@ NOTICE_SECONDS = 0.5
 
 
 def blocks(heading: str, language: str = "sh") -> list[str]:
-    return re.findall(rf"(?s)```{language}\n(.*?)```", manual.sections("ANYCAST.md")[heading])
+    return manual.code_blocks("ANYCAST.md", heading, language)
 
 
 def public6(host: Host) -> str:

@@ -25,6 +25,10 @@ def sections(page: str) -> dict[str, str]:
     return dict(zip(parts[1::2], parts[2::2]))
 
 
+def code_blocks(page: str, heading: str, language: str) -> list[str]:
+    return re.findall(rf"(?s)```{language}\n(.*?)```", sections(page)[heading])
+
+
 def rows(page: str, heading: str) -> list[str]:
     """The first cells of the section's first table, and its lead-ins."""
     text = sections(page)[heading]
@@ -45,7 +49,7 @@ def gaps(covered: list[str]) -> list[str]:
 
 def follow(heading: str, cast: dict[str, Host], block: int = 0, **placeholders: str) -> str:
     """Runs a block of commands with no token in the environment. `cast` has a machine for each prompt."""
-    text = re.findall(r"```console\n(.*?)```", sections(RECOVERY)[heading], re.DOTALL)[block]
+    text = code_blocks(RECOVERY, heading, "console")[block]
     commands = re.findall(r"^(edge-\d)# (.*)", text, re.MULTILINE)
     require(commands, f"no commands under `{heading}`")
     output = ""

@@ -33,8 +33,7 @@ ns A {NAME_SERVER}
 
 
 def block(heading: str, language: str, number: int = 0) -> str:
-    text = manual.sections("ADDRESS-RECORDS.md")[heading]
-    return str(re.findall(rf"(?s)```{language}\n(.*?)```", text)[number])
+    return manual.code_blocks("ADDRESS-RECORDS.md", heading, language)[number]
 
 
 def commands(heading: str, number: int = 0) -> list[str]:

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use pontoon_presence::list_addresses as list;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -73,11 +74,4 @@ pub(super) fn drain_advice(status: &Value) -> Option<String> {
     Some(format!(
         "Before you stop it, wait until `pontoon cluster status` no longer lists its address as published, and then for the TTL{ttl}."
     ))
-}
-
-pub(super) fn list(addresses: &BTreeSet<IpAddr>) -> String {
-    if addresses.is_empty() {
-        return "none".to_owned();
-    }
-    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use pontoon_acme::addresses::{AddressClient, Published};
+use pontoon_presence::list_addresses as list;
 use pontoon_startup::AddressRecords;
 use serde_json::{Map, Value, json};
 
 use super::files::Place;
 use crate::app::address_records::account;
-use crate::cli::address_records::list;
 use crate::cli::output;
 
 const CREDENTIALS_FILE: &str = "dns.env";

@@ -37,6 +37,7 @@ pub use fitness::networks::is_on_network;
 pub use fitness::upstreams::Upstreams;
 pub use handover::Upgrading;
 pub use records::provider as record_provider;
+pub use records::status::list as list_addresses;
 
 use fitness::monitor::Monitor;
 use floating::election::Election;

@@ -50,10 +50,9 @@ pub(super) fn is_remote(
     if own.is_empty() || has_address(own) {
         return false;
     }
-    let silent = peers.silent(now).filter_map(|(name, report)| Some((name, report?)));
     let mut on_network: Vec<&IpNet> = Vec::new();
     let mut regular: Vec<&IpNet> = Vec::new();
-    for (_, report) in peers.alive(now).chain(silent).filter(|(name, _)| *name != peers.name) {
+    for (_, report) in peers.last_reports(now).filter(|(name, _)| *name != peers.name) {
         let Some(theirs) = report.fitness.addresses.get(&address) else { continue };
         if has_address(&theirs.networks) {
             on_network.extend(&theirs.networks);

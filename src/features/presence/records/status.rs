@@ -256,7 +256,8 @@ fn withdrawn(keeper: &Keeper, names: &[NameStatus]) -> Vec<Problem> {
     keeper.tracker.withdrawn().filter_map(problem).collect()
 }
 
-pub(super) fn list(addresses: &BTreeSet<IpAddr>) -> String {
+/// Joins addresses for a message. An empty set reads `none`.
+pub fn list(addresses: &BTreeSet<IpAddr>) -> String {
     if addresses.is_empty() {
         return "none".to_owned();
     }
