@@ -199,7 +199,7 @@ class Anycast:
 
     @contextmanager
     def losing_no_visitor(self) -> Iterator[None]:
-        """Only a request that is under way while a route changes may fail, and only by a reset, as the guide says."""
+        """Only a request that is in flight while a route changes may fail, and only by a reset, as the guide says."""
         start = time.monotonic()
         yield
         self.wait_served()

@@ -1,7 +1,7 @@
 //! Carries the datagrams of moved HTTP/3 connections to the peer that has those connections.
 //!
 //! Anybody with a connection can cause this traffic, which shares its link with Raft. So each issuer has one call of a bounded
-//! size under way at a time, and what does not fit into its queue is dropped.
+//! size in flight at a time, and what does not fit into its queue is dropped.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use crate::page::model::{
     Evidence, Fault, Lane, Outcome, Request, Row, Series, Table, Verdict, Violation,
 };
 
-/// Of the failed requests that show a violation.
+/// A violation shows at most this many failed requests.
 const EVIDENCE_MAX: usize = 4;
 const COLUMNS: [&str; 7] =
     ["fault", "peer", "site", "failed by name", "at other peers", "longest gap", "cause"];

@@ -315,7 +315,7 @@ fn own_addresses(theirs: &Startup, there: &str, here: &str) -> Vec<(String, Stri
         .collect()
 }
 
-/// Those that were given; otherwise, for DNS, this machine's addresses on the networks of the other peer's.
+/// Returns the addresses of `--public-address`. Without any, DNS gets those from which this machine reaches the other peer's public addresses.
 fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<Vec<IpAddr>> {
     let cluster =
         theirs.cluster.as_ref().filter(|it| it.dns.is_some() || it.address_records.is_some());
