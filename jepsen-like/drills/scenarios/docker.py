@@ -37,7 +37,7 @@ ENGINES: dict[Host, Engine] = {}
 
 
 def block(heading: str, language: str) -> str:
-    return str(re.findall(rf"```{language}\n(.*?)```", manual.sections(GUIDE)[heading], re.DOTALL)[0])
+    return manual.code_blocks(GUIDE, heading, language)[0]
 
 
 def prints(host: Host, command: str, expected: str) -> bool:

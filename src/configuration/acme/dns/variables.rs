@@ -100,10 +100,9 @@ impl Variables {
 
     /// The first of `names` that is set. If none is, returns an empty string, and [`Variables::complete`] fails.
     pub(super) fn first(&self, names: &[&str]) -> String {
-        self.any(names).unwrap_or_else(|| {
-            self.record_missing(&names.join(" or "));
-            String::new()
-        })
+        let value = self.first_public(names);
+        self.values.borrow_mut().push(value.clone());
+        value
     }
 
     /// The first of `names` that is set, for a required value that is no secret and may be shown in errors.
