@@ -10,6 +10,7 @@ use pontoon_acme::operations::{Action, Operation, Reason};
 use pontoon_acme::state::{self, Place, key_of};
 use pontoon_base::clock;
 use pontoon_cluster::{Reply, Revision};
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_control::tls::acme::propose;
 use pontoon_feature::api::Describe;
 use pontoon_feature::api::problem::Problem;
@@ -78,11 +79,11 @@ impl ApiState {
     /// The leader orders nothing for a name that a valid certificate covers.
     fn check_uncovered(&self, inventory: &Inventory, host: &str) -> Result<(), Problem> {
         let (plan, now) = (self.parts.readiness.view.load(), certificates::now());
-        let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
+        let wildcard = certificate_wildcard(host);
         let valid = plan.compiled.configured_certificates().filter(|pair| pair.not_after > now);
         let mut names = valid.flat_map(|pair| &pair.names);
         if inventory.satisfies(host, now.cast_unsigned())
-            || names.any(|it| it == host || *it == wildcard)
+            || names.any(|it| it == host || Some(it) == wildcard.as_ref())
         {
             let detail = format!("a valid certificate already covers `{host}`");
             let hint = "renew that one; `pontoon certificate list` shows its name";

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use pontoon_base::{clock, date};
 use pontoon_config::value::text_of;
-use pontoon_feature::api::HostPattern;
+use pontoon_feature::api::AllowedHost;
 use pontoon_feature::api::problem::Problem;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -372,7 +372,7 @@ fn parse_restrictions(words: &[&str]) -> Result<(Option<i64>, TokenLimits), Stri
                     Some(parse_time(time).ok_or("write `expires` as in `expires=2040-12-31`")?);
             }
             Some(("host", host)) => {
-                let host = HostPattern::try_from(host.to_owned());
+                let host = AllowedHost::try_from(host.to_owned());
                 limits.hosts.push(host.map_err(|error| error.to_string())?);
             }
             Some(("set", name)) => limits.sets.push(name.to_owned()),

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use http::StatusCode;
-use pontoon_feature::api::{HostPattern, Problem};
+use pontoon_feature::api::{AllowedHost, Problem};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub struct TokenLimits {
     /// The sets that it may apply, roll back and delete.
     pub sets: Vec<String>,
     /// The hosts that those sets may route, and whose URLs it may purge.
-    pub hosts: Vec<HostPattern>,
+    pub hosts: Vec<AllowedHost>,
     /// Middlewares outside the sets that they may use, such as `sso@file`.
     pub middlewares: Vec<String>,
     /// Whether it may purge the cache.

@@ -6,6 +6,7 @@ mod succession;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_middleware::guard::Access;
 use pontoon_router::Syntax;
 use serde::{Deserialize, Serialize};
@@ -116,13 +117,13 @@ fn service_options<'a>(
 }
 
 fn exact_hosts(router: &Kept) -> Vec<String> {
-    hosts(router).into_iter().filter(|host| !host.contains('*')).collect()
+    hosts(router).into_iter().filter(|host| HostPattern::parse(host).is_exact()).collect()
 }
 
 /// Whether it also takes requests for hosts that it does not name.
 fn is_open(router: &Kept) -> bool {
     !router.rule.as_ref().is_some_and(|rule| rule.requires_host())
-        || hosts(router).iter().any(|host| host.contains('*'))
+        || hosts(router).iter().any(|host| !HostPattern::parse(host).is_exact())
 }
 
 /// Whether `other` has a router of this name that gets the same requests.

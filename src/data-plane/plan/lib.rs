@@ -8,6 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 use pontoon_async_methods::async_methods;
 use pontoon_base::core_local::{self, Local};
 use pontoon_base::parent_domains::Depths;
+use pontoon_config::host_pattern::{HostPattern, wildcard_parent};
 use pontoon_config::value::IngressMetadata;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response, SharedHandler};
 use pontoon_observe::trace::Traces;
@@ -98,15 +99,14 @@ impl Https {
         for hosts in routers {
             https.catch_all |= hosts.is_empty();
             for host in hosts {
-                if let Some(parent) = host.strip_prefix("**.") {
-                    https.depths.add(parent);
-                    https.nested.insert(parent.to_owned());
-                } else if let Some(parent) = host.strip_prefix("*.") {
-                    https.wildcard.insert(parent.to_owned());
-                } else if host == "*" {
-                    https.catch_all = true;
-                } else {
-                    https.exact.insert(host);
+                match HostPattern::parse(&host) {
+                    HostPattern::Nested(parent) => {
+                        https.depths.add(parent);
+                        https.nested.insert(parent.to_owned());
+                    }
+                    HostPattern::Wildcard(parent) => _ = https.wildcard.insert(parent.to_owned()),
+                    HostPattern::Any => https.catch_all = true,
+                    HostPattern::Exact(_) => _ = https.exact.insert(host),
                 }
             }
         }
@@ -116,9 +116,7 @@ impl Https {
     /// True if a router asks for this very name, which is in lower case.
     pub fn names(&self, server_name: &str) -> bool {
         self.exact.contains(server_name)
-            || server_name
-                .split_once('.')
-                .is_some_and(|(label, parent)| !label.is_empty() && self.wildcard.contains(parent))
+            || wildcard_parent(server_name).is_some_and(|parent| self.wildcard.contains(parent))
             || self.depths.above(server_name).any(|parent| self.nested.contains(parent))
     }
 }

@@ -6,6 +6,7 @@ extern crate self as pontoon_config;
 pub mod decode;
 pub mod encoding;
 pub mod entry_key;
+pub mod host_pattern;
 pub mod invisible;
 pub mod machine;
 pub mod name;

@@ -2,6 +2,8 @@
 
 use std::net::Ipv6Addr;
 
+use crate::host_pattern::HostPattern;
+
 /// RFC 1035, 2.3.4.
 const HOST_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
@@ -23,7 +25,7 @@ pub fn is_dns_name(name: &str) -> bool {
 
 /// A host name that may begin with `*.` for one label, or `**.` for one or more.
 pub fn is_host_pattern(pattern: &str) -> bool {
-    is_host(pattern.strip_prefix("**.").or(pattern.strip_prefix("*.")).unwrap_or(pattern))
+    HostPattern::parse(pattern).name().is_some_and(is_host)
 }
 
 /// An argument of `Host` or `HostSNI` that matches what a client can ask for.

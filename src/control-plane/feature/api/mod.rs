@@ -1,6 +1,6 @@
 //! API endpoints of features. The crate `api` authenticates their callers, checks parameters, and limits bodies and concurrency.
 
-mod hosts;
+mod allowed_host;
 mod patch;
 pub mod problem;
 mod query;
@@ -20,7 +20,7 @@ use schemars::JsonSchema;
 
 use crate::Context;
 
-pub use hosts::{HostPattern, InvalidHost};
+pub use allowed_host::{AllowedHost, InvalidHost};
 pub use patch::merge_patch;
 pub use problem::Problem;
 pub use query::{Query, page_of};
@@ -127,7 +127,7 @@ pub struct Call {
     /// The caller's address, as the entry point sees it.
     pub client: IpAddr,
     /// The hosts that the token is limited to; empty if it has no such limit.
-    pub hosts: Vec<HostPattern>,
+    pub hosts: Vec<AllowedHost>,
     pub body: Bytes,
 }
 

@@ -1,43 +1,24 @@
 //! `Host(name)`: the request's host is `name`. `*.example.com` means exactly one label more, `**.example.com` one or
 //! more, `*` any request.
 
-use std::fmt;
+use pontoon_config::host_pattern::HostPattern;
 
 use super::{Arguments, Matcher, MatcherError, one};
 use crate::Target;
 use crate::rule::Tree;
 use crate::target::canonical_host;
 
-/// A host name, in lower case and without trailing dot.
+/// The pattern is in lower case, and has no final dot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Host {
-    Exact(Box<str>),
-    /// What follows `*.`.
-    Wildcard(Box<str>),
-    /// What follows `**.`.
-    Nested(Box<str>),
-    Any,
-}
+pub(crate) struct Host(pub(crate) HostPattern);
 
 pub(super) fn build(arguments: Arguments<'_>) -> Result<Tree, MatcherError> {
-    one(arguments, |name| {
-        let name = checked(name)?;
-        Ok(Matcher::Host(match name.strip_prefix('*') {
-            Some("") => Host::Any,
-            Some(rest) if rest.len() > 2 && rest.starts_with("*.") => {
-                Host::Nested(rest.trim_start_matches('*').trim_start_matches('.').into())
-            }
-            Some(rest) if rest.len() > 1 && rest.starts_with('.') => {
-                Host::Wildcard(rest.trim_start_matches('.').into())
-            }
-            Some(_) | None => Host::Exact(name),
-        }))
-    })
+    one(arguments, |name| Ok(Matcher::Host(Host(HostPattern::parse(&checked(name)?).into_owned()))))
 }
 
 /// A name without wildcards, as in the syntax of v2.
 pub(super) fn exact(name: &str) -> Result<Matcher, MatcherError> {
-    checked(name).map(|name| Matcher::Host(Host::Exact(name)))
+    checked(name).map(|name| Matcher::Host(Host(HostPattern::Exact(name))))
 }
 
 fn checked(name: &str) -> Result<Box<str>, MatcherError> {
@@ -54,42 +35,11 @@ fn checked(name: &str) -> Result<Box<str>, MatcherError> {
 impl Host {
     /// As in a rule of v3.
     pub(super) fn arguments(&self) -> Vec<String> {
-        vec![self.to_string()]
+        vec![self.0.to_string()]
     }
 
     pub(super) fn matches(&self, target: &Target<'_>) -> bool {
-        self.is(target.host()) || target.flat_host().is_some_and(|host| self.is(host))
-    }
-
-    fn is(&self, host: &str) -> bool {
-        match self {
-            Self::Exact(name) => !host.is_empty() && host == &**name,
-            Self::Wildcard(parent) => wildcard_parent(host) == Some(parent),
-            Self::Nested(parent) => is_below(host, parent),
-            Self::Any => true,
-        }
-    }
-}
-
-/// What follows the first label of `host`.
-pub(crate) fn wildcard_parent(host: &str) -> Option<&str> {
-    host.split_once('.').filter(|(label, _)| !label.is_empty()).map(|(_, parent)| parent)
-}
-
-/// True if `host` has at least one label more than `parent`, which it ends with.
-pub(crate) fn is_below(host: &str, parent: &str) -> bool {
-    let labels = host.strip_suffix(parent).and_then(|labels| labels.strip_suffix('.'));
-    labels.is_some_and(|labels| !labels.is_empty())
-}
-
-impl fmt::Display for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Exact(name) => f.write_str(name),
-            Self::Wildcard(parent) => write!(f, "*.{parent}"),
-            Self::Nested(parent) => write!(f, "**.{parent}"),
-            Self::Any => f.write_str("*"),
-        }
+        self.0.matches(target.host()) || target.flat_host().is_some_and(|host| self.0.matches(host))
     }
 }
 

@@ -19,7 +19,7 @@ mod v2;
 use std::borrow::Cow;
 use std::fmt;
 
-pub(super) use host::{Host, is_below, wildcard_parent};
+pub(super) use host::Host;
 
 use pontoon_http::pattern::PatternError;
 

@@ -1,5 +1,7 @@
 //! Compares two versions of a rule by their structure. What that does not prove is taken to be false.
 
+use pontoon_config::host_pattern::HostPattern;
+
 use super::{Rule, Tree};
 use crate::matcher::{Host, Matcher};
 
@@ -49,7 +51,7 @@ fn replaces(new: &Tree, old: &Tree) -> bool {
         }
         (
             Tree::Is(Matcher::Host(_) | Matcher::HostRegexp(_)),
-            Tree::Is(Matcher::Host(Host::Exact(_))),
+            Tree::Is(Matcher::Host(Host(HostPattern::Exact(_)))),
         ) => true,
         (Tree::Is(new), Tree::Is(old)) => {
             includes(new, old) || (path(new).and(path(old)).is_some() && !includes(old, new))

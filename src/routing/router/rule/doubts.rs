@@ -2,7 +2,6 @@
 
 use super::Tree;
 use crate::matcher::Matcher;
-use crate::matcher::host::Host;
 
 const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
@@ -52,7 +51,7 @@ fn contradiction(terms: &[Tree]) -> Option<String> {
     for term in terms {
         let Tree::Is(matcher) = term else { continue };
         let kinds = [
-            matches!(matcher, Matcher::Host(Host::Exact(_))),
+            matches!(matcher, Matcher::Host(host) if host.0.is_exact()),
             matches!(matcher, Matcher::Path(_)),
             matches!(matcher, Matcher::Method(_)),
         ];

@@ -229,7 +229,7 @@ impl Rule {
         let mut hosts = Vec::new();
         self.tree.visit_positive(&mut |matcher| {
             if let Matcher::Host(host) = matcher {
-                let name = host.to_string();
+                let name = host.0.to_string();
                 if !hosts.contains(&name) {
                     hosts.push(name);
                 }

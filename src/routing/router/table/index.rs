@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use pontoon_base::hashed;
 use pontoon_base::parent_domains::Depths;
+use pontoon_config::host_pattern::{HostPattern, wildcard_parent};
 
 use super::Entry;
 use crate::Target;
-use crate::matcher::{Host, Matcher, wildcard_parent};
+use crate::matcher::Matcher;
 
 /// From this number of routes on, those of a host are kept by path.
 const PATHS_FROM: usize = 9;
@@ -128,7 +129,7 @@ impl<T> Edits<T> {
     fn each(&mut self, seed: u64, entry: &Entry<T>, edit: impl Fn(&mut Edit<T>)) {
         let depths = Cell::new(self.depths);
         let hosts = entry.rule.tree().required(&|matcher| match matcher {
-            Matcher::Host(host) => key(seed, host, &depths),
+            Matcher::Host(host) => key(seed, &host.0, &depths),
             _ => None,
         });
         self.depths = depths.get();
@@ -391,17 +392,17 @@ fn path_start(matcher: &Matcher) -> Option<&str> {
 }
 
 /// The hash of a host of a rule, and how it is written. Notes the depth of what is above others.
-fn key(seed: u64, host: &Host, depths: &Cell<Depths>) -> Option<(u64, Kind)> {
+fn key(seed: u64, host: &HostPattern, depths: &Cell<Depths>) -> Option<(u64, Kind)> {
     match host {
-        Host::Exact(name) => Some((hash(seed, name), Kind::Exact)),
-        Host::Wildcard(parent) => Some((hash(!seed, parent), Kind::Wildcard)),
-        Host::Nested(parent) => {
+        HostPattern::Exact(name) => Some((hash(seed, name), Kind::Exact)),
+        HostPattern::Wildcard(parent) => Some((hash(!seed, parent), Kind::Wildcard)),
+        HostPattern::Nested(parent) => {
             let mut known = depths.get();
             let is_name = known.add(parent);
             depths.set(known);
             is_name.then(|| (hash(nested(seed), parent), Kind::Nested))
         }
-        Host::Any => None,
+        HostPattern::Any => None,
     }
 }
 

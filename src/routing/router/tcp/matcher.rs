@@ -3,13 +3,12 @@
 use std::fmt;
 
 use ipnet::IpNet;
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_http::pattern::Pattern;
 
 use super::Target;
 use crate::matcher::template::{Kind, compile, literal};
-use crate::matcher::{
-    Arguments, Definition, MatcherError, any_of, client_ip, is_below, named, wildcard_parent,
-};
+use crate::matcher::{Arguments, Definition, MatcherError, any_of, client_ip, named};
 use crate::rule::{Asks, Syntax, Tree};
 
 /// ACME's protocol for challenges, which is no router's business.
@@ -18,22 +17,11 @@ const ACME: &str = "acme-tls/1";
 /// One thing asked of a connection.
 #[derive(Debug)]
 pub(super) enum Matcher {
-    HostSni(Name),
+    /// The pattern is in lower case. `*` also matches connections without TLS.
+    HostSni(HostPattern),
     HostSniRegexp(Pattern),
     ClientIp(IpNet),
     Alpn(Box<str>),
-}
-
-/// What `HostSNI` asks for, in lower case.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Name {
-    Exact(Box<str>),
-    /// What follows `*.`: exactly one label more.
-    Wildcard(Box<str>),
-    /// What follows `**.`: one label more, or several.
-    Nested(Box<str>),
-    /// Any connection, with TLS or without.
-    Any,
 }
 
 impl Asks for Matcher {
@@ -48,12 +36,7 @@ impl Asks for Matcher {
 
     fn matches(&self, target: &Target<'_>) -> bool {
         match self {
-            Self::HostSni(Name::Any) => true,
-            Self::HostSni(Name::Exact(name)) => *target.server_name == **name,
-            Self::HostSni(Name::Wildcard(parent)) => {
-                wildcard_parent(target.server_name) == Some(parent)
-            }
-            Self::HostSni(Name::Nested(parent)) => is_below(target.server_name, parent),
+            Self::HostSni(pattern) => pattern.matches(target.server_name),
             Self::HostSniRegexp(pattern) => pattern.is_match(target.server_name),
             Self::ClientIp(network) => network.contains(&target.client.to_canonical()),
             Self::Alpn(protocol) => {
@@ -66,10 +49,7 @@ impl Asks for Matcher {
 impl fmt::Display for Matcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::HostSni(Name::Any) => f.write_str("HostSNI(`*`)"),
-            Self::HostSni(Name::Exact(name)) => write!(f, "HostSNI(`{name}`)"),
-            Self::HostSni(Name::Wildcard(parent)) => write!(f, "HostSNI(`*.{parent}`)"),
-            Self::HostSni(Name::Nested(parent)) => write!(f, "HostSNI(`**.{parent}`)"),
+            Self::HostSni(pattern) => write!(f, "HostSNI(`{pattern}`)"),
             Self::HostSniRegexp(pattern) => write!(f, "HostSNIRegexp(`{}`)", pattern.as_str()),
             Self::ClientIp(network) => write!(f, "ClientIP(`{network}`)"),
             Self::Alpn(protocol) => write!(f, "ALPN(`{protocol}`)"),
@@ -99,21 +79,19 @@ pub fn names() -> Vec<&'static str> {
 /// Names; `*` alone means any connection, and with `wildcards` `*.` stands for one label, `**.` for one or more.
 fn host_sni(arguments: Arguments<'_>, wildcards: bool) -> Result<Tree<Matcher>, MatcherError> {
     any_of(arguments, |given| {
-        if given == "*" {
-            return Ok(Matcher::HostSni(Name::Any));
-        }
-        let (stars, parent) = given.split_once('.').unwrap_or_default();
-        let (name, make): (_, fn(Box<str>) -> Name) = match stars {
-            "*" if wildcards => (parent, Name::Wildcard),
-            "**" if wildcards => (parent, Name::Nested),
-            _ => (given, Name::Exact),
-        };
+        let lower_case = given.to_ascii_lowercase();
+        let pattern = HostPattern::parse(lower_case.strip_suffix('.').unwrap_or(&lower_case));
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-:".contains(&byte);
-        if name.is_empty() || !name.bytes().all(allowed) {
+        let is_valid = match pattern.name() {
+            Some(name) => {
+                !name.is_empty() && name.bytes().all(allowed) && (wildcards || pattern.is_exact())
+            }
+            None => given == "*",
+        };
+        if !is_valid {
             return Err(MatcherError::HostName { matcher: "HostSNI", value: given.to_owned() });
         }
-        let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-        Ok(Matcher::HostSni(make(name.into())))
+        Ok(Matcher::HostSni(pattern.into_owned()))
     })
 }
 

@@ -7,9 +7,11 @@ mod table;
 
 use std::net::IpAddr;
 
+use pontoon_config::host_pattern::HostPattern;
+
 use super::options::length_of;
 use super::rule::{Precision, RuleError, Syntax, Tree, parse};
-use matcher::{Matcher, Name};
+use matcher::Matcher;
 
 pub use matcher::names as matchers;
 
@@ -49,13 +51,12 @@ impl Rule {
 
     /// True for ``HostSNI(`*`)`` alone: tried last, and behind HTTPS routers.
     pub fn is_catch_all(&self) -> bool {
-        matches!(self.tree, Tree::Is(Matcher::HostSni(Name::Any)))
+        matches!(self.tree, Tree::Is(Matcher::HostSni(HostPattern::Any)))
     }
 
     /// True if it asks for the name of a server, which only TLS tells.
     pub fn names_servers(&self) -> bool {
-        let names =
-            |matcher: &Matcher| matches!(matcher, Matcher::HostSni(name) if *name != Name::Any);
+        let names = |matcher: &Matcher| matches!(matcher, Matcher::HostSni(name) if *name != HostPattern::Any);
         self.tree.has(&names)
     }
 
@@ -63,10 +64,10 @@ impl Rule {
     pub fn server_names(&self) -> Vec<String> {
         let mut names = Vec::new();
         self.tree.visit_positive(&mut |matcher| match matcher {
-            Matcher::HostSni(Name::Exact(name)) => names.push(name.to_string()),
-            Matcher::HostSni(Name::Wildcard(parent)) => names.push(format!("*.{parent}")),
-            Matcher::HostSni(Name::Nested(parent)) => names.push(format!("**.{parent}")),
-            Matcher::HostSni(Name::Any)
+            Matcher::HostSni(pattern) if *pattern != HostPattern::Any => {
+                names.push(pattern.to_string())
+            }
+            Matcher::HostSni(_)
             | Matcher::HostSniRegexp(_)
             | Matcher::ClientIp(_)
             | Matcher::Alpn(_) => {}
@@ -77,7 +78,7 @@ impl Rule {
     /// Whether only connections for one of [`Self::server_names`] can match.
     pub fn requires_server_name(&self) -> bool {
         let named = |matcher: &Matcher| {
-            matches!(matcher, Matcher::HostSni(name) if *name != Name::Any).then_some(())
+            matches!(matcher, Matcher::HostSni(name) if *name != HostPattern::Any).then_some(())
         };
         self.tree.required(&named).is_some()
     }

@@ -7,10 +7,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use pontoon_base::parent_domains::Depths;
+use pontoon_config::host_pattern::{HostPattern, wildcard_parent};
 
-use super::matcher::{Matcher, Name};
+use super::matcher::Matcher;
 use super::{Rule, Target};
-use crate::matcher::wildcard_parent;
 
 /// A route, before it is in a table.
 pub struct Entry<T> {
@@ -58,7 +58,7 @@ impl<T> Table<T> {
         let mut general = Vec::new();
         for (place, entry) in entries.iter().enumerate() {
             let names = entry.rule.tree.required(&|matcher| match matcher {
-                Matcher::HostSni(name) => Some(name).filter(|name| **name != Name::Any),
+                Matcher::HostSni(name) => Some(name).filter(|name| **name != HostPattern::Any),
                 _ => None,
             });
             let Some(names) = names else {
@@ -67,12 +67,12 @@ impl<T> Table<T> {
             };
             for name in names {
                 let list = match name {
-                    Name::Exact(name) => exact.entry(name.clone()).or_default(),
-                    Name::Wildcard(parent) => wildcard.entry(parent.clone()).or_default(),
-                    Name::Nested(parent) if depths.add(parent) => {
+                    HostPattern::Exact(name) => exact.entry(name.clone()).or_default(),
+                    HostPattern::Wildcard(parent) => wildcard.entry(parent.clone()).or_default(),
+                    HostPattern::Nested(parent) if depths.add(parent) => {
                         nested.entry(parent.clone()).or_default()
                     }
-                    Name::Nested(_) | Name::Any => &mut general,
+                    HostPattern::Nested(_) | HostPattern::Any => &mut general,
                 };
                 if list.last() != Some(&place) {
                     list.push(place);

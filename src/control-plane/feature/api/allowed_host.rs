@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_config::name::is_host_pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// A host name. As in rules, `*.` stands for one label and `**.` for one or more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
-pub struct HostPattern(String);
+#[schemars(rename = "HostPattern")]
+pub struct AllowedHost(String);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -17,7 +19,7 @@ pub struct HostPattern(String);
 )]
 pub struct InvalidHost(String);
 
-impl TryFrom<String> for HostPattern {
+impl TryFrom<String> for AllowedHost {
     type Error = InvalidHost;
 
     fn try_from(text: String) -> Result<Self, InvalidHost> {
@@ -27,25 +29,17 @@ impl TryFrom<String> for HostPattern {
     }
 }
 
-impl fmt::Display for HostPattern {
+impl fmt::Display for AllowedHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl HostPattern {
+impl AllowedHost {
     /// Whether this pattern matches every host that `other`, a name or a pattern, matches.
     pub fn covers(&self, other: &str) -> bool {
         let Ok(Self(other)) = Self::try_from(other.to_owned()) else { return false };
-        if let Some(suffix) = self.0.strip_prefix("**") {
-            return other.ends_with(suffix);
-        }
-        match self.0.strip_prefix("*.") {
-            Some(parent) => {
-                other.split_once('.').is_some_and(|(label, rest)| label != "**" && rest == parent)
-            }
-            None => self.0 == other,
-        }
+        HostPattern::parse(&self.0).covers(HostPattern::parse(&other))
     }
 }
 
@@ -62,7 +56,7 @@ mod tests {
             ("*.a.test", [false, false, true, false, true, false, false]),
             ("**.a.test", [false, false, true, true, true, true, true]),
         ] {
-            let pattern = HostPattern::try_from(pattern.to_owned()).unwrap();
+            let pattern = AllowedHost::try_from(pattern.to_owned()).unwrap();
             assert_eq!(others.map(|other| pattern.covers(other)), expected, "{pattern}");
             for other in ["", "*", "*.test", "xa.test", ".a.test", "a.test.b", "b.test,x.a.test"] {
                 assert!(!pattern.covers(other), "{pattern} {other}");
