@@ -6,75 +6,86 @@ use std::time::Duration;
 use pontoon_cluster::{Cluster, PeerStatus, Revision, Role};
 use pontoon_control::membership::peer_problems::PeerProblem;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The cluster as one peer sees it.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ClusterStatus {
+pub struct ClusterStatus {
     /// The peer that responds.
-    name: String,
-    id: Option<String>,
-    hash: Option<String>,
-    leader: Option<String>,
-    term: u64,
+    pub name: String,
+    pub id: Option<String>,
+    pub hash: Option<String>,
+    pub leader: Option<String>,
+    pub term: u64,
     /// The feature level.
-    level: u32,
+    #[serde(default)]
+    pub level: u32,
     /// The peers that hold the feature level down.
-    level_holds: BTreeMap<String, u32>,
+    #[serde(default)]
+    pub level_holds: BTreeMap<String, u32>,
     /// How many more voters may fail.
-    fault_tolerance: Option<usize>,
-    revision: Revision,
-    committed: Revision,
-    plan_digest: String,
-    ready: bool,
+    pub fault_tolerance: Option<usize>,
+    pub revision: Revision,
+    pub committed: Revision,
+    pub plan_digest: String,
+    pub ready: bool,
     /// Writes through this peer can succeed.
-    quorum: bool,
-    problems: Vec<ClusterProblem>,
-    peers: Vec<ClusterPeer>,
+    #[schemars(with = "bool")]
+    quorum: Option<bool>,
+    #[serde(default)]
+    pub problems: Vec<ClusterProblem>,
+    pub peers: Vec<ClusterPeer>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct ClusterProblem {
-    kind: &'static str,
-    peer: String,
-    title: String,
-    detail: String,
-    hint: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ClusterProblem {
+    pub kind: String,
+    pub peer: String,
+    pub title: String,
+    pub detail: String,
+    pub hint: String,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct ClusterPeer {
-    name: String,
-    address: String,
+pub struct ClusterPeer {
+    pub name: String,
+    pub address: String,
     /// `voter` or `learner`.
     #[schemars(with = "String")]
-    role: Role,
-    leader: bool,
-    reachable: bool,
-    last_contact_ms: Option<u64>,
-    revision: Revision,
-    plan_digest: String,
-    release: String,
-    level: u32,
-    ready: bool,
+    pub role: Role,
+    pub leader: bool,
+    pub reachable: bool,
+    pub last_contact_ms: Option<u64>,
+    pub revision: Revision,
+    pub plan_digest: String,
+    pub release: String,
+    #[serde(default)]
+    pub level: u32,
+    pub ready: bool,
     /// Digests by provider.
-    files: BTreeMap<String, String>,
-    trouble: Option<String>,
-    round_trip_ms: Option<f64>,
-    sync_ms: Option<f64>,
-    election_timeout_ms: Option<f64>,
-    timing_warning: Option<String>,
-    clock_offset_ms: Option<i64>,
-    clock_skew_ms: Option<i64>,
+    #[serde(default)]
+    pub files: BTreeMap<String, String>,
+    pub trouble: Option<String>,
+    pub round_trip_ms: Option<f64>,
+    pub sync_ms: Option<f64>,
+    pub election_timeout_ms: Option<f64>,
+    pub timing_warning: Option<String>,
+    pub clock_offset_ms: Option<i64>,
+    pub clock_skew_ms: Option<i64>,
 }
 
 impl ClusterStatus {
+    /// A peer of an earlier release reports only its leader.
+    pub fn has_quorum(&self) -> bool {
+        self.quorum.unwrap_or(self.leader.is_some())
+    }
+
     pub(super) fn new(cluster: &Cluster, problems: Vec<PeerProblem>) -> Self {
         let status = cluster.status();
         let problem = |it: PeerProblem| ClusterProblem {
-            kind: it.kind.as_str(),
+            kind: it.kind.as_str().to_owned(),
             peer: it.peer,
             title: it.title,
             detail: it.detail,
@@ -93,7 +104,7 @@ impl ClusterStatus {
             plan_digest: status.plan_digest,
             ready: status.ready,
             level_holds: cluster.level_holds().into_iter().collect(),
-            quorum: !problems.iter().any(|problem| problem.kind.stops_writes()),
+            quorum: Some(!problems.iter().any(|problem| problem.kind.stops_writes())),
             problems: problems.into_iter().map(problem).collect(),
             peers: status.peers.into_iter().map(ClusterPeer::from).collect(),
         }

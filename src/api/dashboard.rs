@@ -73,6 +73,7 @@ files! {
     "js/pages/peers.js"
     "js/pages/problems.js"
     "js/pages/requests.js"
+    "js/pages/sites.js"
     "js/pages/router.js"
     "js/pages/routers.js"
     "js/pages/service.js"

@@ -8,7 +8,7 @@ use pontoon_compile::explain::{Explanation, Question, explain};
 use pontoon_compile::{Compiled, Settings};
 use pontoon_router::{Late, Target};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::flow::{Addresses, Flow};
@@ -29,25 +29,25 @@ pub struct SampleRequest {
 }
 
 /// How a request would be routed.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct RequestExplanation {
-    pub(super) method: String,
-    pub(super) url: String,
-    pub(super) entry_points: Vec<EntryPointExplanation>,
+pub struct RequestExplanation {
+    pub method: String,
+    pub url: String,
+    pub entry_points: Vec<EntryPointExplanation>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) revision: Option<Revision>,
+    pub revision: Option<Revision>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct EntryPointExplanation {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct EntryPointExplanation {
     #[serde(flatten)]
-    routing: Explanation,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routing: Explanation,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     flow: Option<Flow>,
     /// The health of the host through this router. Absent where only files are read.
     #[serde(skip_serializing_if = "Option::is_none")]
-    site: Option<Site>,
+    pub site: Option<Site>,
 }
 
 /// Why a request cannot be explained.

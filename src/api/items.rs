@@ -359,6 +359,14 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// How many servers of a TCP service have had neither a health check nor a connection from this peer.
+    pub(super) fn untested_count(self) -> usize {
+        match self.service_report() {
+            Some(Service::Tcp(one)) => one.built.as_ref().map_or(0, |built| built.untested_count()),
+            Some(Service::Http(_) | Service::Udp(_)) | None => 0,
+        }
+    }
+
     /// The servers of a service that has its own.
     pub(super) fn servers(self) -> Vec<Cow<'a, str>> {
         match self.service_report() {

@@ -28,23 +28,23 @@ struct MaintenanceRequest {
 }
 
 /// A router that is in maintenance.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct MaintenanceNotice {
-    router: String,
-    message: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MaintenanceNotice {
+    pub router: String,
+    pub message: String,
     /// Clients that still reach the service.
-    allow: Vec<String>,
-    by: String,
-    since: String,
+    pub allow: Vec<String>,
+    pub by: String,
+    pub since: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct MaintenanceSwitch {
-    router: String,
-    maintenance: bool,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MaintenanceSwitch {
+    pub router: String,
+    pub maintenance: bool,
     /// Present if there is no quorum: only the peers that were reached apply the switch until it returns.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pending: Option<bool>,
+    pub pending: Option<bool>,
 }
 
 /// The one of `known` that `name` stands for. Its provider can be left out if there is no doubt.

@@ -9,7 +9,7 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{Written, blocking};
 use pontoon_http::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::changes::{self, ObjectChange};
 use super::document::Difference;
@@ -35,24 +35,24 @@ pub(super) struct PublishedFiles {
     changes: Vec<ObjectChange>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct Joined {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Joined {
     #[serde(rename = "joined")]
-    name: String,
+    pub name: String,
     /// `voter` or `learner`.
-    role: &'static str,
+    pub role: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct Leaving {
-    leaving: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Leaving {
+    pub leaving: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct MembersChanged {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MembersChanged {
     /// False for a dry run.
-    changed: bool,
-    leader: Option<String>,
+    pub changed: bool,
+    pub leader: Option<String>,
 }
 
 impl ApiState {
@@ -104,7 +104,7 @@ impl ApiState {
                 let role = if cluster.joins_as_learner() { "learner" } else { "voter" };
                 return Ok(json_response(
                     StatusCode::OK,
-                    &Joined { name: cluster.status().name, role },
+                    &Joined { name: cluster.status().name, role: role.to_owned() },
                 ));
             }
             MemberAction::Leave => {

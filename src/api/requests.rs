@@ -12,7 +12,7 @@ use pontoon_http::Response;
 use pontoon_observe::requests::Entry;
 use pontoon_peers::{Gathered, MissingPeers};
 use schemars::JsonSchema;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
 use super::events::{CHECK_INTERVAL, Events};
@@ -22,18 +22,18 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct RecentRequest {
-    peer: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct RecentRequest {
+    pub peer: String,
     #[serde(flatten, serialize_with = "without_raw_time")]
-    request: Arc<Entry>,
-    time: Option<String>,
+    pub request: Arc<Entry>,
+    pub time: Option<String>,
 }
 
 /// The data of the events `request`, `peers`, `missingPeers` and `dropped`.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub(super) enum RequestEvent {
+pub enum RequestEvent {
     Request(RecentRequest),
     Peers(Vec<String>),
     Dropped { count: u64 },

@@ -15,7 +15,7 @@ use pontoon_http::Response;
 use pontoon_observe::traffic::Series;
 use pontoon_peers::Gathered;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::cache::{CachedSummary, Lag};
@@ -44,40 +44,40 @@ pub(super) struct ClusterSummary {
     counts: ObjectCounts,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct Peers {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Peers {
     /// The peer that responds.
-    name: String,
-    leader: Option<String>,
-    quorum: bool,
-    revision: Revision,
+    pub name: String,
+    pub leader: Option<String>,
+    pub quorum: bool,
+    pub revision: Revision,
     #[serde(rename = "peers")]
-    all: Vec<PeerSummary>,
+    pub all: Vec<PeerSummary>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct PeerSummary {
-    name: String,
+pub struct PeerSummary {
+    pub name: String,
     #[serde(flatten)]
-    member: Option<MemberSummary>,
-    leader: bool,
-    reachable: bool,
-    revision: Revision,
-    behind_ms: u64,
-    last_contact_ms: Option<u64>,
-    release: String,
+    pub member: Option<MemberSummary>,
+    pub leader: bool,
+    pub reachable: bool,
+    pub revision: Revision,
+    pub behind_ms: u64,
+    pub last_contact_ms: Option<u64>,
+    pub release: String,
     /// Requests per second.
-    rate: f64,
+    pub rate: f64,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct MemberSummary {
-    address: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MemberSummary {
+    pub address: String,
     #[schemars(with = "String")]
-    role: Role,
-    ready: bool,
-    trouble: Option<String>,
+    pub role: Role,
+    pub ready: bool,
+    pub trouble: Option<String>,
 }
 
 /// Without internal objects.

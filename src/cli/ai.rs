@@ -4,15 +4,18 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
+use pontoon_ai::api::{ChangedKey, CreatedKey, GatewayStatus, UsageReport};
 use pontoon_ai::budget::{LimitOptions, LimitsOptions};
 use pontoon_ai::keys::{GROUP, KeyOptions};
 use pontoon_ai::usage::{csv, lacks_cost};
-use pontoon_ai_formats::json::{items, printed, set, text};
+use pontoon_ai_formats::json::set;
+use pontoon_feature::api::WriteProgress;
 use serde_json::{Value, json};
 
 use super::call::Call;
 use super::client::{Api, Read, escape};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "\
 Give a router a middleware with `plugin: {api-key: {}}`, then:
@@ -68,22 +71,23 @@ impl Usage {
         let path = format!("/api/ai/usage?from={from}&to={to}&by={by}");
         if self.csv {
             self.read.show(&path, |all| {
-                Ok(csv(items(&all["rows"])).lines().map(str::to_owned).collect())
+                Ok(csv(&decode::<UsageReport>(all)?.rows).lines().map(str::to_owned).collect())
             })
         } else {
-            self.read.show(&path, |all| Ok(usage(all)))
+            self.read.show(&path, |all| Ok(usage(&decode(all)?)))
         }
     }
 }
 
-fn usage(all: &Value) -> Vec<String> {
-    if items(&all["rows"]).is_empty() {
-        return vec![format!("no usage from {} to {}", text(&all["from"]), text(&all["to"]))];
+/// The columns of the rows depend on `--by`.
+fn usage(UsageReport { from, to, rows, .. }: &UsageReport) -> Vec<String> {
+    if rows.is_empty() {
+        return vec![format!("no usage from {from} to {to}")];
     }
     let cell = |value: &Value| match value {
         Value::String(name) if name.is_empty() => "(none)".to_owned(),
         Value::String(name) => name.clone(),
-        figure => number(figure),
+        figure => number(figure.as_f64().unwrap_or_default()),
     };
     let columns = [
         ("day", "day"),
@@ -103,7 +107,6 @@ fn usage(all: &Value) -> Vec<String> {
         ("unpricedRequests", "unpriced"),
         ("estimatedRequests", "estimated"),
     ];
-    let rows = items(&all["rows"]);
     let shown =
         || columns.iter().filter(|(name, _)| rows.iter().any(|row| row.get(name).is_some()));
     let line = |row: &Value| -> Vec<String> {
@@ -121,7 +124,8 @@ fn cost(row: &Value) -> String {
         return "unpriced".to_owned();
     }
     let mark = |name: &str, mark| if row[name].as_f64() > Some(0.0) { mark } else { "" };
-    [mark("estimatedRequests", "~"), &number(&row["cost"]), mark("unpricedRequests", "+")].concat()
+    let amount = number(row["cost"].as_f64().unwrap_or_default());
+    [mark("estimatedRequests", "~"), &amount, mark("unpricedRequests", "+")].concat()
 }
 
 #[derive(Subcommand)]
@@ -259,7 +263,7 @@ impl Update {
         let body = self.merge_patch()?.to_string().into_bytes();
         let changed = self.api.json(&Call { body, ..Call::new("PATCH", path) })?;
         output::caveats(&changed);
-        for line in keys(&json!([changed])) {
+        for line in keys(vec![decode::<ChangedKey>(&changed)?.options]) {
             output::line(&output::plain(&line));
         }
         Ok(())
@@ -277,10 +281,12 @@ fn limit(given: &str) -> Result<LimitOptions, &'static str> {
 
 pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
-        Command::Status(read) => read.show("/api/ai", |all| Ok(status(all)))?,
+        Command::Status(read) => read.show("/api/ai", |all| Ok(status(decode(all)?)))?,
         Command::Shadow(arguments) => super::ai_shadow::run(&arguments)?,
         Command::Usage(usage) => usage.show()?,
-        Command::Key(KeyCommand::List(read)) => read.show("/api/ai/keys", |all| Ok(keys(all)))?,
+        Command::Key(KeyCommand::List(read)) => {
+            read.show("/api/ai/keys", |all| Ok(keys(decode(all)?)))?
+        }
         Command::Key(KeyCommand::Create(create)) => {
             let Create { name, group, team, models, expires, rate, quota, cost, api } = *create;
             let rate_limit = LimitsOptions { total: rate, ..LimitsOptions::default() };
@@ -300,13 +306,13 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             .into_bytes();
             let made = &api.json(&Call { body, ..Call::new("POST", "/api/ai/keys?wait=all") })?;
             output::caveats(made);
-            output::line(&output::plain(text(&made["key"])));
+            output::line(&output::plain(&decode::<CreatedKey>(made)?.key));
         }
         Command::Key(KeyCommand::Update(update)) => update.run()?,
         Command::Key(KeyCommand::Revoke { name, api }) => {
-            let told = &api
-                .json(&Call::new("DELETE", format!("/api/ai/keys/{}?wait=all", escape(&name))))?;
-            output::line(if told["applied"] == true {
+            let progress: WriteProgress = api
+                .fetch(&Call::new("DELETE", format!("/api/ai/keys/{}?wait=all", escape(&name))))?;
+            output::line(if progress.applied {
                 "revoked on all peers"
             } else {
                 "revoked; an unreachable peer accepts the key until it reconnects"
@@ -316,12 +322,9 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
-}
-
-fn number(value: &Value) -> String {
-    ((value.as_f64().unwrap_or(0.0) * 1e6).round() / 1e6).to_string()
+/// At most six decimal places.
+fn number(value: f64) -> String {
+    ((value * 1e6).round() / 1e6).to_string()
 }
 
 fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Vec<String> {
@@ -329,84 +332,76 @@ fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]
     if rows.len() > 1 { output::table(&rows) } else { Vec::new() }
 }
 
-fn keys(all: &Value) -> Vec<String> {
-    if items(all).is_empty() {
+fn keys(keys: Vec<KeyOptions>) -> Vec<String> {
+    if keys.is_empty() {
         return vec!["no keys: `pontoon ai key create NAME` creates one".to_owned()];
     }
-    let limits = |of: &Value| {
-        let each = members(of).map(|(name, one)| {
-            format!(
-                "{} {}/{}",
-                name.trim_end_matches("Limit").replace("Token", " tokens"),
-                number(&one["limit"]),
-                text(&one["period"])
-            )
-        });
-        each.collect::<Vec<_>>().join(", ")
-    };
-    let row = |key: &Value| {
-        let [name, created, by, team, expires] = ["name", "created", "by", "team", "expires"]
-            .map(|member| text(&key[member]).to_owned());
+    let row = |key: KeyOptions| {
         [
-            name,
-            key["group"].as_str().unwrap_or(GROUP).to_owned(),
-            limits(&key["rateLimit"]),
-            limits(&key["quota"]),
-            created,
-            by,
-            team,
-            items(&key["models"]).iter().map(text).collect::<Vec<_>>().join(", "),
-            expires,
+            key.name,
+            if key.group.is_empty() { GROUP.to_owned() } else { key.group },
+            describe_limits(&key.rate_limit),
+            describe_limits(&key.quota),
+            key.created,
+            key.by,
+            key.team,
+            key.models.join(", "),
+            key.expires,
         ]
     };
     table(
         ["name", "group", "rate", "quota", "created", "by", "team", "models", "expires"],
-        items(all).iter().map(row),
+        keys.into_iter().map(row),
     )
 }
 
-fn status(all: &Value) -> Vec<String> {
+/// Such as `total tokens 1000/1h0m0s, cost 5/24h0m0s`.
+fn describe_limits(LimitsOptions { input, output, total, cost }: &LimitsOptions) -> String {
+    let all = [
+        ("input tokens", input),
+        ("output tokens", output),
+        ("total tokens", total),
+        ("cost", cost),
+    ];
+    let described = all.into_iter().filter_map(|(name, options)| {
+        let LimitOptions { limit, period, .. } = options.as_ref()?;
+        let period = period.as_ref().map(output::cell).unwrap_or_default();
+        Some(format!("{name} {}/{period}", number(*limit)))
+    });
+    described.collect::<Vec<_>>().join(", ")
+}
+
+fn status(status: GatewayStatus) -> Vec<String> {
     let mut tables = Vec::new();
-    for (kind, rows) in members(&all["usage"]) {
-        let rows = members(rows).map(|(name, row)| {
+    // The gateway names its figures at run time, so they have no type of their own.
+    for (kind, rows) in &status.usage.0 {
+        let rows = rows.iter().map(|(name, figures)| {
+            let figure = |name: &str| number(figures.get(name).copied().unwrap_or_default());
             [
-                "",
-                "requests",
-                "errors",
-                "refused",
-                "cacheHits",
-                "inputTokens",
-                "outputTokens",
-                "cost",
+                if name.is_empty() { "(none)".to_owned() } else { name.clone() },
+                figure("requests"),
+                figure("errors"),
+                figure("refused"),
+                figure("cacheHits"),
+                figure("inputTokens"),
+                figure("outputTokens"),
+                cost(&json!(figures)),
             ]
-            .map(|figure| match figure {
-                "" if name.is_empty() => "(none)".to_owned(),
-                "" => name.clone(),
-                "cost" => cost(row),
-                figure => number(&row[figure]),
-            })
         });
         tables.push(table(
             [kind, "calls", "errors", "rejected", "cached", "tokens in", "tokens out", "cost"],
             rows,
         ));
     }
-    let resting = members(&all["targets"])
-        .map(|(name, target)| [name.clone(), number(&target["restsSeconds"])]);
-    tables.push(table(
-        ["in cooldown", "seconds left"],
-        resting.filter(|[_, seconds]| seconds != "0"),
-    ));
-    let columns = ["owner", "source", "kind", "used", "limit", "unit", "period"];
-    let cell =
-        |value: &Value| if value.is_number() { number(value) } else { printed(value).into_owned() };
-    tables.push(table(
-        columns,
-        items(&all["budgets"]).iter().map(|budget| columns.map(|name| cell(&budget[name]))),
-    ));
-    let failures = items(&all["cacheFailures"]).iter().map(|failure| {
-        ["middleware", "role", "model", "peer", "error"].map(|name| text(&failure[name]).to_owned())
+    let resting = status.targets.into_iter().filter(|(_, target)| target.rests_seconds > 0);
+    let resting = resting.map(|(name, target)| [name, target.rests_seconds.to_string()]);
+    tables.push(table(["in cooldown", "seconds left"], resting));
+    let budgets = status.budgets.into_iter().map(|it| {
+        [it.owner, it.source, it.kind, number(it.used), number(it.limit), it.unit, it.period]
     });
+    tables.push(table(["owner", "source", "kind", "used", "limit", "unit", "period"], budgets));
+    let failures = status.cache_failures.into_iter();
+    let failures = failures.map(|it| [it.middleware, it.role, it.model, it.peer, it.error]);
     tables.push(table(["cache", "failing", "model", "peer", "error"], failures));
     tables.retain(|table| !table.is_empty());
     if tables.is_empty() {

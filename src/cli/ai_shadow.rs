@@ -1,10 +1,11 @@
 //! `pontoon ai shadow`: the hits that a semantic cache would have served.
 
 use clap::Args;
-use pontoon_ai_formats::json::{items, text};
-use serde_json::Value;
+use pontoon_ai::api::{ShadowPair, ShadowPairs};
 
 use super::client::{Read, escape};
+use super::output::cell;
+use super::response::decode;
 
 const HELP: &str = "\
 Set `shadow: true` in a `semantic-cache` that has a `vectorizer`, and send
@@ -24,20 +25,19 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let query = arguments.middleware.as_ref().map(|name| format!("?middleware={}", escape(name)));
     let path = format!("/api/ai/cache/shadow{}", query.unwrap_or_default());
-    arguments.read.show(&path, |all| Ok(lines(items(&all["pairs"]))))
+    arguments.read.show(&path, |all| Ok(lines(&decode::<ShadowPairs>(all)?.pairs)))
 }
 
-fn lines(pairs: &[Value]) -> Vec<String> {
+fn lines(pairs: &[ShadowPair]) -> Vec<String> {
     if pairs.is_empty() {
         return vec![
             "no pairs: they need a `semantic-cache` with a `vectorizer` and `shadow: true`, and similar requests"
                 .to_owned(),
         ];
     }
-    let describe = |pair: &Value| {
-        let [time, middleware, check, cached, asked] =
-            ["time", "middleware", "confirmedBy", "cached", "asked"].map(|name| text(&pair[name]));
-        let distance = pair["distance"].as_f64().unwrap_or_default();
+    let describe = |pair: &ShadowPair| {
+        let ShadowPair { time, middleware, cached, asked, distance, .. } = pair;
+        let check = cell(pair.confirmed_by);
         [
             format!("{time}  {middleware}  distance {distance:.4}, confirmed by {check}"),
             format!("  cached: {cached}"),

@@ -10,12 +10,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use pontoon_bans::api::files::BanList;
+use pontoon_bans::api::{ActiveBan, LiftedBans};
 
 use self::file::ListFile;
 use super::call::Call;
 use super::client::{Api, Read, escape};
 use super::output;
+use super::response::decode;
 
 /// A long list takes many commits, and may wait for another list.
 const CHANGE_TIMEOUT: Duration = Duration::from_mins(15);
@@ -75,28 +77,39 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Add(add) => add.run()?,
         Command::List { search, read } => {
             let search = escape(search.as_deref().unwrap_or_default());
-            read.show(&format!("/api/bans?per_page=1000000&search={search}"), |all| Ok(bans(all)))?;
+            read.show(&format!("/api/bans?per_page=1000000&search={search}"), |all| {
+                Ok(bans(decode(all)?))
+            })?;
         }
-        Command::Lists(read) => read.show(LISTS, |all| Ok(lists(all)))?,
+        Command::Lists(read) => read.show(LISTS, |all| Ok(lists(decode(all)?)))?,
         Command::Remove(remove) => remove.run()?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn bans(all: &Value) -> Vec<String> {
-    if all.as_array().into_iter().flatten().any(|ban| ban["list"].is_string()) {
-        output::listing(all, ["address", "until", "middleware", "list", "reason"], "no bans")
-    } else {
-        output::listing(all, ["address", "until", "middleware", "reason"], "no bans")
+fn bans(bans: Vec<ActiveBan>) -> Vec<String> {
+    let has_lists = bans.iter().any(|ban| ban.list.is_some());
+    let rows = bans.into_iter().map(|ban| {
+        [Some(ban.address), Some(ban.until), ban.middleware, ban.list, Some(ban.reason)]
+            .map(output::cell)
+    });
+    if has_lists {
+        return output::listing(
+            ["ADDRESS", "UNTIL", "MIDDLEWARE", "LIST", "REASON"],
+            rows,
+            "no bans",
+        );
     }
+    let rows =
+        rows.map(|[address, until, middleware, _, reason]| [address, until, middleware, reason]);
+    output::listing(["ADDRESS", "UNTIL", "MIDDLEWARE", "REASON"], rows, "no bans")
 }
 
-fn lists(all: &Value) -> Vec<String> {
-    let mut rows = vec![["NAME", "ENTRIES", "UNTIL"].map(str::to_owned)];
-    rows.extend(all.as_array().into_iter().flatten().map(|list| {
-        [output::member(list, "name"), list["entries"].to_string(), output::member(list, "until")]
-    }));
-    if rows.len() > 1 { output::table(&rows) } else { vec!["no named lists".to_owned()] }
+fn lists(lists: Vec<BanList>) -> Vec<String> {
+    let rows = lists
+        .into_iter()
+        .map(|list| [list.name, list.entries.to_string(), list.until].map(output::cell));
+    output::listing(["NAME", "ENTRIES", "UNTIL"], rows, "no named lists")
 }
 
 /// To be appended to a query.
@@ -130,7 +143,7 @@ impl Remove {
 
     fn lift(&self, subject: &str, call: &Call<'_>) -> anyhow::Result<()> {
         let response = &self.api.with_read_timeout(CHANGE_TIMEOUT).json(call)?;
-        let count = output::plural(&response["removed"], "ban");
+        let count = output::plural(decode::<LiftedBans>(response)?.removed, "ban");
         output::line(&format!("{}: {count} lifted", output::one_line(subject)));
         output::caveats(response);
         Ok(())

@@ -3,11 +3,14 @@
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, Subcommand};
-use serde_json::{Value, json};
+use pontoon_cache::api::{CacheStatistics, CacheUsage};
+use pontoon_feature::api::WriteProgress;
+use serde_json::json;
 
 use super::call::Call;
 use super::client::{Api, Read};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,13 +60,14 @@ struct Purge {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
-        Command::Status(read) => read.show("/api/cache", |answer| Ok(status(answer)))?,
+        Command::Status(read) => read.show("/api/cache", |answer| Ok(status(&decode(answer)?)))?,
         Command::Purge(Purge { urls, more_urls, tags, prefixes, all, api }) => {
             let body = json!({"urls": ([&urls[..], more_urls].concat()), "tags": tags, "prefixes": prefixes, "all": all});
             let answer = &api.json(&Call::json("POST", "/api/cache/purge?wait=all", &body))?;
-            output::line(&format!("purged at revision {}", answer["revision"]));
+            let progress: WriteProgress = decode(answer)?;
+            output::line(&format!("purged at revision {}", progress.revision));
             output::caveats(answer);
-            if answer["applied"] != true {
+            if !progress.applied {
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -71,45 +75,34 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn status(answer: &Value) -> Vec<String> {
-    let mebibytes = |bytes: &Value| {
-        format!("{:.1} MiB", bytes.as_f64().unwrap_or_default() / f64::from(1 << 20))
-    };
-    let row = |(name, one): (&String, &Value)| {
-        let requests = one["requests"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter_map(|(_, count)| count.as_u64())
-            .sum::<u64>();
-        json!({
-            "middleware": name,
-            "hits": one["hitRatio"].as_f64().map(|ratio| format!("{:.1}%", 100.0 * ratio)),
-            "requests": requests.to_string(),
-            "urls": one["urls"].to_string(),
-            "memory": mebibytes(&one["bytes"]),
-            "limit": mebibytes(&one["limitBytes"]),
-        })
-    };
-    let rows = answer["middlewares"].as_object().into_iter().flatten().map(row).collect();
+fn status(statistics: &CacheStatistics) -> Vec<String> {
     let mut lines = output::listing(
-        &rows,
-        ["middleware", "hits", "requests", "urls", "memory", "limit"],
+        ["MIDDLEWARE", "HITS", "REQUESTS", "URLS", "MEMORY", "LIMIT"],
+        statistics.middlewares.iter().map(|(name, usage)| row(name, usage)),
         "no router has a `plugin.httpCache` middleware",
     );
-    for peer in
-        answer["peers"].as_array().into_iter().flatten().filter(|peer| peer["disk"].is_object())
-    {
-        let disk = &peer["disk"];
-        lines.push(format!(
-            "disk of {}: {} of {}",
-            output::member(peer, "name"),
-            mebibytes(&disk["bytes"]),
-            mebibytes(&disk["limitBytes"])
-        ));
-        if let Some(error) = peer["diskError"].as_str() {
+    for peer in &statistics.peers {
+        let Some(disk) = &peer.disk else { continue };
+        let size = format!("{} of {}", mebibytes(disk.bytes), mebibytes(disk.limit_bytes));
+        lines.push(format!("disk of {}: {size}", peer.name));
+        if let Some(error) = &peer.disk_error {
             lines.push(format!("  failing: {error}; check its free space and permissions"));
         }
     }
     lines
+}
+
+fn row(name: &str, CacheUsage { counts, hit_ratio }: &CacheUsage) -> [String; 6] {
+    [
+        output::one_line(name),
+        output::cell(hit_ratio.map(|ratio| format!("{:.1}%", 100.0 * ratio))),
+        counts.requests.values().sum::<u64>().to_string(),
+        counts.size.urls.to_string(),
+        mebibytes(counts.size.bytes),
+        mebibytes(counts.size.limit_bytes),
+    ]
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

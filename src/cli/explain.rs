@@ -4,14 +4,20 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use pontoon_api::explain::SampleRequest;
+use pontoon_api::explain::{EntryPointExplanation, RequestExplanation, SampleRequest};
+use pontoon_api::health::Site;
+use pontoon_cache::CacheExplanation;
+use pontoon_compile::explain::Service;
 use pontoon_compile::{Compiled, compile};
+use pontoon_service::State;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::call::Call;
 use super::check::{self, Installation};
 use super::client::{Api, escape, print};
-use super::output::{self, member};
+use super::output::{self, cell, one_line};
+use super::response::decode;
 use super::status;
 use crate::app;
 
@@ -55,32 +61,43 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Some(path) => from_file(arguments, path)?,
         None => from_peer(arguments)?,
     };
-    let all = answer["entryPoints"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // The dashboard and its like take any host: nobody who asks for a site of their own means them.
-    // The redirection of an entry point, which leads to `noop@internal`, is for all sites.
-    let is_own = |one: &&Value| {
-        let router = one.pointer("/router/name").and_then(Value::as_str);
-        let redirects =
-            one.pointer("/service/name").and_then(Value::as_str) == Some("noop@internal");
-        arguments.entry_point.is_some()
-            || redirects
-            || !router.is_some_and(|name| name.ends_with("@internal"))
-    };
-    let own: Vec<&Value> = all.iter().filter(is_own).collect();
+    let explained: RequestExplanation = decode(answer)?;
+    let cached: CacheStates = decode(answer)?;
+    let with_internal = arguments.entry_point.is_some();
+    let all = explained.entry_points.iter().zip(&cached.entry_points);
+    let own: Vec<_> = all.filter(|(one, _)| with_internal || is_for_sites(one)).collect();
     if arguments.json {
         print(answer);
     } else if own.is_empty() {
-        let url = answer["url"].as_str().unwrap_or_default();
-        let secure = url.starts_with("https:") || url.starts_with("wss:");
+        let secure = explained.url.starts_with("https:") || explained.url.starts_with("wss:");
         let with = if secure { "with" } else { "without" };
         output::line(&format!("no entry point has a router {with} `tls`: 404"));
     } else {
-        own.iter()
-            .flat_map(|one| told(one, arguments.entry_point.is_some()))
-            .for_each(|line| output::line(&line));
+        for (one, cached) in &own {
+            output::line(&describe(one, &cached.middlewares, with_internal).join("\n"));
+        }
     }
-    let found = own.iter().any(|one| one["router"].is_object());
+    let found = own.iter().any(|(one, _)| one.routing.router.is_some());
     Ok(if found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// What the cache adds to the middlewares of a [`RequestExplanation`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CacheStates {
+    entry_points: Vec<EntryPointCacheStates>,
+}
+
+#[derive(Deserialize)]
+struct EntryPointCacheStates {
+    middlewares: Vec<CacheExplanation>,
+}
+
+/// The dashboard and the API take any host, but a user who asks about a site does not mean them. The redirection of an entry
+/// point is internal too, but it does concern all sites.
+fn is_for_sites(one: &EntryPointExplanation) -> bool {
+    let redirects = one.routing.service.as_ref().is_some_and(|it| it.name == "noop@internal");
+    redirects || !one.routing.router.as_ref().is_some_and(|it| it.name.ends_with("@internal"))
 }
 
 fn from_peer(arguments: &Arguments) -> anyhow::Result<Value> {
@@ -119,90 +136,73 @@ fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
         .map_err(Into::into)
 }
 
-/// What one entry point does, in lines.
-fn told(one: &Value, with_internal: bool) -> Vec<String> {
-    let text = |value: &Value, name: &str| value[name].as_str().unwrap_or_default().to_owned();
-    let mut lines = vec![format!("entry point {}", text(one, "entryPoint"))];
-    if one["router"].is_object() {
-        let router = &one["router"];
-        lines.push(format!("  router {}, priority {}", text(router, "name"), router["priority"]));
-        lines.push(format!("    {}", text(router, "rule")));
-        if let Some(reason) = one["disabled"].as_str() {
+/// The lines for one entry point. `cached` has an element for each of its middlewares.
+fn describe(
+    one: &EntryPointExplanation,
+    cached: &[CacheExplanation],
+    with_internal: bool,
+) -> Vec<String> {
+    let routing = &one.routing;
+    let mut lines = vec![format!("entry point {}", routing.entry_point)];
+    if let Some(router) = &routing.router {
+        lines.push(format!("  router {}, priority {}", router.name, router.priority));
+        lines.push(format!("    {}", router.rule));
+        if let Some(reason) = &routing.disabled {
             lines.push(format!("    disabled, responds with 503: {reason}"));
         }
     } else {
         lines.push("  no router: 404".to_owned());
     }
-    for middleware in one["middlewares"].as_array().into_iter().flatten() {
-        lines.push(format!(
-            "  middleware {} ({})",
-            text(middleware, "name"),
-            text(middleware, "type")
-        ));
-        for state in middleware["cache"].as_array().into_iter().flatten() {
-            lines.push(format!("    at {}: {}", text(state, "peer"), text(state, "state")));
-        }
+    for (middleware, cached) in routing.middlewares.iter().zip(cached) {
+        lines.push(format!("  middleware {} ({})", middleware.name, middleware.kind));
+        lines.extend(cached.cache.iter().map(|it| format!("    at {}: {}", it.peer, it.state)));
     }
-    if let Some(router) = one["maintenance"].as_str() {
+    if let Some(router) = &routing.maintenance {
         lines.push(format!(
             "  {router} is in maintenance: it responds with 503, and only allowed clients continue"
         ));
     }
-    if one["service"].is_object() {
-        add_service(&one["service"], 1, &mut lines);
+    if let Some(service) = &routing.service {
+        add_service(service, 1, &mut lines);
     }
-    add_health(&one["site"], &mut lines);
-    let others = one["others"].as_array().into_iter().flatten();
-    for other in others.filter(|other| with_internal || !text(other, "name").ends_with("@internal"))
+    if let Some(site) = &one.site {
+        add_health(site, &mut lines);
+    }
+    for other in routing.others.iter().filter(|it| with_internal || !it.name.ends_with("@internal"))
     {
-        lines.push(format!(
-            "  not {}, priority {}: {}",
-            text(other, "name"),
-            other["priority"],
-            text(other, "reason")
-        ));
+        lines.push(format!("  not {}, priority {}: {}", other.name, other.priority, other.reason));
     }
-    match one["omitted"].as_u64() {
-        None | Some(0) => {}
-        Some(number) => lines.push(format!("  and {number} more")),
+    if routing.omitted > 0 {
+        lines.push(format!("  and {} more", routing.omitted));
     }
     lines
 }
 
-fn add_health(site: &Value, lines: &mut Vec<String>) {
-    if site["certificate"].is_object() {
-        lines.push(format!("  certificate: {}", status::certificate(site)));
-        lines.push(format!("  http://{}/ is {}", member(site, "host"), member(site, "http")));
+fn add_health(site: &Site, lines: &mut Vec<String>) {
+    if let Some(certificate) = &site.certificate {
+        lines.push(format!("  certificate: {}", status::describe_certificate(certificate)));
+        lines.push(format!("  http://{}/ is {}", one_line(&site.host), cell(site.http)));
     }
-    for fault in status::list(&site["faults"]) {
-        lines.push(format!(
-            "  {}: {}",
-            member(fault, "state").to_uppercase(),
-            member(fault, "detail")
-        ));
-        lines.push(format!("    {}", member(fault, "hint")));
+    for fault in &site.faults {
+        lines.push(format!("  {}: {}", cell(fault.state).to_uppercase(), one_line(&fault.detail)));
+        lines.push(format!("    {}", one_line(&fault.hint)));
     }
 }
 
-fn add_service(service: &Value, depth: usize, lines: &mut Vec<String>) {
-    let text = |value: &Value, name: &str| value[name].as_str().unwrap_or_default().to_owned();
+fn add_service(service: &Service, depth: usize, lines: &mut Vec<String>) {
     let indent = "  ".repeat(depth);
-    lines.push(format!("{indent}service {} ({})", text(service, "name"), text(service, "type")));
-    for server in service["servers"].as_array().into_iter().flatten() {
-        let state = match (server["state"].as_str(), server["up"] == true) {
-            (Some("down"), _) => ", taken down",
-            (Some("drain"), true) => ", drained: only requests of its sessions",
-            (_, true) => "",
+    lines.push(format!("{indent}service {} ({})", service.name, service.kind));
+    for server in &service.servers {
+        let state = match (server.state, server.up) {
+            (State::Down, _) => ", taken down",
+            (State::Drain, true) => ", drained: only requests of its sessions",
+            (State::Ready, true) => "",
             (_, false) => ", down",
         };
-        let via = if server["via"].is_string() {
-            format!(" via {}", text(server, "via"))
-        } else {
-            String::new()
-        };
-        lines.push(format!("{indent}  server {}{via}{state}", text(server, "url")));
+        let via = server.via.as_ref().map(|peer| format!(" via {peer}")).unwrap_or_default();
+        lines.push(format!("{indent}  server {}{via}{state}", server.url));
     }
-    for child in service["services"].as_array().into_iter().flatten() {
+    for child in &service.services {
         add_service(child, depth + 1, lines);
     }
 }

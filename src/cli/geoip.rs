@@ -1,12 +1,15 @@
 //! `pontoon geoip`: installs and queries the databases of countries and autonomous systems.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use pontoon_base::date;
-use serde_json::Value;
+use pontoon_geoip::DatabaseInfo;
+use pontoon_geoip::api::{GeoStatus, InstalledDatabase};
 
 use super::client::{Api, Read, escape};
+use super::response::decode;
 use super::{output, upload};
 
 #[derive(Args)]
@@ -42,52 +45,49 @@ enum Command {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::Install { database, sha256, api } => {
-            let answer =
-                &api.json(&upload::call("/api/geoip/database", database, sha256.as_deref())?)?;
-            output::line(&status(answer).join("\n"));
-            output::line(if answer["applied"] == true {
+            let installed: InstalledDatabase =
+                api.fetch(&upload::call("/api/geoip/database", database, sha256.as_deref())?)?;
+            output::line(&database_lines(&installed.databases).join("\n"));
+            output::line(if installed.applied {
                 "active"
             } else {
                 "stored; the peers are still loading it"
             });
         }
-        Command::Status(read) => read.show("/api/geoip", |answer| Ok(status(answer)))?,
+        Command::Status(read) => read.show("/api/geoip", |answer| Ok(status(&decode(answer)?)))?,
         Command::Lookup { client, read } => {
             read.show(&format!("/api/geoip?address={}", escape(client)), |answer| {
-                Ok(found(answer))
+                Ok(found(&decode(answer)?))
             })?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn nested<'a>(answer: &'a Value, name: &str, part: &str) -> &'a Value {
-    answer[name].get(part).unwrap_or(&Value::Null)
-}
-
-fn found(answer: &Value) -> Vec<String> {
-    let text = |part: &str| match nested(answer, "found", part) {
-        _ if nested(answer, "databases", part).is_null() => "no database".to_owned(),
-        Value::Null => "unknown".to_owned(),
-        value => value.as_str().map_or_else(|| value.to_string(), output::one_line),
-    };
-    ["country", "asn"].map(|part| format!("{part}: {}", text(part))).into()
-}
-
-fn status(answer: &Value) -> Vec<String> {
-    let line = |part: &str| {
-        let database = nested(answer, "databases", part);
-        let built = database["built"].as_i64().map(date::rfc3339).filter(|it| !it.is_empty());
-        let Some(built) = built else { return format!("{part}: no database") };
-        format!(
-            "{part}: {}, built {built}, from {}",
-            output::member(database, "type"),
-            output::member(database, "origin")
-        )
-    };
-    let errors = answer["errors"].as_object().into_iter().flatten();
-    let errors = errors.map(|(name, error)| {
-        output::one_line(&format!("error: {name}: {}", error.as_str().unwrap_or_default()))
+fn found(status: &GeoStatus) -> Vec<String> {
+    let country = status.found.as_ref().and_then(|found| found.country.clone());
+    let network = status.found.as_ref().and_then(|found| found.asn).map(|asn| asn.to_string());
+    let lines = [("country", country), ("asn", network)].map(|(part, value)| match value {
+        _ if !status.databases.contains_key(part) => format!("{part}: no database"),
+        Some(value) => format!("{part}: {value}"),
+        None => format!("{part}: unknown"),
     });
-    ["country", "asn"].map(line).into_iter().chain(errors).collect()
+    lines.into()
+}
+
+fn status(status: &GeoStatus) -> Vec<String> {
+    let mut lines = database_lines(&status.databases);
+    lines.extend(status.errors.iter().map(|(name, error)| format!("error: {name}: {error}")));
+    lines
+}
+
+fn database_lines(databases: &BTreeMap<String, DatabaseInfo>) -> Vec<String> {
+    let lines = ["country", "asn"].map(|part| match databases.get(part) {
+        Some(DatabaseInfo { kind, built, origin }) => {
+            let built = date::rfc3339(*built);
+            output::one_line(&format!("{part}: {kind}, built {built}, from {origin}"))
+        }
+        None => format!("{part}: no database"),
+    });
+    lines.into()
 }

@@ -3,10 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, Subcommand};
+use pontoon_login::api::{ActiveLogin, EndedLogins};
 
 use super::call::Call;
 use super::client::{Api, Read, escape};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "\
 A user who is still logged in at the provider can log in again at once.
@@ -54,9 +56,14 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::List { search, read } => {
             let search = escape(search.as_deref().unwrap_or_default());
             read.show(&format!("/api/logins?per_page=1000000&search={search}"), |all| {
+                let rows = decode::<Vec<ActiveLogin>>(all)?.into_iter();
+                let rows = rows.map(|it| {
+                    [it.id, it.user, it.middleware.to_string(), it.since, it.until]
+                        .map(output::cell)
+                });
                 Ok(output::listing(
-                    all,
-                    ["id", "user", "middleware", "since", "until"],
+                    ["ID", "USER", "MIDDLEWARE", "SINCE", "UNTIL"],
+                    rows,
                     "no logins",
                 ))
             })?;
@@ -67,9 +74,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 .filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))))
                 .collect();
             let id = id.as_ref().map(|id| format!("/{}", escape(id))).unwrap_or_default();
-            let answer =
-                &api.json(&Call::new("DELETE", format!("/api/logins{id}?{}", query.join("&"))))?;
-            output::line(&format!("{} ended", output::plural(&answer["ended"], "login")));
+            let EndedLogins { ended, .. } =
+                api.fetch(&Call::new("DELETE", format!("/api/logins{id}?{}", query.join("&"))))?;
+            output::line(&format!("{} ended", output::plural(ended, "login")));
         }
     }
     Ok(ExitCode::SUCCESS)

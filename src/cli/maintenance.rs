@@ -3,11 +3,13 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use pontoon_api::maintenance::{MaintenanceNotice, MaintenanceSwitch};
+use serde_json::json;
 
 use super::call::Call;
 use super::client::{Api, Read, escape};
 use super::output;
+use super::response::decode;
 
 const HINT: &str =
     "The router's middlewares still run, so `errors` with the status 503 can supply a page.";
@@ -45,15 +47,9 @@ enum Command {
     List(Read),
 }
 
-/// A notice with its addresses as one text.
-fn row(notice: &Value) -> Value {
-    let mut row = notice.clone();
-    if let Some(allow) = row.get_mut("allow") {
-        let addresses = allow.as_array().into_iter().flatten().filter_map(Value::as_str);
-        let text = addresses.collect::<Vec<_>>().join(",");
-        *allow = if text.is_empty() { Value::Null } else { Value::String(text) };
-    }
-    row
+fn row(notice: MaintenanceNotice) -> [String; 5] {
+    let allow = if notice.allow.is_empty() { "-".to_owned() } else { notice.allow.join(",") };
+    [notice.router, notice.since, notice.by, allow, notice.message].map(output::cell)
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
@@ -68,15 +64,16 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::List(read) => {
             read.show("/api/maintenance", |all| {
-                let names = ["router", "since", "by", "allow", "message"];
-                let rows: Value = all.as_array().into_iter().flatten().map(row).collect();
-                Ok(output::listing(&rows, names, "no router is in maintenance"))
+                let titles = ["ROUTER", "SINCE", "BY", "ALLOW", "MESSAGE"];
+                let rows = decode::<Vec<MaintenanceNotice>>(all)?.into_iter().map(row);
+                Ok(output::listing(titles, rows, "no router is in maintenance"))
             })?;
             return Ok(ExitCode::SUCCESS);
         }
     };
-    output::line(&format!("{} is {state}", output::member(&answer, "router")));
-    if answer.get("pending").is_some() {
+    let switch: MaintenanceSwitch = decode(&answer)?;
+    output::line(&format!("{} is {state}", output::one_line(&switch.router)));
+    if switch.pending.is_some() {
         output::note(
             "warning: there is no quorum, so only the peers that were reached apply it for now",
         );

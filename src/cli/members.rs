@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use pontoon_api::members::{Joined, Leaving, MembersChanged};
+use pontoon_presence::SteeringStatus;
 use serde_json::Value;
 
 use super::call::Call;
@@ -14,8 +16,9 @@ const SERVICES_SHOWN_MAX: usize = 20;
 /// Asks a peer for a change, and says what has become of it.
 pub(super) fn change(api: &Api, call: &str, name: Option<&str>) -> anyhow::Result<ExitCode> {
     let query = name.map(|name| format!("?name={}", escape(name))).unwrap_or_default();
-    let answer = api.json(&Call::new("POST", format!("/api/cluster/{call}{query}")))?;
-    let leader = text(&answer, "leader").unwrap_or("not known yet");
+    let changed: MembersChanged =
+        api.fetch(&Call::new("POST", format!("/api/cluster/{call}{query}")))?;
+    let leader = changed.leader.as_deref().unwrap_or("not known yet");
     output::line(&format!("done; the leader is {leader}"));
     if call == "remove" {
         output::note(
@@ -30,19 +33,14 @@ pub(super) fn join(api: &Api, addresses: &[String]) -> anyhow::Result<ExitCode> 
     let addresses: Vec<String> =
         addresses.iter().map(|address| format!("address={}", escape(address))).collect();
     let call = format!("/api/cluster/join?{}", addresses.join("&"));
-    let answer = api.json(&Call::new("POST", call))?;
-    output::line(&format!(
-        "{} is a {}",
-        text(&answer, "joined").unwrap_or_default(),
-        text(&answer, "role").unwrap_or("voter")
-    ));
+    let Joined { name, role } = api.fetch(&Call::new("POST", call))?;
+    output::line(&format!("{name} is a {role}"));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Has the peer that is asked drain, leave and end.
 pub(super) fn leave(api: &Api) -> anyhow::Result<ExitCode> {
-    let answer = api.json(&Call::new("POST", "/api/cluster/leave"))?;
-    let name = text(&answer, "leaving").unwrap_or_default();
+    let Leaving { leaving: name } = api.fetch(&Call::new("POST", "/api/cluster/leave"))?;
     output::line(&format!(
         "{name} is draining its connections, and will leave the cluster and exit; query another \
          peer for the status"
@@ -54,8 +52,8 @@ pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
     api.json(&Call::new("POST", format!("/api/cluster/drain?name={}", escape(name))))?;
     output::line(&output::one_line(&format!("{name} is drained")));
     // The drain has succeeded, so a failure of the further calls must not fail the command.
-    let status = api.json(&Call::new("GET", "/api/cluster")).unwrap_or_default();
-    output::note(super::address_records::drain_advice(&status).as_deref().unwrap_or(
+    let steering = api.fetch::<SteeringStatus>(&Call::new("GET", "/api/cluster")).ok();
+    output::note(steering.as_ref().and_then(super::steering::drain_advice).as_deref().unwrap_or(
         "New clients go to other peers where the DNS responder, a floating address or `/ready/fit` steers them. Wait for the TTL \
          before you stop it.",
     ));

@@ -1,6 +1,5 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
-mod address_records;
 mod ai;
 mod ai_shadow;
 mod apply;
@@ -12,6 +11,7 @@ mod certificate;
 mod check;
 mod client;
 mod cluster;
+mod cluster_status;
 mod completion;
 mod config;
 mod demo;
@@ -32,12 +32,14 @@ mod problems;
 mod proxy;
 mod recover;
 mod reload;
+mod response;
 mod run;
 mod secret;
 mod server;
 mod sets;
 mod setup;
 mod status;
+mod steering;
 mod tail;
 mod token;
 mod upgrade;

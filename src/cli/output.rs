@@ -2,6 +2,9 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
+use pontoon_feature::api::WriteProgress;
+use serde::Deserialize;
+
 pub(crate) use crate::app::with_causes;
 
 /// True at a terminal that shows colours, unless `NO_COLOR` says that none are wanted.
@@ -32,16 +35,13 @@ pub(super) fn table<Row: AsRef<[String]>>(rows: &[Row]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// A list of objects as a table of these members, or the line `empty`.
+/// A table with these titles, or the line `empty` if it has no rows.
 pub(super) fn listing<const N: usize>(
-    all: &serde_json::Value,
-    names: [&str; N],
+    titles: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
     empty: &str,
 ) -> Vec<String> {
-    let mut rows = vec![names.map(str::to_ascii_uppercase)];
-    rows.extend(
-        all.as_array().into_iter().flatten().map(|one| names.map(|name| member(one, name))),
-    );
+    let rows: Vec<_> = std::iter::once(titles.map(str::to_owned)).chain(rows).collect();
     if rows.len() > 1 { table(&rows) } else { vec![empty.to_owned()] }
 }
 
@@ -87,22 +87,33 @@ pub(super) fn quoted(word: &str) -> String {
 }
 
 /// Notes the warnings in the response to a write, and the peers that have not applied it.
-pub(super) fn caveats(answer: &serde_json::Value) {
-    let list =
-        |name: &str| answer.get(name).and_then(serde_json::Value::as_array).into_iter().flatten();
-    for warning in list("warnings").filter_map(serde_json::Value::as_str) {
-        note(&format!("warning: {}", one_line(warning)));
+pub(super) fn caveats(response: &serde_json::Value) {
+    /// The responses to writes have many types, but all of them name their warnings alike.
+    #[derive(Default, Deserialize)]
+    struct Warned {
+        warnings: Vec<String>,
     }
-    for peer in list("earlierReleases").filter_map(serde_json::Value::as_str) {
+    for warning in Warned::deserialize(response).unwrap_or_default().warnings {
+        note(&format!("warning: {}", one_line(&warning)));
+    }
+    // The response to a dry run has no progress.
+    if let Ok(progress) = WriteProgress::deserialize(response) {
+        progress_caveats(&progress);
+    }
+}
+
+/// Notes the peers that have not applied a write, or may not understand it.
+pub(super) fn progress_caveats(progress: &WriteProgress) {
+    for peer in &progress.earlier_releases {
         note(&format!(
             "warning: {} runs an earlier release, which does not serve objects with newer options",
             one_line(peer)
         ));
     }
-    for peer in list("peers").filter(|peer| peer["applied"] == false) {
+    for peer in progress.peers.iter().flatten().filter(|peer| !peer.applied) {
         note(&format!(
             "warning: {} has not applied it yet, and will when it returns",
-            one_line(peer["name"].as_str().unwrap_or_default())
+            one_line(&peer.name)
         ));
     }
 }
@@ -110,6 +121,15 @@ pub(super) fn caveats(answer: &serde_json::Value) {
 /// A member of a response, for one cell or line.
 pub(super) fn member(object: &serde_json::Value, name: &str) -> String {
     one_line(object[name].as_str().unwrap_or("-"))
+}
+
+/// A name or a number as the API writes it, for one cell or line. A value that is absent becomes `-`.
+pub(super) fn cell(value: impl serde::Serialize) -> String {
+    match serde_json::to_value(value).unwrap_or_default() {
+        serde_json::Value::Null => "-".to_owned(),
+        serde_json::Value::String(text) => one_line(&text),
+        other => other.to_string(),
+    }
 }
 
 /// A line of progress, which stays out of what scripts read.

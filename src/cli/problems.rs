@@ -2,14 +2,17 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::Args;
+use pontoon_api::health::Site;
+use pontoon_feature::Severity;
 use pontoon_feature::api::MISSING_PEERS;
+use pontoon_feature::problems::ReportedProblem;
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, parsed};
-use super::output::{self, member, one_line};
+use super::output::{self, one_line};
+use super::response::decode;
 use super::status;
 
 pub(super) const WARNING: u8 = 1;
@@ -38,8 +41,10 @@ pub(super) struct Arguments {
 
 /// The response of `GET /api/problems`.
 pub(super) struct Problems {
-    pub(super) listed: Vec<Value>,
-    total: usize,
+    pub(super) response: Value,
+    listed: Vec<ReportedProblem>,
+    /// How many did not fit into the response.
+    omitted: usize,
     /// All peers have responded.
     is_complete: bool,
 }
@@ -48,32 +53,52 @@ impl Problems {
     pub(super) fn read(api: &Api) -> anyhow::Result<Self> {
         let response = api.call(&Call::new("GET", "/api/problems"))?;
         let is_complete = !response.headers.contains_key(MISSING_PEERS);
-        let total =
+        let total: Option<usize> =
             response.headers.get("x-total-count").and_then(|it| it.to_str().ok()?.parse().ok());
-        let listed =
-            parsed(response)?.as_array().context("the response is not a list of problems")?.clone();
-        Ok(Self { total: total.unwrap_or(listed.len()), listed, is_complete })
+        let response = parsed(response)?;
+        let listed: Vec<ReportedProblem> = decode(&response)?;
+        let omitted = total.unwrap_or_default().saturating_sub(listed.len());
+        Ok(Self { response, listed, omitted, is_complete })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.listed.is_empty()
     }
 
     pub(super) fn headline(&self) -> String {
-        match self.total {
+        match self.causes().count() {
             0 if self.is_complete => "no problems".to_owned(),
             0 => "no problems on the peers that have responded".to_owned(),
-            total if total > self.listed.len() => {
-                format!("{total} problems; the first {} follow", self.listed.len())
+            shown if self.omitted > 0 => {
+                format!("{} problems; the first {shown} follow", shown + self.omitted)
             }
-            total => output::plural(total, "problem"),
+            shown => output::plural(shown, "problem"),
         }
     }
 
     pub(super) fn status(&self) -> u8 {
-        if self.listed.iter().any(|problem| problem["severity"] == "bad") {
+        if self.listed.iter().any(|problem| problem.severity == Severity::Bad) {
             CRITICAL
         } else if self.listed.is_empty() && self.is_complete {
             0
         } else {
             WARNING
         }
+    }
+
+    /// Prints one block for each cause.
+    pub(super) fn print(&self) {
+        for cause in self.causes() {
+            let parts = self.listed.iter().filter(|it| it.part_of.as_ref() == Some(&cause.id));
+            print_block(cause, parts);
+        }
+    }
+
+    /// The problems that are not part of another listed one.
+    fn causes(&self) -> impl Iterator<Item = &ReportedProblem> {
+        self.listed.iter().filter(|problem| {
+            !self.listed.iter().any(|other| problem.part_of.as_ref() == Some(&other.id))
+        })
     }
 }
 
@@ -92,40 +117,39 @@ fn show(arguments: &Arguments) -> anyhow::Result<u8> {
     let problems = Problems::read(&arguments.api)?;
     let code = problems.status();
     if arguments.json {
-        output::line(&output::json_line(&problems.listed.into()));
+        output::line(&output::json_line(&problems.response));
     } else {
         output::line(&problems.headline());
-        problems.listed.iter().for_each(print);
+        problems.print();
         // Notes never change the exit status, and 0.3.0 has none.
-        if let Ok(sites) = arguments.api.json(&Call::new("GET", "/api/sites?state=note")) {
-            status::print_notes(status::list(&sites));
+        if let Ok(sites) =
+            arguments.api.fetch::<Vec<Site>>(&Call::new("GET", "/api/sites?state=note"))
+        {
+            status::print_other_faults(&sites);
         }
     }
     Ok(if code == WARNING && arguments.ignore_warnings { 0 } else { code })
 }
 
-pub(super) fn print(problem: &Value) {
-    let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
-    let list = |name: &str| {
-        let items = problem[name].as_array().into_iter().flatten();
-        items.filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
-    };
-    let file = problem.pointer("/source/file").and_then(Value::as_str).unwrap_or_default();
-    let line = problem.pointer("/source/line").map(|line| format!(":{line}")).unwrap_or_default();
-    output::line(&format!(
-        "\n{}: {}",
-        member(problem, "severity").to_uppercase(),
-        member(problem, "title")
-    ));
-    for (label, value) in [
-        ("detail", text("detail")),
-        ("remedy", text("hint")),
-        ("sites", list("sites")),
+fn print_block<'a>(problem: &ReportedProblem, parts: impl Iterator<Item = &'a ReportedProblem>) {
+    let severity = problem.severity.as_str().to_uppercase();
+    output::line(&format!("\n{severity}: {}", one_line(&problem.title)));
+    let file = problem.source.file.as_deref().unwrap_or_default();
+    let line = problem.source.line.map(|line| format!(":{line}")).unwrap_or_default();
+    let peers: Vec<_> = problem.peers.iter().map(String::as_str).collect();
+    let mut fields = vec![
+        ("detail", problem.detail.clone()),
+        ("remedy", problem.hint.clone()),
+        ("sites", problem.sites.join(", ")),
         ("source", format!("{file}{line}")),
-        ("peers", list("peers")),
-        ("since", text("since")),
-        ("kind", text("kind")),
-    ] {
+        ("peers", peers.join(", ")),
+        ("since", problem.since.clone()),
+        ("kind", problem.kind.clone()),
+    ];
+    fields.extend(
+        parts.map(|part| ("also", format!("{} ({}): {}", part.title, part.kind, part.detail))),
+    );
+    for (label, value) in fields {
         if !value.is_empty() {
             output::line(&format!("  {label:<6}  {}", one_line(&value)));
         }

@@ -5,12 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
-use serde_json::{Map, Value};
+use pontoon_api::health::{Certificate, Servers, Site, State};
+use pontoon_api::summary::Peers;
+use serde_json::json;
 
 use super::call::Call;
 use super::client::Api;
-use super::output::{self, member};
+use super::output::{self, cell, one_line};
 use super::problems::{self, Problems};
+use super::response::decode;
 
 /// One page, so that all sites are of the same revision.
 const ALL_SITES: &str = "/api/sites?per_page=1000000000";
@@ -32,90 +35,103 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn show(Arguments { json, api }: &Arguments) -> anyhow::Result<u8> {
-    let cluster = api.json(&Call::new("GET", "/api/summary"))?;
-    let sites = api.json_if_found(&Call::new("GET", ALL_SITES))?.context(
+    let summary = api.json(&Call::new("GET", "/api/summary"))?;
+    let listing = api.json_if_found(&Call::new("GET", ALL_SITES))?.context(
         "the proxy runs an earlier release: run `pontoon upgrade`, or use `pontoon problems`",
     )?;
+    let sites: Vec<Site> = decode(&listing)?;
     let problems = Problems::read(api)?;
-    let status = problems.status().max(match sites.pointer("/0/state").and_then(Value::as_str) {
-        Some("bad") => problems::CRITICAL,
-        Some("warn") => problems::WARNING,
-        _ => 0,
+    let status = problems.status().max(match sites.iter().map(|site| site.state).min() {
+        Some(State::Bad) => problems::CRITICAL,
+        Some(State::Warn) => problems::WARNING,
+        Some(State::Pending | State::Note | State::Ok) | None => 0,
     });
     if *json {
-        let parts = [("cluster", cluster), ("sites", sites), ("problems", problems.listed.into())];
-        let all = Map::from_iter(parts.map(|(name, part)| (name.to_owned(), part)));
-        output::line(&output::json_line(&all.into()));
+        let all = json!({"cluster": summary, "sites": listing, "problems": problems.response});
+        output::line(&output::json_line(&all));
         return Ok(status);
     }
-    let sites = list(&sites);
     let count = output::plural(sites.len(), "site");
-    output::line(&format!("{}; {count}; {}", cluster_line(&cluster), problems.headline()));
+    output::line(&format!(
+        "{}; {count}; {}",
+        cluster_line(&decode(&summary)?),
+        verdict(&sites, &problems)
+    ));
     if !sites.is_empty() {
         let head = ["SITE", "STATE", "ROUTER", "CERTIFICATE", "SERVERS", "HTTP"].map(str::to_owned);
         let rows: Vec<_> = std::iter::once(head).chain(sites.iter().map(row)).collect();
         output::line(&output::table(&rows).join("\n"));
     }
-    problems.listed.iter().for_each(problems::print);
-    print_notes(sites);
+    problems.print();
+    print_other_faults(&sites);
     Ok(status)
 }
 
+/// A failed test connection is no problem, but "no problems" must not stand above a site that fails.
+fn verdict(sites: &[Site], problems: &Problems) -> String {
+    let failing = sites.iter().filter(|site| site.state <= State::Warn).count();
+    match failing {
+        1 if problems.is_empty() => "1 site needs attention".to_owned(),
+        2.. if problems.is_empty() => format!("{failing} sites need attention"),
+        _ => problems.headline(),
+    }
+}
+
 /// Prints the faults that are not problems, each once with its hosts.
-pub(super) fn print_notes(sites: &[Value]) {
-    let mut notes = BTreeMap::<_, Vec<_>>::new();
+pub(super) fn print_other_faults(sites: &[Site]) {
+    let mut hosts_by_fault = BTreeMap::<_, Vec<_>>::new();
     for site in sites {
-        for fault in list(&site["faults"])
-            .iter()
-            .filter(|it| it["state"] == "note" || it["state"] == "pending")
-        {
-            let text = ["state", "detail", "hint"].map(|name| member(fault, name));
-            notes.entry(text).or_default().push(member(site, "host"));
+        for fault in site.faults.iter().filter(|it| it.probed || it.state >= State::Pending) {
+            hosts_by_fault.entry(fault).or_default().push(site.host.as_str());
         }
     }
-    for ([state, detail, hint], mut hosts) in notes {
+    for (fault, mut hosts) in hosts_by_fault {
         let more = if hosts.len() > HOSTS_MAX { " and more" } else { "" };
         hosts.truncate(HOSTS_MAX);
-        let (state, hosts) = (state.to_uppercase(), hosts.join(", "));
-        output::line(&format!("\n{state}: {hosts}{more}\n  detail  {detail}\n  remedy  {hint}"));
+        output::line(&format!(
+            "\n{}: {}{more}\n  detail  {}\n  remedy  {}",
+            cell(fault.state).to_uppercase(),
+            one_line(&hosts.join(", ")),
+            one_line(&fault.detail),
+            one_line(&fault.hint)
+        ));
     }
 }
 
 /// Such as `valid until 2026-03-01`, or `default`.
-pub(super) fn certificate(site: &Value) -> String {
-    let certificate = &site["certificate"];
-    let (state, end) = (member(certificate, "state"), member(certificate, "notAfter"));
-    match end.split_once('T') {
-        Some((day, _)) if state == "valid" => format!("valid until {day}"),
-        _ => state,
+pub(super) fn describe_certificate(certificate: &Certificate) -> String {
+    match certificate.not_after.as_deref().and_then(|end| end.split_once('T')) {
+        Some((day, _)) if certificate.state == "valid" => one_line(&format!("valid until {day}")),
+        _ => one_line(&certificate.state),
     }
 }
 
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
+fn describe_servers(Servers { usable, total, untested }: &Servers) -> String {
+    match untested {
+        0 => format!("{usable} of {total}"),
+        _ => format!("{usable} of {total} ({untested} untested)"),
+    }
 }
 
-fn cluster_line(summary: &Value) -> String {
-    let peers = list(&summary["peers"]);
-    let reachable = peers.iter().filter(|peer| peer["reachable"] == true).count();
-    let count = format!("{reachable} of {} reachable", output::plural(peers.len(), "peer"));
-    let state = match (summary["quorum"] == true, peers.len()) {
+fn cluster_line(peers: &Peers) -> String {
+    let reachable = peers.all.iter().filter(|peer| peer.reachable).count();
+    let count = format!("{reachable} of {} reachable", output::plural(peers.all.len(), "peer"));
+    let state = match (peers.quorum, peers.all.len()) {
         (true, 1) => "single node".to_owned(),
-        (true, _) => format!("{count}, {} leads", member(summary, "leader")),
+        (true, _) => format!("{count}, {} leads", cell(&peers.leader)),
         (false, _) => format!("{count}, no leader"),
     };
-    format!("{}: {state}, revision {}", member(summary, "name"), summary["revision"])
+    format!("{}: {state}, revision {}", one_line(&peers.name), peers.revision)
 }
 
-fn row(site: &Value) -> [String; 6] {
-    let servers = site.get("servers").map(|it| format!("{} of {}", it["usable"], it["total"]));
-    let protocol = if site["protocol"] == "tcp" { " (TCP)" } else { "" };
+fn row(site: &Site) -> [String; 6] {
+    let protocol = if site.protocol == "tcp" { " (TCP)" } else { "" };
     [
-        member(site, "host") + protocol,
-        member(site, "state"),
-        member(site, "router"),
-        certificate(site),
-        servers.unwrap_or_else(|| "-".to_owned()),
-        member(site, "http"),
+        one_line(&site.host) + protocol,
+        cell(site.state),
+        one_line(&site.router),
+        cell(site.certificate.as_ref().map(describe_certificate)),
+        cell(site.servers.as_ref().map(describe_servers)),
+        cell(site.http),
     ]
 }

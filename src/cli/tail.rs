@@ -5,11 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
+use pontoon_api::requests::{RecentRequest, RequestEvent};
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, escape, warn_of_missing_peers};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "Examples:
   pontoon tail                  the last failures, then all requests as they end
@@ -59,10 +61,13 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let watch = || api.call(&Call::new("GET", format!("/api/requests/watch?{query}")));
     let live = (!arguments.no_follow).then(watch).transpose()?;
     let recent = format!("/api/requests?limit={}&{query}", arguments.lines);
-    let recent = api.json(&Call::new("GET", recent))?;
-    let recent = recent.as_array().map(Vec::as_slice).unwrap_or_default();
-    let is_read = recent.iter().rev().all(|request| arguments.print(request));
-    let Some(live) = live.filter(|_| is_read) else { return Ok(ExitCode::SUCCESS) };
+    let recent: Vec<Value> = api.fetch(&Call::new("GET", recent))?;
+    for request in recent.iter().rev() {
+        if !arguments.print(request)? {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    let Some(live) = live else { return Ok(ExitCode::SUCCESS) };
     let mut event = String::new();
     for line in live.lines() {
         let line = line.context("the connection to the peer was lost")?;
@@ -71,20 +76,21 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         let Some(data) = line.strip_prefix("data: ") else { continue };
         let data: Value = serde_json::from_str(data).context("an event is not JSON")?;
-        match (event.as_str(), data) {
-            ("request", request) if !recent.contains(&request) && !arguments.print(&request) => {
+        if event == "request" {
+            if !recent.contains(&data) && !arguments.print(&data)? {
                 return Ok(ExitCode::SUCCESS);
             }
-            ("dropped", dropped) => output::error(&format!(
+            continue;
+        }
+        match (event.as_str(), decode(&data)) {
+            ("dropped", Ok(RequestEvent::Dropped { count })) => output::error(&format!(
                 "dropped {}: requests come faster than they can be shown; add a filter",
-                output::plural(dropped.get("count").unwrap_or_default(), "line")
+                output::plural(count, "line")
             )),
-            ("missingPeers", Value::Array(peers)) => {
-                let names: Vec<_> = peers.iter().filter_map(Value::as_str).collect();
-                warn_of_missing_peers(&names.join(", "));
+            ("missingPeers", Ok(RequestEvent::Peers(names))) => {
+                warn_of_missing_peers(&names.join(", "))
             }
-            ("peers", Value::Array(peers)) => {
-                let names: Vec<_> = peers.iter().filter_map(Value::as_str).collect();
+            ("peers", Ok(RequestEvent::Peers(names))) => {
                 output::error(&output::one_line(&format!("watching {}", names.join(", "))));
             }
             _ => {}
@@ -110,36 +116,38 @@ impl Arguments {
     }
 
     /// False if nobody reads any more, as after `| head`.
-    fn print(&self, request: &Value) -> bool {
-        let line =
-            if self.json { output::json_line(request) } else { output::one_line(&line(request)) };
-        writeln!(std::io::stdout(), "{line}").is_ok()
+    fn print(&self, request: &Value) -> anyhow::Result<bool> {
+        let line = if self.json {
+            output::json_line(request)
+        } else {
+            output::one_line(&line(&decode(request)?))
+        };
+        Ok(writeln!(std::io::stdout(), "{line}").is_ok())
     }
 }
 
 /// `TIME PEER STATUS DURATION CLIENT METHOD URL ROUTE ATTEMPTS REASON`
-fn line(request: &Value) -> String {
-    let text = |name: &str| request[name].as_str().unwrap_or_default();
-    let time = text("time").get(11..19).unwrap_or_default();
-    let milliseconds = |name: &str| request[name].as_f64().map(|ms| format!("{ms:.1}ms"));
+fn line(RecentRequest { peer, request, time }: &RecentRequest) -> String {
+    // The time of day, from a date in the form of RFC 3339.
+    let time = time.as_deref().and_then(|time| time.get(11..19)).unwrap_or_default();
     let mut parts = vec![
-        format!("{time}Z {} {}", text("peer"), request["status"]),
-        format!("{:>9}", milliseconds("durationMs").unwrap_or_default()),
-        format!("{} {} {}{}", text("client"), text("method"), text("host"), text("path")),
+        format!("{time}Z {peer} {}", request.status),
+        format!("{:>7.1}ms", request.duration_ms),
+        format!("{} {} {}{}", request.client, request.method, request.host, request.path),
     ];
-    let route = ["router", "middleware", "server"].map(text);
-    parts.extend(route.iter().filter(|name| !name.is_empty()).map(|name| format!("> {name}")));
-    parts.extend(request["via"].is_string().then(|| format!("via {}", text("via"))));
-    parts.extend(milliseconds("upstreamMs").map(|time| format!("({time})")));
-    if let Some(attempts) = request["attempts"].as_array().filter(|all| !all.is_empty()) {
-        let describe = |attempt: &Value| {
-            ["address", "outcome"].map(|name| attempt[name].as_str().unwrap_or_default()).join(" ")
-        };
-        let attempts: Vec<_> = attempts.iter().map(describe).collect();
-        parts.push(format!("[attempts: {}]", attempts.join(", ")));
+    let route =
+        [request.router.as_deref(), request.middleware.as_deref(), request.server.as_deref()];
+    parts.extend(
+        route.into_iter().flatten().filter(|name| !name.is_empty()).map(|name| format!("> {name}")),
+    );
+    parts.extend(request.via.as_ref().map(|peer| format!("via {peer}")));
+    parts.extend(request.upstream_ms.map(|time| format!("({time:.1}ms)")));
+    if !request.attempts.is_empty() {
+        let attempts = request.attempts.iter().map(|it| format!("{} {}", it.address, it.outcome));
+        parts.push(format!("[attempts: {}]", attempts.collect::<Vec<_>>().join(", ")));
     }
-    if !text("reason").is_empty() {
-        parts.push(format!(" {}: {}", text("reason"), text("message")));
+    if let Some(reason) = &request.reason {
+        parts.push(format!(" {reason}: {}", request.message.as_deref().unwrap_or_default()));
     }
     parts.join(" ")
 }

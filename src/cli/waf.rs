@@ -4,11 +4,14 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use pontoon_base::date;
+use pontoon_firewall::RuleSetInfo;
+use pontoon_firewall::api::{FirewallStatus, InstalledRuleSet};
 use pontoon_firewall::incidents::{Incident, Proposal};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::{Api, Read, escape};
+use super::response::decode;
 use super::{output, upload};
 
 const EXAMPLES: &str = "\
@@ -66,9 +69,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()> {
     let call = upload::call("/api/waf/rules", archive, sha256)?;
     output::line("checking the archive and compiling its rules");
-    let answer = &api.json(&call)?;
-    output::line(&output::plain(&rule_set(&answer["ruleSet"])));
-    output::line(if answer["applied"] == true {
+    let installed: InstalledRuleSet = api.fetch(&call)?;
+    output::line(&output::plain(&rule_set(&installed.rule_set)));
+    output::line(if installed.applied {
         "active"
     } else {
         "stored; the peers are still loading it"
@@ -76,16 +79,12 @@ fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()>
     Ok(())
 }
 
-fn rule_set(set: &Value) -> String {
-    if let Some(reason) = set["missing"].as_str() {
-        return format!("no rule set: {reason}");
-    }
-    let text = |name: &str| set[name].as_str().unwrap_or("of an unknown release");
+fn rule_set(set: &RuleSetInfo) -> String {
+    let version = set.version.as_deref().unwrap_or("of an unknown release");
     format!(
-        "rule set {} from {}: {} at level 1",
-        text("version"),
-        text("origin"),
-        output::plural(&set["rules"], "rule")
+        "rule set {version} from {}: {} at level 1",
+        set.origin,
+        output::plural(set.rules, "rule")
     )
 }
 
@@ -98,16 +97,20 @@ fn outcome(incident: &Incident) -> String {
 }
 
 fn status(all: &Value) -> anyhow::Result<Vec<String>> {
-    let mut lines = vec![rule_set(&all["ruleSet"])];
-    for (name, one) in all["middlewares"].as_object().into_iter().flatten() {
+    let status: FirewallStatus = decode(all)?;
+    let mut lines = vec![match &status.rule_set.loaded {
+        Some(loaded) => rule_set(loaded),
+        None => format!("no rule set: {}", output::cell(&status.rule_set.missing)),
+    }];
+    for (name, firewall) in &status.middlewares {
         lines.push(format!(
             "{name}: {}, {}",
-            one["mode"].as_str().unwrap_or_default(),
-            output::plural(&one["rules"], "rule")
+            firewall.mode,
+            output::plural(firewall.rules, "rule")
         ));
     }
     let mut rows = vec![["ID", "OUTCOME", "CLIENT", "REQUEST", "FOUND"].map(str::to_owned)];
-    for one in Vec::<Incident>::deserialize(&all["incidents"])? {
+    for one in status.incidents {
         let found = one.findings.first().map(|first| first.message.clone()).unwrap_or_default();
         let request = format!("{} {}{}", one.method, one.host, one.path);
         rows.push([one.id.clone(), outcome(&one), one.client.to_string(), request, found]);
@@ -147,7 +150,7 @@ fn explanation(incident: &Value) -> anyhow::Result<Vec<String>> {
 }
 
 fn proposals(all: &Value) -> anyhow::Result<Vec<String>> {
-    let proposals = Vec::<Proposal>::deserialize(&all["proposals"])?;
+    let FirewallStatus { proposals, .. } = decode(all)?;
     if proposals.is_empty() {
         return Ok(vec![
             "# No firewall in `mode: detect` would have blocked a request.".to_owned(),

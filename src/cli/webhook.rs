@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_webhooks::api::WebhookTest;
 
 use super::call::Call;
 use super::client::{Api, escape};
@@ -29,15 +29,16 @@ enum Command {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let Command::Test { name, api } = &arguments.command;
     let name = escape(name.as_deref().unwrap_or_default());
-    let results = api.json(&Call::new("POST", format!("/api/webhooks/test?name={name}")))?;
+    let results: Vec<WebhookTest> =
+        api.fetch(&Call::new("POST", format!("/api/webhooks/test?name={name}")))?;
     let mut status = ExitCode::SUCCESS;
-    for result in results.as_array().context("the response is not a list of results")? {
-        let name = output::member(result, "name");
-        if result["error"].is_null() {
-            output::line(&format!("{name}: delivered"));
-        } else {
-            output::error(&format!("{name}: {}", output::member(result, "error")));
+    for result in results {
+        let name = output::one_line(&result.name);
+        if let Some(error) = &result.error {
+            output::error(&format!("{name}: {}", output::one_line(error)));
             status = ExitCode::FAILURE;
+        } else {
+            output::line(&format!("{name}: delivered"));
         }
     }
     Ok(status)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pontoon_state::command::Revision;
 use pontoon_state::level;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::codec::proto;
@@ -108,7 +108,7 @@ pub enum Standing {
 }
 
 /// Whether a peer votes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Role {
     /// It counts for the quorum.

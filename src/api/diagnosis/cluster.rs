@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::finding::{Findings, Onsets};
 use super::local::{Inspector, PeerReport};
 use super::metrics::Metrics;
-use super::{CACHE_TTL, providers, requests};
+use super::{CACHE_TTL, causes, providers, requests};
+use crate::health::Prober;
 
 /// A busy peer with many problems is slow, and its report matters most.
 pub(super) const REPORT: Topic<(), Arc<PeerReport>> =
@@ -33,6 +34,7 @@ type PeerReports = Gathered<Vec<(String, Arc<PeerReport>)>>;
 
 pub(super) struct Collector {
     inspector: Inspector,
+    pub(super) prober: Arc<Prober>,
     /// Held during a diagnosis, so that concurrent callers share it.
     last: tokio::sync::Mutex<Option<Cached>>,
     /// Changes when the report of another peer may have.
@@ -53,9 +55,10 @@ struct Cached {
 }
 
 impl Collector {
-    pub(super) fn new(inspector: Inspector) -> Arc<Self> {
+    pub(super) fn new(inspector: Inspector, prober: Arc<Prober>) -> Arc<Self> {
         let collector = Arc::new(Self {
             inspector,
+            prober,
             last: Default::default(),
             announced: watch::Sender::default(),
             onsets: Mutex::default(),
@@ -169,7 +172,8 @@ impl Collector {
         }
         let shared = findings.report(plane, &mut self.onsets.lock());
         let runtime = reports.iter().map(|(_, it)| &it.runtime).chain([&shared]);
-        let listed = merge(runtime.chain(reports.iter().map(|(_, it)| &it.configuration)));
+        let mut listed = merge(runtime.chain(reports.iter().map(|(_, it)| &it.configuration)));
+        causes::link(&mut listed, &plane.readiness.view.load().compiled);
         ClusterProblems { listed, omitted, undecided, missing_peers: missing }
     }
 }

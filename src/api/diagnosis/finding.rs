@@ -155,6 +155,7 @@ impl Finding {
             hint: self.hint,
             since: date::rfc3339(self.since.unwrap_or(onset)),
             source: location(source),
+            part_of: None,
         }
     }
 }

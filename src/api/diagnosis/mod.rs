@@ -4,6 +4,7 @@
 //! periodically, with or without `api`, to record when each problem began and to update the metrics.
 
 mod cache;
+mod causes;
 mod certificates;
 mod cluster;
 mod engines;
@@ -29,21 +30,22 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
+use pontoon_feature::Diagnostic;
 use pontoon_feature::api::gathered_response;
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::problems::{ClusterProblems, ProblemSource};
-use pontoon_feature::{Diagnostic, Severity};
 use pontoon_http::Response;
 use pontoon_observe::family::Family;
 
 use super::ControlPlane;
+use super::health::{ClusterProbes, Prober};
 use super::parts::{ApiState, DeferredSettings, RequestHead, interrupted};
 use cluster::Collector;
 use local::Sources;
 
 pub(super) use certificates::{CA_HINT, PREMATURE, retry_hint};
 pub(super) use objects::advice;
-pub(super) use requests::{KINDS as REQUEST_KINDS, has_begun_to_fail};
+pub(super) use requests::{KINDS as REQUEST_KINDS, has_begun_to_fail, remedy};
 pub(super) use resolvers::RESOLVER_HINT;
 pub(super) use servers::fails;
 
@@ -79,8 +81,10 @@ impl Diagnosis {
     }
 
     pub fn start(&self, plane: &ControlPlane, settings: DeferredSettings, tasks: &Group) {
-        let collector =
-            Collector::new(local::Inspector::new(plane.clone(), settings, self.sources.clone()));
+        let collector = Collector::new(
+            local::Inspector::new(plane.clone(), settings, self.sources.clone()),
+            Prober::new(plane.clone(), tasks.clone()),
+        );
         self.collector.get_or_init(|| Arc::downgrade(&collector));
         tasks.spawn_until_stopped(collector.clone().follow_peers());
         tasks.spawn_until_stopped(collector.run());
@@ -89,6 +93,12 @@ impl Diagnosis {
     /// Those of the last diagnosis.
     pub fn metrics(&self) -> Vec<Family> {
         self.collector().map(|it| it.metrics.lock().families()).unwrap_or_default()
+    }
+
+    /// See [`Prober::probe_everywhere`]. `None` while this peer starts or shuts down.
+    pub(super) async fn probe(&self, routers: Vec<String>) -> Option<ClusterProbes> {
+        let prober = self.collector()?.prober.clone();
+        Some(prober.probe_everywhere(routers).await)
     }
 
     fn collector(&self) -> Option<Arc<Collector>> {
@@ -116,7 +126,7 @@ impl ApiState {
         let found = self.parts.diagnosis.problems().await.ok_or_else(interrupted)?;
         let page: Vec<_> = found.listed.iter().take(size).collect();
         let mut response = gathered_response(page, &found.missing_peers);
-        let total = found.count(Severity::Bad) + found.count(Severity::Warn);
+        let total = found.listed.len() + found.omitted.values().sum::<usize>();
         response.headers_mut().insert("x-total-count", HeaderValue::from(total));
         Ok(response)
     }

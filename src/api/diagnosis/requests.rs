@@ -13,9 +13,9 @@ use super::local::PeerReport;
 use super::servers::{NO_SERVER, UNHEALTHY};
 use crate::items::Kind;
 
-const SITE: &str = "site_failing";
-const SERVER: &str = "server_failing";
-const AUTHENTICATOR: &str = "authenticator_failing";
+pub(super) const SITE: &str = "site_failing";
+pub(super) const SERVER: &str = "server_failing";
+pub(super) const AUTHENTICATOR: &str = "authenticator_failing";
 pub(crate) const KINDS: [&str; 3] = [SITE, SERVER, AUTHENTICATOR];
 
 /// Each with the peers on which it fails.
@@ -154,7 +154,7 @@ fn finding(report: &Report, severity: Severity, place: &str) -> Finding {
     Finding { of: Some(kind), server, ..finding }
 }
 
-fn remedy(kind: FailureKind) -> &'static str {
+pub(crate) fn remedy(kind: FailureKind) -> &'static str {
     match kind {
         FailureKind::Dns => {
             "Check the spelling of the server's name, and the name servers of this machine."

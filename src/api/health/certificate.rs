@@ -8,11 +8,13 @@ use pontoon_acme::state::{Record, place_of};
 use pontoon_acme::status::impaired;
 use pontoon_base::date;
 use pontoon_compile::hosts::Handshake;
+use pontoon_config::host_pattern::{HostPattern, certificate_wildcard};
 use pontoon_tls::Pair;
 
+use super::problems::fault_of;
 use super::router::Termination;
 use super::site::{Certificate, Fault, State};
-use super::{CERTIFICATE_OVERDUE, Health, TLS_FAILING, with_wildcard};
+use super::{CERTIFICATE_OVERDUE, Health, TLS_FAILING};
 use crate::certificates::fingerprint;
 use crate::diagnosis::{CA_HINT, PREMATURE, RESOLVER_HINT, retry_hint};
 
@@ -32,7 +34,10 @@ impl Health<'_> {
             Handshake::Serves(pair) if pair.covers(host) => {
                 let (state, fault) = self.validity(host, pair);
                 return (
-                    Certificate { state, not_after: Some(date::rfc3339(pair.not_after)) },
+                    Certificate {
+                        state: state.into(),
+                        not_after: Some(date::rfc3339(pair.not_after)),
+                    },
                     fault,
                 );
             }
@@ -54,7 +59,7 @@ impl Health<'_> {
                 ("none", failing(detail, "Correct the `tls.options` of the routers for this host."))
             }
         };
-        (Certificate { state, not_after: None }, Some(fault))
+        (Certificate { state: state.into(), not_after: None }, Some(fault))
     }
 
     fn validity(&self, host: &str, pair: &Arc<Pair>) -> (&'static str, Option<Fault>) {
@@ -69,11 +74,10 @@ impl Health<'_> {
             let hint = "Set the resolver's `caServer` to a production CA.";
             ("staging", Some(Fault::new(State::Note, detail, hint)))
         } else {
-            let reported = self.reported.get(&("", "certificates"));
-            let reported = reported.and_then(|all| all.get(fingerprint(pair)?.as_str())?.first());
+            let reported = fingerprint(pair).and_then(|it| self.problems.about_certificate(&it));
             let is_early = reported.is_some_and(|problem| problem.kind == PREMATURE);
             let fault = match reported {
-                Some(problem) => Some(super::fault_of(problem)),
+                Some(problem) => Some(fault_of(problem)),
                 // Those of resolvers always have alternative names, so they need not be parsed.
                 None if stored.is_some() => None,
                 None => missing_alternative_name(host, pair),
@@ -89,7 +93,8 @@ impl Health<'_> {
         }
         let has_resolver = !tls.resolver.is_empty();
         // Another router, or the default store, may request the certificate.
-        let resolver = if has_resolver && !tls.has_domains && !host.starts_with("**.") {
+        let resolver = if has_resolver && !tls.has_domains && !HostPattern::parse(host).is_nested()
+        {
             Some(tls.resolver)
         } else {
             with_wildcard(host).find_map(|name| self.wanted().get(&name)).map(String::as_str)
@@ -162,6 +167,11 @@ impl Health<'_> {
             resolvers
         })
     }
+}
+
+/// The names under which a certificate for `host` can be ordered.
+fn with_wildcard(host: &str) -> impl Iterator<Item = String> {
+    std::iter::once(host.to_owned()).chain(certificate_wildcard(host))
 }
 
 /// The note for a certificate that covers `host` only by its common name.

@@ -4,8 +4,11 @@
 //! `GET /api/sites`, `GET /api/explain` and the diagnosis share this.
 
 mod certificate;
+mod probes;
+mod problems;
 mod router;
 mod routing;
+mod servers;
 mod site;
 
 use std::cell::OnceCell;
@@ -13,33 +16,31 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use pontoon_acme::inventory::Inventory;
-use pontoon_compile::source::qualify;
 use pontoon_compile::{Compiled, Status};
 use pontoon_config::reason::Reason;
-use pontoon_feature::Severity;
 use pontoon_feature::api::problem::Problem;
 use pontoon_feature::api::{blocking, page_of, with_missing_peers};
-use pontoon_feature::problems::{ClusterProblems, ProblemSource as _, ReportedProblem};
+use pontoon_feature::problems::{ClusterProblems, ProblemSource as _};
 use pontoon_http::Response;
 use pontoon_startup::Startup;
 
+pub(crate) use self::probes::{ClusterProbes, Prober};
 pub(crate) use self::router::Router;
-pub(crate) use self::site::{Fault, Site, State};
+pub use self::site::{Certificate, Fault, PlainHttp, Servers, Site, State};
 
+use self::problems::{ProblemIndex, fault_of, state_of};
 use self::router::ANY_HOST;
-use self::site::{Certificate, Servers};
-use crate::diagnosis::{REQUEST_KINDS, advice, has_begun_to_fail};
+use crate::diagnosis::{advice, has_begun_to_fail};
 use crate::items::Kind;
 use crate::parts::{ApiState, RequestHead, interrupted};
 
 pub(crate) const TLS_FAILING: &str = "site_tls_failing";
 pub(crate) const CERTIFICATE_OVERDUE: &str = "certificate_overdue";
 const UNREACHABLE: &str = "site_unreachable";
+/// The kinds of problems that concern one host of a router.
+const HOST_KINDS: [&str; 3] = [TLS_FAILING, CERTIFICATE_OVERDUE, UNREACHABLE];
 /// A host may have thousands of routers.
 const FAULTS_MAX: usize = 10;
-
-/// By the protocol and kind of their object, and then by its name.
-type Reported<'a> = HashMap<(&'a str, &'a str), HashMap<&'a str, Vec<&'a ReportedProblem>>>;
 
 /// One moment of this peer. The indexes cost a pass over all orders or routers, so they are built only when needed.
 pub(crate) struct Health<'a> {
@@ -47,8 +48,11 @@ pub(crate) struct Health<'a> {
     inventory: Arc<Inventory>,
     startup: Arc<Startup>,
     now: i64,
-    problems: &'a ClusterProblems,
-    reported: Reported<'a>,
+    problems: ProblemIndex<'a>,
+    /// `None` where servers have not been tested, so that nothing is said about those without a health check.
+    probes: Option<&'a ClusterProbes>,
+    /// Whether a site is made of all routers of its host, and not of a single one.
+    has_all_routers: bool,
     orders: OnceCell<certificate::Orders>,
     /// The resolver that each name is requested from.
     wanted: OnceCell<HashMap<String, String>>,
@@ -64,20 +68,18 @@ impl<'a> Health<'a> {
         startup: Arc<Startup>,
         problems: &'a ClusterProblems,
     ) -> Self {
-        let mut reported = Reported::new();
-        for problem in &problems.listed {
-            let (kind, object) = (problem.kind.as_str(), &problem.object);
-            if REQUEST_KINDS.contains(&kind)
-                || kind == "object_unusable"
-                || object.kind == "certificates"
-            {
-                let list = (object.protocol.as_deref().unwrap_or_default(), object.kind.as_str());
-                reported.entry(list).or_default().entry(&object.name).or_default().push(problem);
-            }
+        Self {
+            compiled,
+            inventory,
+            startup,
+            now: crate::certificates::now(),
+            problems: ProblemIndex::new(problems),
+            probes: None,
+            has_all_routers: false,
+            orders: OnceCell::new(),
+            wanted: OnceCell::new(),
+            reachable: OnceCell::new(),
         }
-        let (orders, wanted, reachable) = Default::default();
-        let now = crate::certificates::now();
-        Self { compiled, inventory, startup, now, problems, reported, orders, wanted, reachable }
     }
 
     /// What visitors of `host` get through `routers`, of which the first is the main one. `None` without any.
@@ -88,8 +90,9 @@ impl<'a> Health<'a> {
             let (served, fault) = self.entrance(&host, router);
             certificate = certificate.or(served);
             faults.extend(fault.into_iter().chain(self.router_fault(router)));
-            faults.extend(self.problems_of(router.kind, router.item.name).map(fault_of));
-            if router.kind == Kind::HttpRouter && has_begun_to_fail(self.problems, router.item.name)
+            faults.extend(self.problems.shown_for(router.kind, router.item.name).map(fault_of));
+            if router.kind == Kind::HttpRouter
+                && has_begun_to_fail(self.problems.all, router.item.name)
             {
                 let hint = "`pontoon tail --status 5xx` shows why.";
                 faults.push(Fault::new(State::Note, "Its last request has failed.", hint));
@@ -97,12 +100,16 @@ impl<'a> Health<'a> {
             let own = self.servers(router, &mut faults);
             servers.get_or_insert(own);
         }
+        // Most problems have a fault above already. Only those that would make the state worse are added.
+        let state = faults.iter().map(|fault| fault.state).min().unwrap_or(State::Ok);
+        let problems = self.problems_of_site(&host, routers).into_iter();
+        faults.extend(problems.filter(|problem| state_of(problem) < state).map(fault_of));
         faults.sort_unstable();
         faults.dedup();
         faults.truncate(FAULTS_MAX);
         let has_url = main.kind == Kind::HttpRouter && host != ANY_HOST;
         Some(Site {
-            protocol: main.kind.protocol(),
+            protocol: main.kind.protocol().into(),
             state: faults.first().map_or(State::Ok, |fault| fault.state),
             router: main.item.name.to_owned(),
             certificate,
@@ -146,7 +153,7 @@ impl<'a> Health<'a> {
 
     /// Much cheaper than [`Self::sites`], which monitoring would otherwise pay for with each `pontoon problems`.
     fn has_notes(&self) -> bool {
-        !self.problems.undecided.is_empty()
+        !self.problems.all.undecided.is_empty()
             || Router::all(&self.compiled.report).any(|router| {
                 let hosts = router.hosts(self.compiled);
                 hosts
@@ -185,39 +192,6 @@ impl<'a> Health<'a> {
         let detail = format!("The router {} {verdict}: {}", item.name, Reason::all(item.errors()));
         Some(Fault::new(state, detail, advice(item.provider())))
     }
-
-    /// Counts the servers of the router's service and of its children.
-    fn servers(&self, Router { kind, item }: Router<'_>, faults: &mut Vec<Fault>) -> Servers {
-        const HINT: &str = "`pontoon server list` shows its servers. Add or start one, or put it back into rotation.";
-        let kind = if kind == Kind::HttpRouter { Kind::HttpService } else { Kind::TcpService };
-        let (report, root) = (&self.compiled.report, qualify(item.service(), item.provider()));
-        let (mut count, mut open, mut seen) =
-            (Servers::default(), vec![root.clone()], HashSet::new());
-        while let Some(name) = open.pop() {
-            let Some(service) = kind.find(report, &name) else { continue };
-            let statuses = service.server_statuses().unwrap_or_default();
-            if matches!(service.is_up(), Some((false, _))) {
-                let state = if name == root { State::Bad } else { State::Warn };
-                faults.push(Fault::new(state, format!("{name} has no usable server."), HINT));
-            } else if statuses.iter().any(crate::diagnosis::fails) {
-                faults.push(Fault::new(State::Warn, format!("A server of {name} fails."), HINT));
-            }
-            faults.extend(self.problems_of(kind, &name).map(fault_of));
-            let failing = self.problems_of(kind, &name).filter(|it| it.server.is_some()).count();
-            let (total, down) =
-                (service.servers().len(), statuses.iter().filter(|it| !it.up()).count());
-            count.total += total;
-            count.usable += total.saturating_sub(down + failing);
-            let children = service.parts().into_iter().map(|it| qualify(it, service.provider()));
-            open.extend(children.filter(|child| seen.insert(child.clone())));
-        }
-        count
-    }
-
-    fn problems_of(&self, kind: Kind, name: &str) -> impl Iterator<Item = &'a ReportedProblem> {
-        let all = self.reported.get(&(kind.protocol(), kind.plural()));
-        all.and_then(|all| all.get(name)).into_iter().flatten().copied()
-    }
 }
 
 impl ApiState {
@@ -236,10 +210,22 @@ impl ApiState {
             head.query.get("state").map(|text| serde_json::from_value::<State>(text.into()));
         let state =
             state.transpose().map_err(|error| Problem::bad_request(format!("`state`: {error}")))?;
-        let problems = self.parts.diagnosis.problems().await.ok_or_else(interrupted)?;
+        let routers: Vec<_> = head.query.all("router").into_iter().map(str::to_owned).collect();
+        let diagnosis = &self.parts.diagnosis;
+        // Monitoring asks for the notes with each `pontoon problems`, which must not cause connections.
+        let probes = async {
+            if state == Some(State::Note) { None } else { diagnosis.probe(routers).await }
+        };
+        let (problems, probes) = tokio::join!(diagnosis.problems(), probes);
+        let problems = problems.ok_or_else(interrupted)?;
         blocking(move || {
             let compiled = self.parts.readiness.view.load().compiled.clone();
-            let (health, routers) = (self.health(&compiled, &problems), head.query.all("router"));
+            let routers = head.query.all("router");
+            let health = Health {
+                probes: probes.as_ref(),
+                has_all_routers: routers.is_empty(),
+                ..self.health(&compiled, &problems)
+            };
             let mut sites = if !routers.is_empty() {
                 health.sites_of(routers)
             } else if state != Some(State::Note) || health.has_notes() {
@@ -256,18 +242,4 @@ impl ApiState {
         })
         .await
     }
-}
-
-fn fault_of(problem: &ReportedProblem) -> Fault {
-    let state = match problem.severity {
-        Severity::Bad => State::Bad,
-        Severity::Warn => State::Warn,
-    };
-    Fault::new(state, format!("{}: {}", problem.title, problem.detail), problem.hint.clone())
-}
-
-/// `host`, and the wildcard that covers it.
-fn with_wildcard(host: &str) -> impl Iterator<Item = String> {
-    let parent = host.split_once('.').into_iter();
-    std::iter::once(host).map(str::to_owned).chain(parent.map(|(_, parent)| format!("*.{parent}")))
 }

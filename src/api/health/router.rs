@@ -1,5 +1,7 @@
 //! HTTP and TCP routers, as far as they make up sites.
 
+use std::collections::HashSet;
+
 use pontoon_compile::certificate_names::ascii;
 use pontoon_compile::hosts::Handshake;
 use pontoon_compile::source::{INTERNAL, qualify, split};
@@ -48,6 +50,49 @@ impl<'a> Router<'a> {
         };
         let hosts = hosts.filter(|it| !it.is_empty()).unwrap_or_else(|| vec![ANY_HOST.to_owned()]);
         hosts.into_iter().map(|host| if host.is_ascii() { host } else { ascii(&host) }).collect()
+    }
+
+    pub(super) fn service_kind(self) -> Kind {
+        match self.kind.protocol() {
+            "http" => Kind::HttpService,
+            "tcp" => Kind::TcpService,
+            _ => Kind::UdpService,
+        }
+    }
+
+    /// The qualified name of its service, followed by those of all services below that one.
+    pub(super) fn services(self, report: &Report) -> Vec<String> {
+        let root = qualify(self.item.service(), self.item.provider());
+        let mut seen = HashSet::from([root.clone()]);
+        let mut open = vec![root];
+        let mut names = Vec::new();
+        while let Some(name) = open.pop() {
+            if let Some(service) = self.service_kind().find(report, &name) {
+                let children =
+                    service.parts().into_iter().map(|it| qualify(it, service.provider()));
+                open.extend(children.filter(|child| seen.insert(child.clone())));
+            }
+            names.push(name);
+        }
+        names
+    }
+
+    /// The services and middlewares that its requests pass, with their qualified names.
+    pub(crate) fn dependencies(self, compiled: &Compiled) -> Vec<(Kind, String)> {
+        let services = self.services(&compiled.report).into_iter();
+        let mut all: Vec<_> = services.map(|name| (self.service_kind(), name)).collect();
+        if self.kind == Kind::HttpRouter {
+            // Unlike the router's own list, this one includes the members of chains.
+            let middlewares =
+                compiled.way(self.item.name).into_iter().flat_map(|way| way.middlewares);
+            all.extend(middlewares.map(|middleware| (Kind::HttpMiddleware, middleware.name)));
+        } else {
+            let names = self.item.middlewares().into_iter();
+            all.extend(
+                names.map(|name| (Kind::TcpMiddleware, qualify(name, self.item.provider()))),
+            );
+        }
+        all
     }
 
     /// `None` without TLS, with passthrough, and without an entry point.

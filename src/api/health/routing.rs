@@ -5,11 +5,12 @@ use std::net::Ipv4Addr;
 
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use pontoon_compile::Status;
+use pontoon_config::host_pattern::patterns_covering;
 use pontoon_router::Target;
 
 use super::router::{ANY_HOST, Router};
 use super::site::{Fault, PlainHttp, State};
-use super::{Health, UNREACHABLE, with_wildcard};
+use super::{Health, UNREACHABLE};
 use crate::items::Kind;
 
 /// The service of a router that only redirects.
@@ -58,7 +59,7 @@ impl<'a> Health<'a> {
                 .entry_points
                 .keys()
                 .all(|it| self.root_router(it, true, host).is_none())
-            && !with_wildcard(host).any(|name| self.reachable().contains(&name));
+            && !patterns_covering(host).any(|name| self.reachable().contains(&name));
         is_dead.then(|| {
             let detail = "Its entry point redirects all requests, and no router serves the host at the target.";
             let hint = "Move the router to the target's entry point, with TLS, or lower the `priority` of the redirection.";

@@ -7,80 +7,86 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What the visitors of one host get from this peer.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Site {
+#[derive(Deserialize, Serialize, JsonSchema)]
+pub struct Site {
     /// `*` stands for the routers that name no host.
-    pub(super) host: String,
+    pub host: String,
     /// `http` or `tcp`.
-    pub(super) protocol: &'static str,
+    pub protocol: Cow<'static, str>,
     /// That of its worst fault.
-    pub(super) state: State,
+    pub state: State,
     /// The router that serves `/`, or else the first one that names the host.
-    pub(super) router: String,
+    pub router: String,
     /// Absent unless this proxy terminates TLS for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) certificate: Option<Certificate>,
+    pub certificate: Option<Certificate>,
     /// Those of `router`; absent if its service needs none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) servers: Option<Servers>,
+    pub servers: Option<Servers>,
     /// Absent for TCP, and for `*`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) http: Option<PlainHttp>,
+    pub http: Option<PlainHttp>,
     /// Of all its routers, worst first.
-    pub(super) faults: Vec<Fault>,
+    pub faults: Vec<Fault>,
 }
 
 /// Sorts the worst first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "SiteState")]
-pub(crate) enum State {
+pub enum State {
     /// Requests or handshakes fail.
     Bad,
     /// An operator has to act soon.
     Warn,
     /// Its certificate is being ordered.
     Pending,
-    /// Browsers may reject its certificate, which can be intended, or too few requests have failed for a problem.
+    /// Browsers may reject its certificate, which can be intended, too few requests have failed for a problem, or a server is untested.
     Note,
     Ok,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "SiteCertificate")]
-pub(crate) struct Certificate {
+pub struct Certificate {
     /// `valid`, `premature`, `expired`, `revoked` or `staging`; `default` if it is not for the host; `none` if handshakes fail.
-    pub(super) state: &'static str,
+    pub state: Cow<'static, str>,
     /// Absent for `default` and `none`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) not_after: Option<String>,
+    pub not_after: Option<String>,
 }
 
-#[derive(Default, Serialize, JsonSchema)]
+#[derive(Default, Deserialize, Serialize, JsonSchema)]
 #[schemars(rename = "SiteServers")]
-pub(super) struct Servers {
+pub struct Servers {
     /// Those that are neither taken down nor known to fail.
-    pub(super) usable: usize,
-    pub(super) total: usize,
+    pub usable: usize,
+    pub total: usize,
+    /// Usable ones that neither a health check, a test connection nor a client has reached yet.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub untested: usize,
 }
 
 /// What a request without TLS gets.
-#[derive(Clone, Copy, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum PlainHttp {
+pub enum PlainHttp {
     Served,
     Redirected,
     Unrouted,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
 #[schemars(rename = "SiteFault")]
-pub(crate) struct Fault {
-    pub(crate) state: State,
-    pub(crate) detail: Cow<'static, str>,
+pub struct Fault {
+    pub state: State,
+    pub detail: Cow<'static, str>,
     /// The remedy.
-    pub(crate) hint: Cow<'static, str>,
+    pub hint: Cow<'static, str>,
+    /// A test connection has found it, so it is not among the problems.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub probed: bool,
     /// The kind of problem that it raises. `None` for notes, and where the cause has a problem of its own.
     #[serde(skip)]
     pub(crate) raises: Option<&'static str>,
@@ -97,10 +103,15 @@ impl Fault {
             Cow::Owned(text) => redact_in_text(&text).into_owned().into(),
             constant @ Cow::Borrowed(_) => constant,
         };
-        Self { state, detail, hint: hint.into(), raises: None }
+        Self { state, detail, hint: hint.into(), probed: false, raises: None }
     }
 
     pub(super) fn raising(self, kind: &'static str) -> Self {
         Self { raises: Some(kind), ..self }
     }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }

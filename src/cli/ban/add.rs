@@ -10,15 +10,19 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use ipnet::IpNet;
+use pontoon_bans::api::AddedBans;
+use pontoon_bans::api::files::ImportedBans;
 use pontoon_bans::published::{self, Selection};
 use pontoon_bans::{manual, risks};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
 use super::file::{ListFile, is_stdin};
 use super::{CHANGE_TIMEOUT, EARLIER_RELEASE, LISTS, parameter};
 use crate::cli::call::Call;
 use crate::cli::client::{Api, escape};
 use crate::cli::output;
+use crate::cli::response::decode;
 
 /// Addresses in one request.
 const PART: usize = 10_000;
@@ -80,20 +84,21 @@ impl Add {
         }
         if let Some(mut terminal) = self.terminal() {
             for call in calls("dryRun=true").iter().filter(|_| is_current) {
-                risks.extend(take_texts(&mut api.json(call)?, "risks"));
+                risks.extend_from_slice(api.fetch::<Added>(call)?.risks());
             }
             printed.print(&risks);
             ensure!(risks.is_empty() || confirm(&mut terminal)?, "nothing was changed");
         }
         for (number, call) in calls("wait=all").iter().enumerate() {
-            let mut response = match api.json(call) {
+            let response = match api.json(call) {
                 result if number == 0 => result?,
                 result => result.context("only the bans above were added")?,
             };
-            output::line(&self.summary(&response));
-            printed.print(&take_texts(&mut response, "warnings"));
+            let added: Added = decode(&response)?;
+            output::line(&output::one_line(&self.summary(&added)));
+            printed.print(added.warnings());
             printed.print(&risks);
-            output::caveats(&response);
+            output::progress_caveats(&decode(&response)?);
         }
         Ok(())
     }
@@ -133,17 +138,45 @@ impl Add {
         }
     }
 
-    fn summary(&self, response: &Value) -> String {
-        let banned = match response["addresses"].as_array().map(Vec::as_slice) {
-            Some([one]) => output::one_line(one.as_str().unwrap_or_default()),
-            Some(many) => format!("{} entries", many.len()),
-            None if response["entries"] == 1 => "1 entry".to_owned(),
-            None => format!("{} entries", response["entries"]),
-        };
-        let line = format!("{banned} banned until {}", output::member(response, "until"));
-        let Some(name) = &self.name else { return line };
-        let [added, removed, skipped] = ["added", "removed", "skipped"].map(|it| &response[it]);
-        format!("list {name}: {line} ({added} added, {removed} removed, {skipped} skipped)")
+    fn summary(&self, added: &Added) -> String {
+        let entries =
+            |count| if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
+        match added {
+            Added::Addresses(AddedBans { addresses, until, .. }) => match addresses.as_slice() {
+                [address] => format!("{address} banned until {until}"),
+                several => format!("{} banned until {until}", entries(several.len())),
+            },
+            Added::File(imported) => {
+                let line = format!("{} banned until {}", entries(imported.entries), imported.until);
+                let Some(name) = &self.name else { return line };
+                let ImportedBans { added, removed, skipped, .. } = imported;
+                format!("list {name}: {line} ({added} added, {removed} removed, {skipped} skipped)")
+            }
+        }
+    }
+}
+
+/// The response to either kind of call that this command makes.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Added {
+    Addresses(AddedBans),
+    File(ImportedBans),
+}
+
+impl Added {
+    fn warnings(&self) -> &[String] {
+        match self {
+            Self::Addresses(added) => &added.warnings,
+            Self::File(imported) => &imported.warnings,
+        }
+    }
+
+    fn risks(&self) -> &[String] {
+        match self {
+            Self::Addresses(added) => &added.risks,
+            Self::File(imported) => &imported.risks,
+        }
     }
 }
 
@@ -159,11 +192,6 @@ impl Warnings {
             }
         }
     }
-}
-
-fn take_texts(response: &mut Value, name: &str) -> Vec<String> {
-    let texts = response.get_mut(name).map(Value::take).unwrap_or_default();
-    serde_json::from_value(texts).unwrap_or_default()
 }
 
 /// The API sees only a local address of an operator who is logged in to a peer.

@@ -13,7 +13,7 @@ use pontoon_config::reason::{Kind, Reason};
 use pontoon_dynamic::Configuration;
 
 use super::Installation;
-use super::findings::{Findings, Router};
+use super::findings::{self, Findings, Router};
 use super::source_positions::Files;
 
 /// Objects with the same mistake that are named.
@@ -45,10 +45,11 @@ pub(super) fn check(
         if provider == Some("docker") && installation.compose.is_some() && found.hint.is_none() {
             found.message.push_str("; if another Compose project defines it, pass that file too");
         }
+        // An entry point with TLS makes a copy of a router, whose reason can differ in parts that are not shown.
         if is_error && provider.is_none_or(|it| installation.is_complete(it)) {
-            findings.errors.push(found);
+            findings::add(&mut findings.errors, [found]);
         } else {
-            findings.warnings.push(found);
+            findings::add(&mut findings.warnings, [found]);
         }
     }
     if installation.is_refused {

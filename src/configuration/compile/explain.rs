@@ -7,7 +7,7 @@ use pontoon_config::reason::Reason;
 use pontoon_router::Target;
 use pontoon_service::{ServerStatus, State};
 use schemars::JsonSchema;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::compilation::Compiled;
 use super::object_report::Status;
@@ -35,14 +35,18 @@ pub struct Question<'a> {
 }
 
 /// What one entry point does with the request.
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
     pub entry_point: String,
     /// The router that takes the request; `None`: 404.
     pub router: Option<Router>,
     /// Why that router responds with 503: it is disabled, and has a guard.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "reason_from_text",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(with = "Option<String>")]
     pub disabled: Option<Reason>,
     /// The router on the way that is in maintenance: it responds with 503 after its middlewares.
@@ -50,7 +54,7 @@ pub struct Explanation {
     pub maintenance: Option<Arc<str>>,
     /// Routers that it passes before that one, where they stand in layers, outermost first. The rules of those below
     /// are asked about the request as it came: what middlewares change of it is not known here.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub through: Vec<Router>,
     /// In the order in which they are passed; chains are followed by their parts.
     pub middlewares: Vec<Middleware>,
@@ -61,7 +65,7 @@ pub struct Explanation {
     pub omitted: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ExplainedRouter")]
 pub struct Router {
     pub name: Arc<str>,
@@ -69,7 +73,7 @@ pub struct Router {
     pub priority: i64,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ExplainedMiddleware")]
 pub struct Middleware {
     pub name: String,
@@ -77,19 +81,19 @@ pub struct Middleware {
     pub kind: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ExplainedService")]
 pub struct Service {
     pub name: String,
     #[serde(rename = "type")]
     pub kind: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<Server>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<Service>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ExplainedServer")]
 pub struct Server {
     pub url: String,
@@ -102,21 +106,23 @@ pub struct Server {
 }
 
 /// A router that does not take the request.
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UnmatchedRouter")]
 pub struct Other {
     pub name: Arc<str>,
     pub rule: String,
     pub priority: i64,
     pub reason: String,
+    #[serde(skip_deserializing)]
     #[schemars(with = "u8")]
     pub near: Near,
 }
 
 /// How close a router is to matching the request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Near {
     /// It requires another host.
+    #[default]
     Far,
     /// It matches the host.
     Host,
@@ -128,6 +134,12 @@ impl Serialize for Near {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u8(*self as u8)
     }
+}
+
+fn reason_from_text<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Reason>, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.map(Reason::from))
 }
 
 /// The request's path after a router.

@@ -31,6 +31,9 @@ pub struct ReportedProblem {
     pub hint: String,
     pub since: String,
     pub source: SourceLocation,
+    /// The `id` of the problem that has the same cause, and stands for this one in commands, the dashboard and counts.
+    #[serde(rename = "partOf", skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -64,10 +67,12 @@ pub struct ClusterProblems {
 }
 
 impl ClusterProblems {
+    /// Counts one problem for each cause.
     pub fn count(&self, severity: Severity) -> usize {
         let omitted =
             self.omitted.iter().filter(|((it, _), _)| *it == severity).map(|(_, count)| count);
-        self.listed.iter().filter(|it| it.severity == severity).count() + omitted.sum::<usize>()
+        let causes = self.listed.iter().filter(|it| it.part_of.is_none());
+        causes.filter(|it| it.severity == severity).count() + omitted.sum::<usize>()
     }
 }
 

@@ -10,16 +10,18 @@ use pontoon_feature::api::{
 };
 use pontoon_peers::Gathered;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::budget::Standing;
 use crate::cache::breaker::ModelFailure;
-use crate::cache::shadow::{self, ShadowPairs};
+use crate::cache::shadow;
+pub use crate::cache::shadow::{ShadowPair, ShadowPairs};
 use crate::cache_shard::{About, Filter, Question};
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
-use crate::keys::api::{self as keys, ChangedKey, CreatedKey, RevokedKey};
+use crate::keys::api::{self as keys, RevokedKey};
+pub use crate::keys::api::{ChangedKey, CreatedKey};
 use crate::models::price_date;
 use crate::peers::{KEY_OWNER, summary};
 use crate::statistics::Summary;
@@ -29,35 +31,36 @@ use crate::usage::{Selection, UsageRow, csv};
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;
 
-#[derive(Serialize, JsonSchema)]
-struct GatewayStatus {
-    usage: Summary,
-    targets: BTreeMap<String, TargetStatus>,
-    budgets: Vec<Standing>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GatewayStatus {
+    pub usage: Summary,
+    pub targets: BTreeMap<String, TargetStatus>,
+    pub budgets: Vec<Standing>,
     #[serde(rename = "cacheFailures")]
-    cache_failures: Vec<ModelFailure>,
+    #[serde(default)]
+    pub cache_failures: Vec<ModelFailure>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct TargetStatus {
-    model: String,
-    provider: &'static str,
-    url: Arc<str>,
+pub struct TargetStatus {
+    pub model: String,
+    pub provider: String,
+    pub url: Arc<str>,
     /// The remaining cooldown.
-    rests_seconds: u64,
+    pub rests_seconds: u64,
     /// The remaining cooldown of single models, in seconds.
-    resting_models: BTreeMap<String, u64>,
+    pub resting_models: BTreeMap<String, u64>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct UsageReport {
-    from: String,
-    to: String,
-    price_date: &'static str,
+pub struct UsageReport {
+    pub from: String,
+    pub to: String,
+    pub price_date: String,
     #[schemars(with = "Vec<UsageRow>")]
-    rows: Vec<Value>,
+    pub rows: Vec<Value>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -125,7 +128,7 @@ async fn status(gateway: Arc<Gateway>, call: Call) -> Outcome {
         let models = own.filter_map(|((_, model), seconds)| Some((model?.to_owned(), seconds)));
         let fields = TargetStatus {
             model: target.model.clone(),
-            provider: target.provider,
+            provider: target.provider.to_owned(),
             url: target.url.clone(),
             rests_seconds: seconds,
             resting_models: models.collect(),
@@ -168,7 +171,7 @@ async fn usage(_: Arc<Gateway>, call: Call) -> Outcome {
     match call.query.get("format") {
         None | Some("json") => Ok(json_response(
             StatusCode::OK,
-            &UsageReport { from, to, price_date: price_date(), rows },
+            &UsageReport { from, to, price_date: price_date().to_owned(), rows },
         )),
         Some("csv") => {
             Ok(crate::body::answer(HeaderValue::from_static("text/csv; charset=utf-8"), csv(&rows)))

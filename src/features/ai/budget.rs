@@ -226,9 +226,9 @@ pub struct Denied {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AIBudget")]
 pub struct Standing {
-    pub(crate) owner: String,
+    pub owner: String,
     pub kind: String,
-    pub(crate) unit: String,
+    pub unit: String,
     pub period: String,
     pub source: String,
     pub limit: f64,

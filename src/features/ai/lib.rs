@@ -1,6 +1,6 @@
 //! What the service `ai` and the middlewares of the AI gateway share. Formats are the business of `pontoon-ai-formats`.
 
-mod api;
+pub mod api;
 mod auxiliary;
 mod bill;
 pub mod body;

@@ -1,6 +1,6 @@
 //! `/api/bans`: lists, adds and lifts bans.
 
-mod files;
+pub mod files;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,35 +34,38 @@ struct NewBans {
     reason: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct ActiveBan {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ActiveBan {
     /// An address or a network.
-    address: String,
-    reason: String,
-    until: String,
+    pub address: String,
+    pub reason: String,
+    pub until: String,
     /// Null for a ban by an operator.
-    middleware: Option<String>,
+    pub middleware: Option<String>,
     /// The named list that it belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    list: Option<String>,
+    pub list: Option<String>,
     /// It is in the replicated state.
-    stored: bool,
+    pub stored: bool,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct AddedBans {
-    addresses: Vec<String>,
-    until: String,
-    warnings: Vec<String>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct AddedBans {
+    pub addresses: Vec<String>,
+    pub until: String,
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// The warnings that call for a confirmation: a ban covers the caller or a huge range.
-    risks: Vec<String>,
+    #[serde(default)]
+    pub risks: Vec<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct LiftedBans {
-    removed: usize,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct LiftedBans {
+    pub removed: usize,
     /// About other bans that still apply.
-    warnings: Vec<String>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl From<Entry<'_>> for ActiveBan {

@@ -4,7 +4,7 @@
 //! without a quorum (`tally.rs`). The leader then stores the ban as a record, at a bounded rate (`peers.rs`). Requests look records up
 //! in an index (`index.rs`), and operators change them through `manual.rs`.
 
-mod api;
+pub mod api;
 mod audit;
 pub mod client;
 mod feature;

@@ -11,7 +11,7 @@ use pontoon_feature::api::{
 };
 use pontoon_peers::{Gathered, MissingPeers};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::Caches;
@@ -20,30 +20,30 @@ use crate::report::{OfMiddleware, Size};
 
 const NOT_USED: &str = "no router has a `plugin.httpCache` middleware";
 
-#[derive(Serialize, JsonSchema)]
-struct CacheStatistics {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CacheStatistics {
     /// Sums over all peers.
-    middlewares: BTreeMap<String, CacheUsage>,
-    peers: Vec<PeerCaches>,
+    pub middlewares: BTreeMap<String, CacheUsage>,
+    pub peers: Vec<PeerCaches>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct PeerCaches {
-    name: String,
-    middlewares: BTreeMap<String, CacheUsage>,
-    disk: Option<Size>,
+pub struct PeerCaches {
+    pub name: String,
+    pub middlewares: BTreeMap<String, CacheUsage>,
+    pub disk: Option<Size>,
     /// A failure of the disk tier in the last five minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    disk_error: Option<String>,
+    pub disk_error: Option<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct CacheUsage {
+pub struct CacheUsage {
     #[serde(flatten)]
-    counts: OfMiddleware,
-    hit_ratio: Option<f64>,
+    pub counts: OfMiddleware,
+    pub hit_ratio: Option<f64>,
 }
 
 #[derive(Serialize, JsonSchema)]

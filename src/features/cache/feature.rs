@@ -11,22 +11,23 @@ use pontoon_observe::family::Family;
 use pontoon_peers::MissingPeers;
 use pontoon_settings::Settings;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::error;
 
 use crate::{Caches, Middlewares, api, disk};
 
-#[derive(Serialize, JsonSchema)]
-struct CacheExplanation {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CacheExplanation {
     /// What each peer has cached for the request.
-    cache: Vec<PeerCacheState>,
+    #[serde(default)]
+    pub cache: Vec<PeerCacheState>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct PeerCacheState {
-    peer: String,
-    state: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct PeerCacheState {
+    pub peer: String,
+    pub state: String,
 }
 
 #[async_methods]

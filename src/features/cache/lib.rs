@@ -5,7 +5,7 @@
 //! misses share one fetch (`fetch.rs`) and read its body while it arrives (`fill.rs`). `policy.rs` decides what is stored and for how
 //! long. Bodies never enter the Raft log: only purges do (`purge.rs`).
 
-mod api;
+pub mod api;
 mod blocks;
 mod budget;
 mod codec;
@@ -55,6 +55,7 @@ use schemars::{Schema, schema_for};
 use serde_json::Value;
 
 use self::disk::Disk;
+pub use self::feature::{CacheExplanation, PeerCacheState};
 use self::options::{Options, Settings};
 use self::store::Store;
 

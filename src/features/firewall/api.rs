@@ -36,30 +36,30 @@ struct Report {
     proposals: Vec<Proposal>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct FirewallStatus {
-    rule_set: RuleSetStatus,
-    middlewares: BTreeMap<String, FirewallInfo>,
-    incidents: Vec<Incident>,
-    proposals: Vec<Proposal>,
+pub struct FirewallStatus {
+    pub rule_set: RuleSetStatus,
+    pub middlewares: BTreeMap<String, FirewallInfo>,
+    pub incidents: Vec<Incident>,
+    pub proposals: Vec<Proposal>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct RuleSetStatus {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct RuleSetStatus {
     #[serde(flatten)]
-    loaded: Option<RuleSetInfo>,
+    pub loaded: Option<RuleSetInfo>,
     /// Why there is no rule set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    missing: Option<String>,
+    pub missing: Option<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct InstalledRuleSet {
-    rule_set: RuleSetInfo,
+pub struct InstalledRuleSet {
+    pub rule_set: RuleSetInfo,
     /// This peer uses it.
-    applied: bool,
+    pub applied: bool,
 }
 
 pub(crate) fn routes(firewalls: &Arc<Firewalls>) -> Vec<Route> {

@@ -2,7 +2,7 @@
 //!
 //! Traefik Hub: Coraza. Differs: the Core Rule Set is no part of the program; `waf.rules` or `pontoon waf install` brings it.
 
-mod api;
+pub mod api;
 mod client;
 mod feature;
 mod guard;
@@ -32,7 +32,7 @@ use pontoon_settings::Settings;
 use pontoon_waf::{Library, Mode, Rules};
 use schemars::JsonSchema;
 use schemars::{Schema, schema_for};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::info;
 
@@ -56,18 +56,18 @@ pub struct RuleSet {
     pub origin: String,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RuleSetInfo {
-    version: Option<String>,
+    pub version: Option<String>,
     /// Its directory, or the SHA-256 of its archive.
-    origin: String,
-    rules: usize,
+    pub origin: String,
+    pub rules: usize,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct FirewallInfo {
-    mode: &'static str,
-    rules: usize,
+    pub mode: String,
+    pub rules: usize,
 }
 
 impl RuleSet {
@@ -211,7 +211,10 @@ impl Firewalls {
         let row = |guard: Arc<Guard>| {
             (
                 guard.reporter.middleware.to_string(),
-                FirewallInfo { mode: word(guard.rules.mode()), rules: guard.rules.count() },
+                FirewallInfo {
+                    mode: word(guard.rules.mode()).to_owned(),
+                    rules: guard.rules.count(),
+                },
             )
         };
         guards.iter().filter_map(Weak::upgrade).map(row).collect()

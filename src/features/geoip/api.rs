@@ -10,34 +10,34 @@ use pontoon_artifacts::{Error, Slot, archive};
 use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response};
 use pontoon_http::geo;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{Database, DatabaseInfo, Databases, Part};
 
 /// The feature level from which all peers can read a `.mmdb.gz`.
 const GZIP_LEVEL: u32 = 5;
 
-#[derive(Serialize, JsonSchema)]
-struct GeoStatus {
-    databases: BTreeMap<&'static str, DatabaseInfo>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GeoStatus {
+    pub databases: BTreeMap<String, DatabaseInfo>,
     /// Why files are not in use.
-    errors: BTreeMap<String, String>,
+    pub errors: BTreeMap<String, String>,
     /// With the parameter `address`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    found: Option<GeoRecord>,
+    pub found: Option<GeoRecord>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct GeoRecord {
-    country: Option<String>,
-    asn: Option<u32>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GeoRecord {
+    pub country: Option<String>,
+    pub asn: Option<u32>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct InstalledDatabase {
-    databases: BTreeMap<&'static str, DatabaseInfo>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct InstalledDatabase {
+    pub databases: BTreeMap<String, DatabaseInfo>,
     /// This peer uses it.
-    applied: bool,
+    pub applied: bool,
 }
 
 pub(crate) fn routes(databases: &Arc<Databases>) -> Vec<Route> {

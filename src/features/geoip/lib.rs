@@ -2,7 +2,7 @@
 //!
 //! A file is read into memory, since a mapped one that is overwritten would end the process.
 
-mod api;
+pub mod api;
 mod feature;
 
 use std::collections::BTreeMap;
@@ -149,13 +149,13 @@ pub struct Databases {
     errors: Mutex<BTreeMap<String, String>>,
 }
 
-#[derive(Clone, Serialize, JsonSchema)]
-struct DatabaseInfo {
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct DatabaseInfo {
     #[serde(rename = "type")]
-    kind: String,
+    pub kind: String,
     /// In seconds since 1970.
-    built: u64,
-    origin: String,
+    pub built: u64,
+    pub origin: String,
 }
 
 impl Databases {
@@ -172,8 +172,8 @@ impl Databases {
         Arc::new(databases)
     }
 
-    fn describe(&self) -> BTreeMap<&'static str, DatabaseInfo> {
-        self.in_use.lock().clone()
+    fn describe(&self) -> BTreeMap<String, DatabaseInfo> {
+        self.in_use.lock().iter().map(|(part, info)| ((*part).to_owned(), info.clone())).collect()
     }
 
     /// Why files are not in use, by their names.

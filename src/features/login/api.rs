@@ -11,7 +11,7 @@ use pontoon_feature::api::{
 };
 use pontoon_http::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::Logins;
@@ -19,20 +19,20 @@ use crate::sessions::{self, Error, Listed};
 
 const FILTERS: &[&str] = &["user", "middleware"];
 
-#[derive(Serialize, JsonSchema)]
-struct ActiveLogin {
-    id: String,
-    user: String,
-    subject: String,
-    middleware: Arc<str>,
-    since: String,
-    until: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ActiveLogin {
+    pub id: String,
+    pub user: String,
+    pub subject: String,
+    pub middleware: Arc<str>,
+    pub since: String,
+    pub until: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct EndedLogins {
-    ended: usize,
-    revision: Revision,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct EndedLogins {
+    pub ended: usize,
+    pub revision: Revision,
 }
 
 impl From<Listed> for ActiveLogin {

@@ -3,7 +3,7 @@
 //! An OIDC session is a replicated record (`sessions.rs`), so every peer can admit its user without asking another. The cookie holds
 //! a secret, from which the record's key and the key to its tokens are derived (`secret.rs`): the replicated state alone admits nobody.
 
-mod api;
+pub mod api;
 mod eviction;
 mod feature;
 pub mod fuzzing;

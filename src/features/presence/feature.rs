@@ -8,7 +8,7 @@ use pontoon_feature::{Context, Diagnostic, Feature, Severity, StartError, Subjec
 use pontoon_observe::family::Family;
 use pontoon_settings::Settings;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -23,13 +23,15 @@ use crate::status::{Dns, Floating, Problem};
 pub struct Steering(pub Option<Presence>);
 
 /// Where clients are sent, and why.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct SteeringStatus {
-    dns: Option<Dns>,
-    floating_addresses: Vec<Floating>,
-    address_records: Option<Status>,
-    fitness: Vec<AddressFitness>,
+pub struct SteeringStatus {
+    pub dns: Option<Dns>,
+    #[serde(default)]
+    pub floating_addresses: Vec<Floating>,
+    pub address_records: Option<Status>,
+    #[serde(default)]
+    pub fitness: Vec<AddressFitness>,
 }
 
 #[async_methods]

@@ -32,12 +32,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 pub use dns::TxtSource;
-pub use feature::Steering;
+pub use feature::{Steering, SteeringStatus};
 pub use fitness::networks::is_on_network;
+pub use fitness::report::{Grade, Reason};
+pub use fitness::status::AddressFitness;
 pub use fitness::upstreams::Upstreams;
 pub use handover::Upgrading;
 pub use records::provider as record_provider;
-pub use records::status::list as list_addresses;
+pub use records::status::{NameStatus, list as list_addresses};
 
 use fitness::monitor::Monitor;
 use floating::election::Election;

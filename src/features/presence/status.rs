@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pontoon_observe::family::{Family, Label, Point, Value};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
@@ -20,27 +20,27 @@ const GRACE: Duration = Duration::from_secs(8);
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The DNS responder of this peer.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "DnsResponderStatus")]
 pub struct Dns {
-    zone: String,
+    pub zone: String,
     /// The first of `addresses`.
-    address: SocketAddr,
-    addresses: Vec<SocketAddr>,
-    ttl_seconds: u32,
-    answers: BTreeSet<IpAddr>,
+    pub address: SocketAddr,
+    pub addresses: Vec<SocketAddr>,
+    pub ttl_seconds: u32,
+    pub answers: BTreeSet<IpAddr>,
 }
 
 /// A floating address as this peer sees it.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "FloatingAddressStatus")]
 pub struct Floating {
-    address: IpAddr,
-    interface: String,
-    holder: Option<String>,
+    pub address: IpAddr,
+    pub interface: String,
+    pub holder: Option<String>,
     /// A majority has promised the address to its holder.
-    quorum: bool,
+    pub quorum: bool,
 }
 
 #[derive(Debug)]

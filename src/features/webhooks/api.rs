@@ -9,16 +9,16 @@ use pontoon_feature::api::{Access, Call, Outcome, Problem, Route, json_response}
 use pontoon_feature::problems::{ProblemObject, ReportedProblem};
 use pontoon_settings::Webhook;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::message::{Event, Message, Transition};
 use crate::{Webhooks, digest, receiver};
 
-#[derive(Serialize, JsonSchema)]
-struct WebhookTest {
-    name: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct WebhookTest {
+    pub name: String,
     /// Null if the receiver has accepted the message.
-    error: Option<String>,
+    pub error: Option<String>,
 }
 
 pub(crate) fn routes(webhooks: &Arc<Webhooks>) -> Vec<Route> {

@@ -4,7 +4,7 @@
 //! copies of a `ledger` of events, and agree on one `sender` among those that reach each other. Events are numbered for each
 //! problem, so both sides of a partition give an event the same id.
 
-mod api;
+pub mod api;
 mod channel;
 mod damping;
 mod ledger;

@@ -31,6 +31,7 @@ pub(crate) struct Cooldown {
     outage: Mutex<Option<Outage>>,
     /// The time that the last connection took.
     connect_ms: AtomicU64,
+    has_connected: AtomicBool,
     /// It has ended a connection without a response, and no request has succeeded since.
     is_dropping: AtomicBool,
 }
@@ -77,7 +78,15 @@ impl Cooldown {
         }
     }
 
+    /// Whether any connection has ever succeeded.
+    pub(crate) fn has_connected(&self) -> bool {
+        self.has_connected.load(Relaxed)
+    }
+
     pub(crate) fn set_connect_time(&self, took: Duration) {
+        if !self.has_connected() {
+            self.has_connected.store(true, Relaxed);
+        }
         let relevant = if took * 2 > HEDGE_DELAY { milliseconds(took) } else { 0 };
         if self.connect_ms.load(Relaxed) != relevant {
             self.connect_ms.store(relevant, Relaxed);

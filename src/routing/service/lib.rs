@@ -37,6 +37,7 @@ use pontoon_http::{Handler, Request};
 use pontoon_replica::sessions::Sessions;
 use pontoon_upstream as upstream;
 
+pub use endpoints::UncheckedServer;
 pub use options::Cookie;
 
 pub use options::{Concurrency, LoadBalancer, Options, SAME_SITES, Server};
@@ -80,6 +81,11 @@ pub trait Service: Handler {
 
     /// How each server of its own is. Servers of other services are told by those.
     fn server_statuses(&self) -> Vec<ServerStatus> {
+        Vec::new()
+    }
+
+    /// Its own servers that are in rotation, and that no health check has probed.
+    fn unchecked_servers(&self) -> Vec<UncheckedServer> {
         Vec::new()
     }
 

@@ -218,6 +218,10 @@ impl Service for LoadBalancer {
         self.endpoints.statuses()
     }
 
+    fn unchecked_servers(&self) -> Vec<crate::UncheckedServer> {
+        self.endpoints.peek().unchecked_servers()
+    }
+
     fn session_counts(&self) -> Option<Vec<(Arc<str>, usize)>> {
         let endpoints = self.endpoints.peek();
         self.session_table(&endpoints)?.counts(&endpoints)

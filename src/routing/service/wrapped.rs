@@ -99,6 +99,10 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.server_statuses()
     }
 
+    fn unchecked_servers(&self) -> Vec<crate::UncheckedServer> {
+        self.service.unchecked_servers()
+    }
+
     fn session_counts(&self) -> Option<Vec<(Arc<str>, usize)>> {
         self.service.session_counts()
     }

@@ -33,6 +33,7 @@ import * as routers from './pages/routers.js';
 import * as service from './pages/service.js';
 import * as services from './pages/services.js';
 import * as sets from './pages/sets.js';
+import * as sites from './pages/sites.js';
 import * as tls from './pages/tls.js';
 import * as write from './pages/write.js';
 
@@ -49,7 +50,7 @@ import * as write from './pages/write.js';
 const lost = {title: () => 'No such page', load: async () => null, view: () => [h('h1', {}, 'There is no such page'),
   h('p', {}, h('a', {href: '#/'}, 'Go to the overview'))]};
 /** @type {Record<string, Page[]>} By the first part of the address; with a name behind it, the second one. */
-const KNOWN = {'': [overview], problems: [problems], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], bans: [bans], logins: [logins], cache: [cache], ai: [ai],
+const KNOWN = {'': [overview], problems: [problems], sites: [sites], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], bans: [bans], logins: [logins], cache: [cache], ai: [ai],
   certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], sets: [sets], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
 /** How long a peer may be silent before the page says so, in ms. */
 const SILENCE = 1500;

@@ -8,7 +8,7 @@ import {holdsToken, missingPeers} from './api.js';
 import {signIn, signOut} from './token.js';
 import {nextTheme, theme} from './theme.js';
 
-export const PAGES = [['', 'Overview', 'o'], ['problems', 'Problems', 'p'], ['requests', 'Requests', 'q'], ['routers', 'Routers', 'r'], ['services', 'Services', 's'],
+export const PAGES = [['', 'Overview', 'o'], ['problems', 'Problems', 'p'], ['requests', 'Requests', 'q'], ['routers', 'Routers', 'r'], ['sites', 'Sites', 'i'], ['services', 'Services', 's'],
   ['middlewares', 'Middlewares', 'm'], ['firewall', 'Firewall', 'f'], ['bans', 'Bans', 'b'], ['logins', 'Logins', 'l'], ['cache', 'Cache', 'k'], ['ai', 'AI gateway', 'a'], ['certificates', 'Certificates', 'c'], ['entrypoints', 'Entry points', 'e'], ['peers', 'Peers', 'n'], ['sets', 'Sets', 't'], ['history', 'History', 'h']];
 
 const ask = event => {

@@ -4,7 +4,8 @@ import {h} from './element.js';
 import {icon} from './icons.js';
 import {isolate, sentence} from './text.js';
 
-/** @typedef {{host: string, router: string, state: string, certificate?: {state: string}, faults: {state: string, detail: string, hint: string}[]}} Site */
+/** @typedef {{host: string, protocol: string, router: string, state: string, http?: string, certificate?: {state: string, notAfter?: string},
+ *   servers?: {usable: number, total: number, untested?: number}, faults: {state: string, detail: string, hint: string}[]}} Site */
 
 const NOTICES_MAX = 5;
 const LABELS = {ok: 'works', note: 'has a note', pending: 'waits for its certificate', warn: 'needs attention', bad: 'its requests fail'};

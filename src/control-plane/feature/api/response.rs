@@ -6,14 +6,14 @@ use pontoon_cluster::Revision;
 use pontoon_http::{Body, Response};
 use pontoon_peers::MissingPeers;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Lists the peers whose part a response lacks.
 pub const MISSING_PEERS: HeaderName = HeaderName::from_static("pontoon-missing-peers");
 
 /// The result of a write.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Written{T}")]
 pub struct Written<T> {
     #[serde(flatten)]
@@ -23,21 +23,21 @@ pub struct Written<T> {
 }
 
 /// How far a write has become active.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WriteProgress {
     pub revision: Revision,
     /// It is active on this peer, or with `wait=all` on all peers.
     pub applied: bool,
     /// Peers that disable objects with options that their release does not know.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_releases: Vec<String>,
     /// With `wait=all`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<Vec<PeerProgress>>,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PeerProgress {
     pub name: String,
     pub applied: bool,

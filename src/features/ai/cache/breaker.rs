@@ -29,14 +29,14 @@ pub(super) struct Breaker {
 
 /// A model that a cache does without, because it fails.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ModelFailure {
-    middleware: String,
+pub struct ModelFailure {
+    pub middleware: String,
     /// `vectorizer` or `verifier`.
-    role: String,
-    model: String,
-    error: String,
+    pub role: String,
+    pub model: String,
+    pub error: String,
     #[serde(default)]
-    pub(super) peer: String,
+    pub peer: String,
 }
 
 impl RemoteModel {

@@ -26,7 +26,7 @@ const RETENTION: Duration = Duration::from_hours(24);
 /// The check that has confirmed a candidate.
 #[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ConfirmedBy {
+pub enum ConfirmedBy {
     Wording,
     Verifier,
     Distance,
@@ -34,20 +34,20 @@ pub(crate) enum ConfirmedBy {
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ShadowPair {
-    time: String,
-    peer: String,
+pub struct ShadowPair {
+    pub time: String,
+    pub peer: String,
     /// The entry that would have been served.
-    id: String,
-    middleware: String,
-    key: String,
-    model: String,
+    pub id: String,
+    pub middleware: String,
+    pub key: String,
+    pub model: String,
     /// The entry's question. Of a long one, the part around the first difference.
-    cached: String,
+    pub cached: String,
     /// The question that would have received its answer.
-    asked: String,
-    distance: f32,
-    confirmed_by: ConfirmedBy,
+    pub asked: String,
+    pub distance: f32,
+    pub confirmed_by: ConfirmedBy,
 }
 
 impl ShadowPair {
@@ -105,10 +105,10 @@ impl Log {
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct ShadowPairs {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ShadowPairs {
     /// The most distant first.
-    pairs: Vec<ShadowPair>,
+    pub pairs: Vec<ShadowPair>,
 }
 
 /// `GET /api/ai/cache/shadow`

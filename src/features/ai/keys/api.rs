@@ -8,7 +8,7 @@ use pontoon_cluster::{Command, Expected, PatchDocument, Reply, Revision};
 use pontoon_config::decode;
 use pontoon_feature::api::{Call, Outcome, Problem, await_consistency, json_response, merge_patch};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -20,22 +20,22 @@ const KEYS_MAX: usize = 10_000;
 /// An attempt fails only because another change of the same key has succeeded.
 const ATTEMPTS_MAX: usize = 32;
 
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct CreatedKey {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CreatedKey {
     #[serde(flatten)]
-    options: KeyOptions,
+    pub options: KeyOptions,
     /// No other response contains it.
-    key: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    pub key: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct ChangedKey {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ChangedKey {
     #[serde(flatten)]
-    options: KeyOptions,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    pub options: KeyOptions,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]

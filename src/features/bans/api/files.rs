@@ -10,7 +10,7 @@ use pontoon_feature::api::{
     Access, Call, Outcome, Problem, Route, Written, blocking, json_response, problem,
 };
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::{
@@ -30,27 +30,27 @@ const PARAMETERS: &[&str] = &["duration", "reason", "includePrivate", "dryRun"];
 /// Changes of lists take turns: each reads the result of the last, and needs memory in proportion to its file.
 static CHANGING: Mutex<()> = Mutex::const_new(());
 
-#[derive(Serialize, JsonSchema)]
-struct BanList {
-    name: String,
-    entries: usize,
-    until: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct BanList {
+    pub name: String,
+    pub entries: usize,
+    pub until: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct ImportedBans {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ImportedBans {
     /// The addresses and networks that the file bans.
-    entries: usize,
+    pub entries: usize,
     /// Those that are new.
-    added: usize,
+    pub added: usize,
     /// Entries that only the previous version of the list had.
-    removed: usize,
+    pub removed: usize,
     /// Private and reserved ranges, trusted proxies and peers.
-    skipped: usize,
-    until: String,
-    warnings: Vec<String>,
+    pub skipped: usize,
+    pub until: String,
+    pub warnings: Vec<String>,
     /// The warnings that call for a confirmation: a ban covers the caller or a huge range.
-    risks: Vec<String>,
+    pub risks: Vec<String>,
 }
 
 pub(super) fn routes(bans: &Arc<Bans>) -> Vec<Route> {

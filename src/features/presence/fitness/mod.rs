@@ -13,7 +13,7 @@ pub(crate) mod networks;
 mod prober;
 mod ranking;
 mod reachability;
-mod report;
+pub(crate) mod report;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod status;

@@ -115,7 +115,7 @@ impl From<SentVerdict> for Verdict {
 )]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "FitnessGrade")]
-pub(crate) enum Grade {
+pub enum Grade {
     Down,
     Unready,
     Drained,
@@ -135,7 +135,7 @@ pub(crate) enum Grade {
 )]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "FitnessReason")]
-pub(super) enum Reason {
+pub enum Reason {
     // Causes precede their symptoms, because the first reason of a grade is shown.
     Network,
     Link,

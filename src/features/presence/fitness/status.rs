@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pontoon_observe::family::{Family, Label, Point, Value};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::report::{Grade, Reason, Verdict};
@@ -18,20 +18,20 @@ use crate::status::Problem;
 const UNDECIDED_GRACE: Duration = Duration::from_secs(8);
 
 /// The fitness of a running peer at one public or floating address.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AddressFitness {
-    peer: String,
+pub struct AddressFitness {
+    pub peer: String,
     /// Null for a peer without such addresses.
-    address: Option<IpAddr>,
-    grade: Grade,
-    reason: Option<Reason>,
+    pub address: Option<IpAddr>,
+    pub grade: Grade,
+    pub reason: Option<Reason>,
     /// The fault; while the peer is recovering, the one that has ended.
-    detail: String,
+    pub detail: String,
     /// Clients are sent here: no other peer is better, or this one holds the floating address.
-    in_traffic: bool,
+    pub in_traffic: bool,
     /// An operator has drained the peer, whatever else is wrong with it.
-    drained: bool,
+    pub drained: bool,
 }
 
 impl Presence {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pontoon_base::waits::capped;
 use pontoon_observe::family::{Family, Label, Point, Value};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Records;
 use super::keeper::{Keeper, Role};
@@ -22,31 +22,31 @@ const RETRY_GRACE: Duration = Duration::from_secs(10);
 const FOREIGN_GRACE: Duration = Duration::from_secs(10);
 
 /// The address records at the operator's DNS provider, as this peer knows them.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "AddressRecordsStatus")]
-pub(crate) struct Status {
-    provider: String,
+pub struct Status {
+    pub provider: String,
     /// Nothing is written.
-    dry_run: bool,
-    names: Vec<NameStatus>,
+    pub dry_run: bool,
+    pub names: Vec<NameStatus>,
 }
 
 /// The A and AAAA records of one name.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "AddressRecordStatus")]
-struct NameStatus {
-    name: String,
+pub struct NameStatus {
+    pub name: String,
     /// The addresses of peers that the name is to have.
-    wanted: BTreeSet<IpAddr>,
+    pub wanted: BTreeSet<IpAddr>,
     /// What the provider had at the last reading. It is null before the first one.
-    published: Option<BTreeSet<IpAddr>>,
+    pub published: Option<BTreeSet<IpAddr>>,
     /// The published addresses that are no peer's. They are never removed.
-    foreign: BTreeSet<IpAddr>,
-    ttl_seconds: Option<u32>,
+    pub foreign: BTreeSet<IpAddr>,
+    pub ttl_seconds: Option<u32>,
     /// Why this peer cannot read or change the records.
-    error: Option<String>,
+    pub error: Option<String>,
 }
 
 #[derive(Clone, Copy)]

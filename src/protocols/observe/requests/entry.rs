@@ -22,6 +22,7 @@ pub struct Entry {
     /// When it ended, in microseconds since 1970.
     // Only peers exchange it; the API has `time` instead.
     #[schemars(skip)]
+    #[serde(default)]
     pub time_us: u64,
     pub entry_point: Arc<str>,
     pub client: IpAddr,

@@ -14,6 +14,7 @@ mod share;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod untested;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -42,6 +43,7 @@ pub use endpoint::Endpoint;
 pub use paths::{Paths, ServerPath};
 pub use queue::{Limit, Permit, QueueStatus, queue_statuses};
 pub use snapshot::Endpoints;
+pub use untested::UncheckedServer;
 
 /// How long a pending lookup delays a service's requests, which then go to the servers that have addresses.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
@@ -255,6 +257,11 @@ impl<U: Upstream> EndpointSet<U> {
     /// One for each configured server.
     pub fn statuses(&self) -> Vec<ServerStatus> {
         self.peek().by_server().filter_map(endpoint::server_status).collect()
+    }
+
+    /// How many servers in rotation have had neither a health check nor a connection from this peer.
+    pub fn untested_count(&self) -> usize {
+        self.peek().untested_count()
     }
 
     /// Applies an administrative state to all present and future addresses of a server. A name without an owner stands for all owners.

@@ -168,6 +168,10 @@ impl Service for LoadBalancer {
         self.endpoints.statuses()
     }
 
+    fn untested_count(&self) -> usize {
+        self.endpoints.untested_count()
+    }
+
     fn set_server_state(&self, server: &str, state: State) {
         self.endpoints.set_state(server, state);
     }

@@ -31,6 +31,11 @@ pub trait Service: Handler {
     /// How each server of its own is.
     fn server_statuses(&self) -> Vec<ServerStatus>;
 
+    /// How many of its own servers have had neither a health check nor a connection from this peer.
+    fn untested_count(&self) -> usize {
+        0
+    }
+
     /// Obeys what an operator decided about one of its own servers. Connections that it has go on.
     fn set_server_state(&self, _server: &str, _state: State) {}
 

@@ -9,13 +9,21 @@ import {icon} from '../icons.js';
 import {errorsOf, rateOf, tableHead} from '../columns.js';
 import {link, number, sentence} from '../text.js';
 import * as first from './first.js';
-import {entry} from './problems.js';
+import {byCause, entry} from './problems.js';
 
 export const title = () => 'Overview';
 
+/** The first problems, one for each cause, and the number of all causes. */
+const firstProblems = async ({problems}) => {
+  const found = await orElse(page('problems', {per_page: 200}), null);
+  if (!found) return null;
+  const causes = byCause(found.body);
+  return {body: causes, total: found.total > found.body.length ? problems.bad + problems.warn : causes.length};
+};
+
 export const load = async ({summary}) => {
-  if (summary.counts.routers === 0) return {empty: true, wrong: summary.problems?.bad && await orElse(page('problems', {per_page: 5}), null)};
-  const [all, wrong, busiest] = await Promise.all([traffic('all', ['all'], 240), orElse(page('problems', {per_page: 5}), null),
+  if (summary.counts.routers === 0) return {empty: true, wrong: summary.problems?.bad && await firstProblems(summary)};
+  const [all, wrong, busiest] = await Promise.all([traffic('all', ['all'], 240), firstProblems(summary),
     page('http/routers', {provider: '!internal', sortBy: 'rate', direction: 'desc', per_page: 8})]);
   return {all: all.all, wrong, busiest: busiest.body, rates: await traffic('router', busiest.body.map(one => one.name))};
 };

@@ -21,7 +21,14 @@ export const load = ({summary: {revision}}) => {
       return refresh();
     }).catch(passing);
   }
-  return get('problems', {per_page: 200});
+  return get('problems', {per_page: 200}).then(byCause);
+};
+
+/** One problem for each cause, with the others as its `parts`. */
+export const byCause = problems => {
+  const ids = new Set(problems.map(one => one.id));
+  const causes = problems.filter(one => !ids.has(one.partOf));
+  return causes.map(one => ({...one, parts: problems.filter(other => other.partOf === one.id)}));
 };
 
 /** Things that have a page; others have a place in a file. */
@@ -33,6 +40,7 @@ export const entry = (one, short) => h('li', {},
   icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs attention'),
   h('div', {}, h('a', {href: address(one.object)}, isolate(one.title)), h('p', {}, isolate(one.detail)),
     one.sites?.length > 0 && h('p', {}, 'Affects ', isolate(one.sites.join(', '))),
+    !short && one.parts?.map(other => h('p', {class: 'hint'}, 'Also: ', h('a', {href: address(other.object)}, isolate(other.title)), '. ', isolate(other.detail))),
     !short && one.peers && h('p', {class: 'hint'}, 'Reported by ', isolate(one.peers.join(', '))),
     !short && one.hint && h('p', {class: 'hint'}, sentence(one.hint)),
     !short && one.object.kind === 'routers' && one.object.protocol === 'http' && h('p', {}, h('a', {class: 'hint', href: `#/requests?router=${encodeURIComponent(one.object.name)}`}, 'Its requests')),

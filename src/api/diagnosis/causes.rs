@@ -1,0 +1,121 @@
+//! Links the problems that have one cause, so that commands and the dashboard show them as one.
+//!
+//! A dead server, for example, also fails the requests of each router that uses it. All of these problems stay in the list,
+//! because alert rules and webhooks select them by their kind.
+
+use std::collections::HashMap;
+
+use pontoon_compile::Compiled;
+use pontoon_compile::source::split;
+use pontoon_feature::problems::ReportedProblem;
+
+use super::finding::SITES_MAX;
+use super::providers::SOURCE_ERROR;
+use super::requests::{AUTHENTICATOR, SERVER, SITE};
+use super::servers::NO_SERVER;
+use crate::health::Router;
+use crate::items::Kind;
+
+const OBJECT_ERROR: &str = "object_error";
+
+/// Sets `part_of` in each problem that another one of at least the same severity explains.
+pub(super) fn link(problems: &mut [ReportedProblem], compiled: &Compiled) {
+    let index = Index::new(problems, compiled);
+    let parents: Vec<_> = problems.iter().map(|problem| index.parent(problem)).collect();
+    for start in 0..problems.len() {
+        // No rule leads back to a kind that it has left, but a peer of another release could report anything.
+        let chain = std::iter::successors(Some(start), |index| *parents.get(*index)?);
+        let root = chain.take(problems.len()).last().unwrap_or(start);
+        if parents.get(root).is_some_and(Option::is_none)
+            && let Ok([part, root]) = problems.get_disjoint_mut([start, root])
+        {
+            part.part_of = Some(root.id.clone());
+            for site in &part.sites {
+                if root.sites.len() < SITES_MAX && !root.sites.contains(site) {
+                    root.sites.push(site.clone());
+                }
+            }
+        }
+    }
+}
+
+struct Index<'a> {
+    problems: &'a [ReportedProblem],
+    compiled: &'a Compiled,
+    /// The positions of the problems of each router, service and middleware, by its name.
+    by_name: HashMap<&'a str, Vec<usize>>,
+}
+
+impl<'a> Index<'a> {
+    fn new(problems: &'a [ReportedProblem], compiled: &'a Compiled) -> Self {
+        let mut by_name = HashMap::<_, Vec<_>>::new();
+        for (index, problem) in problems.iter().enumerate() {
+            if kind_of(problem).is_some() {
+                by_name.entry(problem.object.name.as_str()).or_default().push(index);
+            }
+        }
+        Self { problems, compiled, by_name }
+    }
+
+    /// The position of the problem that explains `problem`.
+    fn parent(&self, problem: &ReportedProblem) -> Option<usize> {
+        if problem.kind == SOURCE_ERROR {
+            return self.object_without_its_file(problem);
+        }
+        let kind = kind_of(problem)?;
+        let name = problem.object.name.as_str();
+        let find = |kind: Kind, name: &str, explains: &dyn Fn(&ReportedProblem) -> bool| {
+            self.by_name.get(name)?.iter().copied().find(|index| {
+                self.problems.get(*index).is_some_and(|other| {
+                    kind_of(other) == Some(kind)
+                        && other.severity <= problem.severity
+                        && explains(other)
+                })
+            })
+        };
+        let find_below = |explains: &dyn Fn(&ReportedProblem) -> bool| {
+            let item = kind.find(&self.compiled.report, name)?;
+            let dependencies = Router { kind, item }.dependencies(self.compiled);
+            dependencies.iter().find_map(|(kind, name)| find(*kind, name, explains))
+        };
+        match (problem.kind.as_str(), kind.word()) {
+            (SITE, _) => find(kind, name, &|it| it.kind == OBJECT_ERROR).or_else(|| {
+                find_below(&|it| [SERVER, AUTHENTICATOR, NO_SERVER].contains(&it.kind.as_str()))
+            }),
+            (OBJECT_ERROR, "router") => {
+                let has_this_error = |it: &ReportedProblem| {
+                    it.kind == OBJECT_ERROR && problem.detail.contains(&it.detail)
+                };
+                // An entry point with defaults makes a copy of the router, which repeats its errors.
+                let original = self.compiled.written_as(name);
+                find_below(&has_this_error).or_else(|| {
+                    if original == name { None } else { find(kind, original, &has_this_error) }
+                })
+            }
+            // A service whose only server has an unusable URL has a warning, and no server.
+            (OBJECT_ERROR, "service") => find(kind, name, &|it| it.kind == NO_SERVER),
+            _ => None,
+        }
+    }
+
+    /// The file provider reports each file that it cannot read with the path of the option that names it. The object that has
+    /// this option reports that it is disabled.
+    fn object_without_its_file(&self, problem: &ReportedProblem) -> Option<usize> {
+        self.problems.iter().position(|other| {
+            let (name, provider) = split(&other.object.name);
+            let option =
+                match (other.kind.as_str(), other.object.kind.as_str(), &other.object.protocol) {
+                    ("tls_error", "certificates", _) => " tls.certificates[".to_owned(),
+                    (OBJECT_ERROR, list, Some(protocol)) => format!(" {protocol}.{list}.{name}."),
+                    _ => return false,
+                };
+            provider == problem.object.name
+                && other.severity <= problem.severity
+                && problem.detail.contains(&option)
+        })
+    }
+}
+
+fn kind_of(problem: &ReportedProblem) -> Option<Kind> {
+    Kind::of(problem.object.protocol.as_deref()?, &problem.object.kind)
+}

@@ -1,0 +1,236 @@
+//! Test connections to the HTTP servers that have no health check, so that a site with a wrong port is not shown as working.
+//!
+//! They are made only while an operator looks at the sites, and by every peer, because a loopback address or a firewall can
+//! make a server reachable from one machine only. They raise no problem: it would begin and end whenever somebody looks.
+//! TCP servers are not tested, because databases such as `MySQL` block an address after too many aborted connections.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_cluster::Cluster;
+use pontoon_compile::Report;
+use pontoon_http::url::{redact_in_text, without_secrets};
+use pontoon_http::{Failure, FailureKind};
+use pontoon_peers::Topic;
+use pontoon_service::UncheckedServer;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::router::Router;
+use crate::ControlPlane;
+use crate::items::Kind;
+
+/// The request names the routers whose servers are wanted, or none for all. The timeout exceeds [`WAIT_MAX`].
+const TOPIC: Topic<Vec<String>, ByService> = Topic::json("server-probes", Duration::from_secs(3));
+/// How long a caller waits for running tests. A server whose first test takes longer is shown as untested.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// A lost SYN has been sent three times by then.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A result is reused for this long, so that a polling dashboard causes few connections.
+const RESULT_TTL: Duration = Duration::from_secs(2);
+/// With many servers, results are reused for longer, which limits the tests to 50 in a second on average.
+const RESULT_TTL_PER_SERVER: Duration = Duration::from_millis(20);
+/// Leaves the file descriptors to visitors.
+const CONCURRENT_MAX: usize = 64;
+/// These two keep a response within the size of one call between peers.
+const REPORTED_MAX: usize = 1000;
+const MESSAGE_BYTES_MAX: usize = 300;
+
+/// Only the services that have a failed or an unfinished test.
+type ByService = BTreeMap<String, ServiceProbes>;
+/// The name of a service, and that of its server.
+type Key = (String, Arc<str>);
+
+/// What one peer has found out about the servers of one service.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ServiceProbes {
+    pub(super) failed: Vec<FailedProbe>,
+    /// Servers whose first test is still running.
+    pub(super) untested: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct FailedProbe {
+    pub(super) server: String,
+    /// The name of a [`FailureKind`].
+    pub(super) reason: String,
+    pub(super) message: String,
+}
+
+/// The results of all peers that have responded, by the peer's name. This peer is the first.
+pub(crate) struct ClusterProbes(Vec<(String, ByService)>);
+
+impl ClusterProbes {
+    pub(super) fn local(&self, service: &str) -> Option<&ServiceProbes> {
+        self.0.first()?.1.get(service)
+    }
+
+    pub(super) fn by_peer(&self, service: &str) -> impl Iterator<Item = (&str, &ServiceProbes)> {
+        self.0.iter().filter_map(move |(peer, all)| Some((peer.as_str(), all.get(service)?)))
+    }
+
+    pub(super) fn has_other_peers(&self) -> bool {
+        self.0.len() > 1
+    }
+}
+
+#[derive(Default)]
+struct Entry {
+    /// The last finished test, and when it ended.
+    last: Option<(Instant, Result<(), Failure>)>,
+    is_running: bool,
+}
+
+impl Entry {
+    /// A server that has timed out will probably do so again, and would delay every caller.
+    fn is_worth_waiting_for(&self) -> bool {
+        let has_timed_out = matches!(&self.last, Some((_, Err(failure))) if failure.kind == FailureKind::ConnectTimeout);
+        self.is_running && !has_timed_out
+    }
+}
+
+/// Runs this peer's tests, and remembers their results.
+pub(crate) struct Prober {
+    plane: ControlPlane,
+    tasks: Group,
+    entries: Mutex<HashMap<Key, Entry>>,
+    permits: Semaphore,
+    finished: watch::Sender<()>,
+}
+
+impl Prober {
+    pub(crate) fn new(plane: ControlPlane, tasks: Group) -> Arc<Self> {
+        let prober = Arc::new(Self {
+            plane,
+            tasks,
+            entries: Mutex::default(),
+            permits: Semaphore::new(CONCURRENT_MAX),
+            finished: watch::Sender::default(),
+        });
+        if let Some(cluster) = prober.cluster() {
+            let prober = Arc::downgrade(&prober);
+            TOPIC.serve(cluster, move |_, routers| {
+                Some(Handle::try_current().ok()?.block_on(prober.upgrade()?.probe(routers)))
+            });
+        }
+        prober
+    }
+
+    /// Tests the servers of `routers` on all peers. Without any router, it tests all servers.
+    pub(crate) async fn probe_everywhere(self: Arc<Self>, routers: Vec<String>) -> ClusterProbes {
+        let others = TOPIC.gather(self.cluster(), &routers);
+        let (own, others) = tokio::join!(self.probe(routers.clone()), others);
+        let own = (self.plane.name().to_owned(), own);
+        ClusterProbes(std::iter::once(own).chain(others.value).collect())
+    }
+
+    fn cluster(&self) -> Option<&Cluster> {
+        self.plane.store.cluster()
+    }
+
+    async fn probe(self: &Arc<Self>, routers: Vec<String>) -> ByService {
+        let mut finished = self.finished.subscribe();
+        let prober = self.clone();
+        let keys = tokio::task::spawn_blocking(move || prober.start_due_tests(&routers));
+        let keys = keys.await.unwrap_or_default();
+        let deadline = Instant::now() + WAIT_MAX;
+        for key in &keys {
+            while self.entries.lock().get(key).is_some_and(Entry::is_worth_waiting_for) {
+                if timeout_at(deadline, finished.changed()).await.is_err() {
+                    break;
+                }
+            }
+        }
+        self.results(keys)
+    }
+
+    /// Returns the keys of all servers that `routers` use.
+    fn start_due_tests(self: &Arc<Self>, routers: &[String]) -> Vec<Key> {
+        let report = self.plane.readiness.view.load().compiled.report.clone();
+        let servers = unchecked_servers(&report, routers);
+        let mut entries = self.entries.lock();
+        let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        let ttl = RESULT_TTL.max(RESULT_TTL_PER_SERVER * count);
+        let is_younger =
+            |entry: &Entry, age| entry.last.as_ref().is_some_and(|it| it.0.elapsed() < age);
+        // An expired result is shown while the next test runs. Servers that nobody asks about any more are forgotten.
+        entries.retain(|_, entry| entry.is_running || is_younger(entry, 10 * ttl));
+        let mut keys = Vec::with_capacity(servers.len());
+        for (service, server) in servers {
+            let key = (service, server.name.clone());
+            let entry = entries.entry(key.clone()).or_default();
+            if !entry.is_running && !is_younger(entry, ttl) {
+                entry.is_running = true;
+                self.tasks.spawn_until_stopped(self.clone().test(key.clone(), server));
+            }
+            keys.push(key);
+        }
+        keys
+    }
+
+    async fn test(self: Arc<Self>, key: Key, server: UncheckedServer) {
+        let _permit = self.permits.acquire().await;
+        let result =
+            timeout(CONNECT_TIMEOUT, server.test_connection()).await.unwrap_or_else(|_| {
+                let message = format!("no connection within {} s", CONNECT_TIMEOUT.as_secs());
+                Err(Failure::new(FailureKind::ConnectTimeout, message))
+            });
+        let entry = Entry { last: Some((Instant::now(), result)), is_running: false };
+        self.entries.lock().insert(key, entry);
+        self.finished.send_replace(());
+    }
+
+    fn results(&self, keys: Vec<Key>) -> ByService {
+        let entries = self.entries.lock();
+        let mut results = ByService::new();
+        let mut failures = 0;
+        for key in keys {
+            let last = entries.get(&key).and_then(|entry| entry.last.as_ref());
+            let (service, server) = key;
+            match last {
+                Some((_, Ok(()))) => {}
+                Some((_, Err(failure))) if failures < REPORTED_MAX => {
+                    failures += 1;
+                    results
+                        .entry(service)
+                        .or_default()
+                        .failed
+                        .push(FailedProbe::new(&server, failure));
+                }
+                Some(_) | None => results.entry(service).or_default().untested += 1,
+            }
+        }
+        results
+    }
+}
+
+impl FailedProbe {
+    fn new(server: &str, failure: &Failure) -> Self {
+        let mut message = redact_in_text(&failure.message).into_owned();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Self { server: without_secrets(server), reason: failure.kind.as_str().to_owned(), message }
+    }
+}
+
+/// Each with the name of its service.
+fn unchecked_servers(report: &Report, routers: &[String]) -> Vec<(String, UncheckedServer)> {
+    let routers: Vec<_> = if routers.is_empty() {
+        Router::all(report).collect()
+    } else {
+        routers.iter().flat_map(|name| Router::named(report, name)).collect()
+    };
+    let http = routers.into_iter().filter(|router| router.kind == Kind::HttpRouter);
+    let services: BTreeSet<_> = http.flat_map(|router| router.services(report)).collect();
+    let mut servers = Vec::new();
+    for name in services {
+        if let Some(built) = report.services.get(name.as_str()).and_then(|it| it.built.as_ref()) {
+            servers.extend(built.unchecked_servers().into_iter().map(|it| (name.clone(), it)));
+        }
+    }
+    servers
+}

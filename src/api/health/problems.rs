@@ -1,0 +1,112 @@
+//! Finds the problems that concern a site, so that its state is never better than theirs.
+
+use std::collections::HashMap;
+
+use pontoon_feature::Severity;
+use pontoon_feature::problems::{ClusterProblems, ReportedProblem};
+
+use super::Health;
+use super::router::Router;
+use super::site::{Fault, State};
+use crate::diagnosis::REQUEST_KINDS;
+use crate::items::Kind;
+
+/// The protocol and the kind of an object, such as `http` and `routers`. Certificates have no protocol.
+type List<'a> = (&'a str, &'a str);
+type ByName<'a> = HashMap<&'a str, Vec<&'a ReportedProblem>>;
+
+pub(super) struct ProblemIndex<'a> {
+    pub(super) all: &'a ClusterProblems,
+    by_object: HashMap<List<'a>, ByName<'a>>,
+    by_host: ByName<'a>,
+}
+
+impl<'a> ProblemIndex<'a> {
+    pub(super) fn new(all: &'a ClusterProblems) -> Self {
+        let mut index = Self { all, by_object: HashMap::new(), by_host: HashMap::new() };
+        for problem in &all.listed {
+            let object = &problem.object;
+            let list = (object.protocol.as_deref().unwrap_or_default(), object.kind.as_str());
+            index.by_object.entry(list).or_default().entry(&object.name).or_default().push(problem);
+            for host in &problem.sites {
+                index.by_host.entry(host).or_default().push(problem);
+            }
+        }
+        index
+    }
+
+    pub(super) fn about(
+        &self,
+        kind: Kind,
+        name: &str,
+    ) -> impl Iterator<Item = &'a ReportedProblem> {
+        self.find((kind.protocol(), kind.plural()), name).iter().copied()
+    }
+
+    pub(super) fn about_certificate(&self, fingerprint: &str) -> Option<&'a ReportedProblem> {
+        self.find(("", "certificates"), fingerprint).first().copied()
+    }
+
+    /// The problems of an object that are always listed as faults, because the plan has no better words for them.
+    pub(super) fn shown_for(
+        &self,
+        kind: Kind,
+        name: &str,
+    ) -> impl Iterator<Item = &'a ReportedProblem> {
+        self.about(kind, name)
+            .filter(|it| REQUEST_KINDS.contains(&it.kind.as_str()) || it.kind == "object_unusable")
+    }
+
+    fn find(&self, list: List<'static>, name: &str) -> &[&'a ReportedProblem] {
+        let by_name = self.by_object.get(&list);
+        by_name.and_then(|all| all.get(name)).map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
+impl<'a> Health<'a> {
+    /// The problems that name `host`, or anything that `routers` use. A problem lists only its first hosts, so both are needed.
+    pub(super) fn problems_of_site(
+        &self,
+        host: &str,
+        routers: &[Router<'a>],
+    ) -> Vec<&'a ReportedProblem> {
+        let Some(main) = routers.first() else { return Vec::new() };
+        if self.problems.all.listed.is_empty() {
+            return Vec::new();
+        }
+        let named = self.problems.by_host.get(host).into_iter().flatten().copied();
+        let mut found: Vec<_> = named
+            .filter(|problem| match problem.object.protocol.as_deref() {
+                Some(protocol) => self.has_all_routers && protocol == main.kind.protocol(),
+                None => true,
+            })
+            .collect();
+        for router in routers {
+            // A problem about one of a router's hosts, such as a missing certificate, leaves its other hosts alone.
+            let own = self.problems.about(router.kind, router.item.name);
+            found.extend(own.filter(|it| {
+                !super::HOST_KINDS.contains(&it.kind.as_str())
+                    || it.sites.iter().any(|site| site == host)
+            }));
+            for (kind, name) in router.dependencies(self.compiled) {
+                found.extend(self.problems.about(kind, &name));
+            }
+        }
+        found
+    }
+}
+
+pub(super) fn fault_of(problem: &ReportedProblem) -> Fault {
+    Fault::new(
+        state_of(problem),
+        format!("{}: {}", problem.title, problem.detail),
+        problem.hint.clone(),
+    )
+}
+
+pub(super) fn state_of(problem: &ReportedProblem) -> State {
+    match problem.severity {
+        Severity::Bad => State::Bad,
+        Severity::Warn => State::Warn,
+    }
+}

@@ -1,0 +1,138 @@
+//! The servers behind a router: how many of them work, and the faults of the others.
+
+use std::collections::BTreeMap;
+
+use pontoon_http::FailureKind;
+
+use super::Health;
+use super::probes::{ClusterProbes, FailedProbe};
+use super::problems::fault_of;
+use super::router::Router;
+use super::site::{Fault, Servers, State};
+use crate::diagnosis::{fails, remedy};
+use crate::items::{Item, Kind};
+
+const NO_SERVER_HINT: &str =
+    "`pontoon server list` shows its servers. Add or start one, or put it back into rotation.";
+
+impl<'a> Health<'a> {
+    /// Counts the servers of the router's service and of its children, and adds their faults.
+    pub(super) fn servers(&self, router: Router<'a>, faults: &mut Vec<Fault>) -> Servers {
+        let report = &self.compiled.report;
+        let kind = router.service_kind();
+        let mut count = Servers::default();
+        let mut failed_probes = Vec::new();
+        for (index, name) in router.services(report).iter().enumerate() {
+            let Some(service) = kind.find(report, name) else { continue };
+            // Other children may take the requests of a child that fails.
+            let outage = if index == 0 { State::Bad } else { State::Warn };
+            let statuses = service.server_statuses().unwrap_or_default();
+            if matches!(service.is_up(), Some((false, _))) {
+                faults.push(Fault::new(
+                    outage,
+                    format!("{name} has no usable server."),
+                    NO_SERVER_HINT,
+                ));
+            } else if statuses.iter().any(fails) {
+                faults.push(Fault::new(
+                    State::Warn,
+                    format!("A server of {name} fails."),
+                    NO_SERVER_HINT,
+                ));
+            }
+            faults.extend(self.problems.shown_for(kind, name).map(fault_of));
+
+            let mut failing: Vec<_> =
+                self.problems.about(kind, name).filter_map(|it| it.server.as_deref()).collect();
+            let in_rotation = statuses.iter().filter(|status| status.up()).count();
+            if let Some(probes) = self.probes {
+                if kind == Kind::HttpService {
+                    failed_probes.extend(probe_faults(probes, name, in_rotation, outage, &failing));
+                    if let Some(local) = probes.local(name) {
+                        failing.extend(local.failed.iter().map(|it| it.server.as_str()));
+                        count.untested += local.untested;
+                    }
+                } else if failing.is_empty() {
+                    count.untested += service.untested_count();
+                }
+            }
+            failing.sort_unstable();
+            failing.dedup();
+            count.total += service.servers().len();
+            count.usable += usable(service, in_rotation).saturating_sub(failing.len());
+        }
+        self.add_probe_faults(router, &count, failed_probes, faults);
+        count
+    }
+
+    fn add_probe_faults(
+        &self,
+        router: Router<'a>,
+        count: &Servers,
+        failed_probes: Vec<Fault>,
+        faults: &mut Vec<Fault>,
+    ) {
+        for mut fault in failed_probes {
+            if self.may_respond_without_server(router) {
+                fault.state = State::Note;
+            } else if count.usable == 0 {
+                fault.state = State::Bad;
+            }
+            faults.push(fault);
+        }
+        if count.untested > 0 {
+            let hint = if router.kind == Kind::HttpRouter {
+                "A test connection is still being opened. Look again in a few seconds."
+            } else {
+                "The first client tests it. A `healthCheck` does so without a client."
+            };
+            faults.push(Fault::new(State::Note, "It has an untested server.", hint));
+        }
+    }
+
+    /// A router that only redirects often names a placeholder as its server, and Sablier starts a server for the first visitor.
+    fn may_respond_without_server(&self, router: Router<'_>) -> bool {
+        let Some(way) = self.compiled.way(router.item.name) else { return false };
+        way.middlewares.iter().any(|middleware| match middleware.kind.as_str() {
+            "redirectscheme" => !router.item.ends_tls(),
+            kind => kind == "redirectregex" || kind.eq_ignore_ascii_case("sablier"),
+        })
+    }
+}
+
+/// An AI service has statuses but no servers, and a service that no router has built has no statuses.
+fn usable(service: Item<'_>, in_rotation: usize) -> usize {
+    let total = service.servers().len();
+    if service.is_up().is_some() { total.min(in_rotation) } else { total }
+}
+
+/// One fault for each server that a peer cannot connect to, unless it is among those that a problem has `reported`.
+/// It has the state `outage` if that peer has no other server.
+fn probe_faults(
+    probes: &ClusterProbes,
+    service: &str,
+    in_rotation: usize,
+    outage: State,
+    reported: &[&str],
+) -> Vec<Fault> {
+    let mut by_server = BTreeMap::<&str, (&FailedProbe, State, Vec<&str>)>::new();
+    for (peer, found) in probes.by_peer(service) {
+        let state = if found.failed.len() >= in_rotation { outage } else { State::Warn };
+        for failed in found.failed.iter().filter(|it| !reported.contains(&it.server.as_str())) {
+            let entry = by_server.entry(&failed.server).or_insert((failed, state, Vec::new()));
+            entry.1 = entry.1.min(state);
+            entry.2.push(peer);
+        }
+    }
+    let faults = by_server.into_values().map(|(failed, state, peers)| {
+        let FailedProbe { server, reason, message } = failed;
+        let origin =
+            if probes.has_other_peers() { format!(" from {}", peers.join(", ")) } else { String::new() };
+        let detail = format!(
+            "A test connection{origin} to the server {server} of {service} has failed ({reason}): {message}."
+        );
+        let hint = FailureKind::named(reason).map_or("", remedy);
+        Fault { probed: true, ..Fault::new(state, detail, hint) }
+    });
+    faults.collect()
+}

@@ -1,0 +1,52 @@
+//! The servers about which no health check knows anything, for `pontoon status`.
+
+use std::sync::Arc;
+
+use futures_util::future::select_ok;
+use pontoon_http::Failure;
+use pontoon_upstream as upstream;
+
+use super::{Endpoint, Endpoints, Upstream};
+
+/// An HTTP server that is in rotation, and that no health check has probed.
+pub struct UncheckedServer {
+    /// Its URL as configured, with its owner.
+    pub name: Arc<str>,
+    /// The server at each of its addresses. It is never empty.
+    addresses: Vec<upstream::Server>,
+}
+
+impl UncheckedServer {
+    /// Opens a connection, including the TLS handshake, and closes it without a request. One working address is enough, because
+    /// a request tries the others too. The result has no effect on balancing.
+    pub async fn test_connection(&self) -> Result<(), Failure> {
+        let attempts = self.addresses.iter().map(|server| Box::pin(server.test_connection()));
+        select_ok(attempts).await.map(drop)
+    }
+}
+
+impl<U: Upstream> Endpoints<U> {
+    pub(super) fn untested_count(&self) -> usize {
+        let has_connected = |endpoint: &Endpoint<U>| endpoint.cooldown.has_connected();
+        self.unchecked().filter(|server| !server.iter().any(has_connected)).count()
+    }
+
+    /// The endpoints of each server that is in rotation, and that no health check has probed.
+    fn unchecked(&self) -> impl Iterator<Item = &[Endpoint<U>]> {
+        self.by_server().filter(|server| {
+            server.iter().any(Endpoint::accepts_new_sessions)
+                && server.iter().all(|endpoint| endpoint.health.checked().is_none())
+        })
+    }
+}
+
+impl Endpoints<upstream::Server> {
+    pub(crate) fn unchecked_servers(&self) -> Vec<UncheckedServer> {
+        let servers = self.unchecked().filter_map(|server| {
+            let name = server.first()?.server().clone();
+            let addresses = server.iter().map(|endpoint| endpoint.upstream.clone()).collect();
+            Some(UncheckedServer { name, addresses })
+        });
+        servers.collect()
+    }
+}
