@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use pontoon_compile::{Sources, Status};
+use pontoon_compile::Sources;
 use pontoon_config::decode::Error;
 use pontoon_config::node::Document;
 use pontoon_plan::near_name;
@@ -99,7 +99,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         findings.print();
         // Routes that no provider reads are checked too, so the count would include them.
         if !routers.is_empty() && loaded.as_ref().is_none_or(|it| it.unserved.is_empty()) {
-            let served = routers.iter().filter(|it| it.status != Status::Disabled).count();
+            let served = routers.iter().filter(|it| it.is_served).count();
             output::line(&format!(
                 "{served} of {} would be served",
                 output::plural(routers.len(), "router")

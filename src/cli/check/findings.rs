@@ -24,6 +24,8 @@ pub(super) struct Router {
     pub(super) name: String,
     pub(super) protocol: &'static str,
     pub(super) status: Status,
+    /// It is not disabled, and its service has a usable server.
+    pub(super) is_served: bool,
     /// Its rule, with the router's location.
     pub(super) rule: Error,
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pontoon_compile::source::split;
+use pontoon_compile::source::{qualify, split};
 use pontoon_compile::validation::judge;
 use pontoon_compile::{Compiled, HINTS_MAX, Settings, Severity, Sources, Status, compile};
 use pontoon_config::decode::Error;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::machine;
-use pontoon_config::reason::{Kind, Reason};
+use pontoon_config::reason::{About, Kind, Reason};
 use pontoon_dynamic::Configuration;
+use pontoon_http::url::redact;
 
 use super::Installation;
 use super::findings::{self, Findings, Router};
@@ -90,7 +91,9 @@ fn routers(files: &Files, result: &Compiled) -> Vec<Router> {
     let mut add = |protocol: &'static str, name: &str, status: Status, rule: &str| {
         if split(name).1 != "internal" {
             let rule = remark(files, &format!("{protocol}/routers"), result.written_as(name), rule);
-            all.push(Router { name: name.to_owned(), protocol, status, rule });
+            let lacks_servers = protocol == "http" && unusable_service(result, name).is_some();
+            let is_served = status != Status::Disabled && !lacks_servers;
+            all.push(Router { name: name.to_owned(), protocol, status, is_served, rule });
         }
     };
     for (name, router) in result.report.routers.iter() {
@@ -140,8 +143,17 @@ fn faults(
             add("http/middlewares", warning, false, name);
         }
     }
+    let routers = result.report.routers.iter();
+    let unusable: BTreeMap<_, _> =
+        routers.filter_map(|(name, _)| unusable_service(result, name)).collect();
+    for (name, reason) in &unusable {
+        add("http/services", reason, true, name);
+    }
     for one in result.advice(installation.loaded.is_some().then_some(settings)) {
-        add(one.kind, &one.reason, one.severity == Severity::Error, &one.name);
+        // That error replaces the warnings about the single servers.
+        if one.kind != "http/services" || !unusable.contains_key(&*one.name) {
+            add(one.kind, &one.reason, one.severity == Severity::Error, &one.name);
+        }
     }
     for one in installation.loaded.iter().flat_map(|_| result.distrusted_headers(settings)) {
         add(one.kind, &one.reason, false, &one.name);
@@ -159,6 +171,27 @@ fn faults(
         }
     }
     faults
+}
+
+/// The service of an enabled HTTP router and the reason, if a start would skip all its servers for the scheme of their URLs.
+/// While one server remains, the site works, and the others are only warnings.
+fn unusable_service(result: &Compiled, router: &str) -> Option<(String, Reason)> {
+    let report = result.report.routers.get(router).filter(|it| it.status != Status::Disabled)?;
+    let name = qualify(&report.options.service, split(router).1);
+    let service = &result.report.services.get(name.as_str())?.object.options;
+    let servers = &service.load_balancer.as_ref()?.servers;
+    let has_scheme = |url: &str| {
+        let url = url.to_ascii_lowercase();
+        ["http://", "https://", "h2c://", "unix:"].iter().any(|scheme| url.starts_with(scheme))
+    };
+    let url = &servers.first().filter(|_| !servers.iter().any(|it| has_scheme(&it.url)))?.url;
+    let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
+    let corrected = format!("http://{address}");
+    let text = format!(
+        "has no usable server, so its requests get 503: a URL begins with http://, https:// or h2c://, as in `{}`",
+        redact(&corrected)
+    );
+    Some((name, Reason::new(text, About::Value(url.as_str().into()))))
 }
 
 /// Not part of a plan's report, which would keep the warning after the server has started.

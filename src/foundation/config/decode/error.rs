@@ -41,7 +41,9 @@ impl Error {
     pub fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
         Self {
             path: String::new(),
-            message: message.into() + &source.invisible(at.line..=at.line),
+            message: message.into()
+                + &source.invisible(at.line..=at.line)
+                + &source.unquoted_rule(at.line, false),
             hint: None,
             file: source.name.as_str().into(),
             line: at.line,

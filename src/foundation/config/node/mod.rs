@@ -3,6 +3,7 @@
 mod dotted;
 mod json;
 mod toml;
+mod unquoted_rule;
 mod yaml;
 
 use std::ops::RangeInclusive;
@@ -146,6 +147,9 @@ impl Document {
                 // A parser may fail only on a later line.
                 let mut error = Error::of_source(&source, position, message.as_str());
                 error.message = message + &source.invisible(1..=position.line);
+                if format == Format::Yaml {
+                    error.message += &source.unquoted_rule(position.line, true);
+                }
                 Err(error)
             }
         }
@@ -167,6 +171,12 @@ impl Source {
         found.last().map_or_else(String::new, |(line, (column, name))| {
             format!("; line {line} has {name} in column {column}: remove or retype it")
         })
+    }
+
+    /// What to add to a message about a line on which YAML has misread a rule.
+    pub(crate) fn unquoted_rule(&self, number: usize, is_syntax_error: bool) -> String {
+        let line = number.checked_sub(1).and_then(|index| self.text.lines().nth(index));
+        line.and_then(|line| unquoted_rule::remedy(line, is_syntax_error)).unwrap_or_default()
     }
 
     /// A line for a message, shortened.

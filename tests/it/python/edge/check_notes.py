@@ -35,6 +35,29 @@ class Notes(unittest.TestCase):
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
         return " ".join(line for line in result.stdout.splitlines() if line.startswith("note:"))
 
+    def test_a_service_without_a_usable_url_is_an_error_and_one_skipped_server_a_warning(self):
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "routes.yml")
+        for urls, status, words in [
+            (["localhost:3000"], 1, ["`http://localhost:3000`", "0 of 1 router", "1 error, 0 warnings"]),
+            (["ftp://app", "app"], 1, ["`http://app`", "0 of 1 router", "1 error, 0 warnings"]),
+            (["localhost:3000", "HTTP://app"], 0, ["1 of 1 router", "0 errors, 1 warning"]),
+        ]:
+            services = {"a": {"loadBalancer": {"servers": [{"url": url} for url in urls]}}}
+            routers = {"a": {"rule": "Host(`a.test`)", "service": "a"}}
+            file.write_text(json.dumps({"http": {"routers": routers, "services": services}}))
+            result = subprocess.run([PROGRAM, "check", file], capture_output=True, text=True, check=False)
+            self.assertEqual(result.returncode, status, result.stdout)
+            for expected in words:
+                self.assertIn(expected, result.stdout)
+
+    def test_a_rule_that_yaml_has_cut_off_is_to_be_quoted(self):
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "routes.yml")
+        for rule in ["Header(`a`, `b`)", "PathRegexp(`a,b`)"]:
+            for written, status in [(rule, 1), (f"'{rule}'", 0)]:
+                file.write_text(f"http:\n  routers:\n    a: {{rule: {written}, service: noop@internal}}\n")
+                result = subprocess.run([PROGRAM, "check", file], capture_output=True, text=True, check=False)
+                self.assertEqual((result.returncode, "in single quotes" in result.stdout), (status, status == 1))
+
     def test_each_use_of_email_by_each_guard(self):
         uses = [{"claims": "Equals(`email`, `a`)"}, {"forwardHeaders": {"X-Mail": "email"}}, {"usernameClaim": "email"}]
         for name in GUARDS:
