@@ -6,7 +6,10 @@ entryPoints:
     http:
       aliasHeadersStrategy: keep  # `delete` if a server reads X_User as X-User, as PHP and CGI do
 #https       # A router with `entryPoints: [web]` is not redirected.
-#https       redirections: {entryPoint: {to: websecure, priority: 1}}
+#https       redirections:
+#https         entryPoint:
+#https           to: websecure
+#https           priority: 1
   websecure:
     address: ":443"
 #https     asDefault: true
@@ -15,18 +18,32 @@ entryPoints:
       tls:
         options: default
 #https         certResolver: letsencrypt
+  traefik:
+    # The dashboard and the API, for this machine only. Choose another port if one of your servers uses this one.
+    address: "127.0.0.1:8080"
+    http:
+      aliasHeadersStrategy: keep
 
 #https certificatesResolvers:
 #https   letsencrypt:
 #https     acme:
 #https       email: "you@example.com"
+#https       keyType: EC256
 #https       tlsChallenge: {}
+#https       httpChallenge:  # also passes a CDN or tunnel that terminates TLS
+#https         entryPoint: web
 
-# Routers and services. Changes apply without a restart.
+api:
+  insecure: true  # http://127.0.0.1:8080/dashboard/ needs no password
+  writable: true  # a change needs a token: `pontoon token create NAME --role write`
+
 providers:
-  file: {directory: /etc/pontoon/dynamic, watch: true}
+  # Routers and services. Changes apply without a restart.
+  file:
+    directory: /etc/pontoon/dynamic
 
-log: {level: INFO}
+log:
+  level: INFO
 
 cluster:
   dataDir: /var/lib/pontoon  # keeps the certificates and the last valid routes

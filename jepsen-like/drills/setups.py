@@ -18,7 +18,7 @@ PROVIDERS = {
 # A debug build on a busy machine takes minutes for the default RSA key.
 RESOLVER = {"email": "you@example.com", "keyType": "EC256", "tlsChallenge": {}, "caServer": f"https://{AUTHORITY}/dir"}
 # Without the section `cluster`, which Traefik and `cluster init` of 0.3.0 reject.
-OLD_STARTUP = ROOT / "src/cli/setup/packaged-0.3.yml"
+OLD_STARTUP = ROOT / "tests/fixtures/starter/0.3.0.yml"
 BOUNCER = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}
 
 
@@ -78,8 +78,7 @@ def write_by_hand(world: World) -> None:
         add_local_port(host)
         host.write(SECRET, secret)
         host.write(f"{ETC}/tokens", re.findall(r"admin admin sha256:\w+", printed)[0] + "\n")
-        api = {"insecure": True, "writable": True, "tokenFile": f"{ETC}/tokens"}
-        append(host, {"api": api})
+        host.configure("api", tokenFile=f"{ETC}/tokens")
         host.configure("cluster", name=host.name, dataDir=DATA, secretFile=SECRET)
 
 

@@ -71,6 +71,7 @@ pub(super) async fn start(
         traffic: observers.traffic(),
         addresses: listening,
     });
+    let admission = admission(startup, startup_file, cluster, readiness.view.clone())?;
     let plane = ControlPlane {
         watcher,
         diagnosis,
@@ -90,7 +91,7 @@ pub(super) async fn start(
         requests: Requests::new(services::own_name(store), cluster.cloned()),
         peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, files.clone(), tasks)),
         files,
-        admission: admission(startup, startup_file, cluster)?,
+        admission,
         reloader,
     };
     plane.serve_peers();
@@ -114,6 +115,7 @@ fn admission(
     startup: &Current,
     startup_file: Option<PathBuf>,
     cluster: Option<&Cluster>,
+    view: View,
 ) -> Result<Option<Arc<Admission>>> {
     let options = startup.borrow().cluster.clone();
     let (Some(cluster), Some(options)) = (cluster, &options) else { return Ok(None) };
@@ -122,6 +124,7 @@ fn admission(
         secrets: control::membership::cluster::secrets(options)?,
         startup_file,
         startup: startup.clone(),
+        view,
         attempts: Default::default(),
     };
     Ok(Some(admission.open()))

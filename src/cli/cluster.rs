@@ -21,7 +21,7 @@ const EXAMPLES: &str = "Examples:
   pontoon cluster restore edge.backup
   pontoon cluster drain edge-2               send its clients to the other peers
   pontoon cluster remove edge-3              a peer that is permanently lost
-  pontoon cluster leave --api http://10.0.0.2:8080";
+  pontoon cluster leave                      on the peer that is to leave";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -32,7 +32,7 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Write the files of a new cluster's first peer, and print the command that each further machine runs
+    /// Make this machine a new cluster's first peer, with the sites that it has, and print the command that each further machine runs
     Init(setup::init::Arguments),
     /// Print the command with which a further machine joins; for API tokens, see `pontoon token`
     Token {

@@ -21,7 +21,7 @@ const SERVICE_CGROUP: &str = "/system.slice/pontoon.service";
 pub(super) struct Proxies {
     /// Of root, the caller and the service.
     pub(super) trusted: Vec<Socket>,
-    foreign: Vec<Socket>,
+    pub(super) foreign: Vec<Socket>,
 }
 
 impl Proxies {

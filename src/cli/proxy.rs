@@ -16,7 +16,7 @@ use pontoon_provider::file::entries_of;
 use pontoon_startup::{Inputs, load};
 
 use super::output::{self, quoted};
-use super::setup::starter;
+use super::setup::starter::{self, LOCAL_ENTRY_POINT, Standalone};
 use crate::app::{self, Start, Started};
 use addresses::Site;
 
@@ -63,7 +63,11 @@ pub(super) struct Arguments {
 enum Tls {
     None,
     Local(certificate::Files),
-    LetsEncrypt { email: String, storage: PathBuf },
+    /// `starter` is the startup configuration. With `is_stateless`, the command runs it without data directory and dashboard.
+    LetsEncrypt {
+        starter: String,
+        is_stateless: bool,
+    },
 }
 
 /// What is served.
@@ -89,6 +93,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let mut loaded = load(&Inputs { arguments: &flags, environment: &[], read: &read })?;
     // Its routes are here already.
     loaded.startup.providers.file = None;
+    if matches!(proxy.tls, Tls::LetsEncrypt { is_stateless: true, .. }) {
+        loaded.startup.cluster = None;
+        loaded.startup.api = None;
+        loaded.startup.entry_points.remove(LOCAL_ENTRY_POINT);
+    }
     let routes = Some(entries_of(&text).map_err(anyhow::Error::msg)?);
     let started = |started: &Started<'_>| proxy.tell(started, arguments);
     let inherited = app::handover::Inherited::receive()?;
@@ -128,7 +137,7 @@ impl Proxy {
                 email.contains('@') && email.chars().all(is_plain),
                 "`{email}` is not an email address"
             );
-            Tls::LetsEncrypt { email: email.clone(), storage: data_folder()?.join("acme.json") }
+            lets_encrypt(email, &servers)?
         } else if arguments.https || site.secure {
             Tls::Local(certificate::of(site.shown().trim_matches(['[', ']']), &data_folder()?)?)
         } else {
@@ -148,22 +157,24 @@ impl Proxy {
         let head = format!(
             "# {FILE}: run `pontoon` in this directory. Changes to routes apply without a restart."
         );
-        let provider = format!("providers:\n  file:\n    filename: {FILE}");
-        format!("{head}\n{}\n{provider}\n\n{}", self.entry_points(), self.routes())
+        format!("{head}\n{}\n{}", self.startup(), self.routes())
     }
 
-    fn entry_points(&self) -> String {
+    fn startup(&self) -> String {
         let host = match self.site.address {
             None => String::new(),
             Some(IpAddr::V4(address)) => address.to_string(),
             Some(IpAddr::V6(address)) => format!("[{address}]"),
         };
         let address = format!("{host}:{}", self.port);
-        match &self.tls {
-            Tls::None => format!("entryPoints:\n  web:\n    address: \"{address}\"\n"),
-            Tls::Local(_) => format!("entryPoints:\n  websecure:\n    address: \"{address}\"\n"),
-            Tls::LetsEncrypt { email, storage } => starter::standalone(email, storage),
-        }
+        let name = match &self.tls {
+            Tls::None => "web",
+            Tls::Local(_) => "websecure",
+            Tls::LetsEncrypt { starter, .. } => return starter.clone(),
+        };
+        format!(
+            "entryPoints:\n  {name}:\n    address: \"{address}\"\n\nproviders:\n  file:\n    filename: {FILE}\n"
+        )
     }
 
     fn routes(&self) -> String {
@@ -217,6 +228,11 @@ impl Proxy {
                 "  other machines can reach it too: it listens on all addresses, or on a public one",
             );
         }
+        if let Some((_, address)) =
+            started.addresses.iter().find(|(name, _)| name == LOCAL_ENTRY_POINT)
+        {
+            output::line(&format!("  the dashboard is at http://{address}/dashboard/"));
+        }
         if let Tls::Local(files) = &self.tls {
             let authority = quoted(&files.authority.display().to_string());
             output::line(&format!(
@@ -259,6 +275,30 @@ impl Proxy {
             command(arguments, &places, "")
         )
     }
+}
+
+/// The starter configuration, with its data in the user's directory and its dashboard on a free port.
+fn lets_encrypt(email: &str, servers: &[String]) -> anyhow::Result<Tls> {
+    let folder = data_folder()?;
+    let data = folder.join("data");
+    let storage = folder.join("acme.json");
+    let has_data = pontoon_cluster::stored_name(&data)?.is_some();
+    // `cluster init` takes the secret out of the directory.
+    ensure!(
+        !has_data || data.join("secret").exists(),
+        "{} holds the data of a cluster's peer: start that with its file, or set XDG_DATA_HOME to another directory",
+        data.display()
+    );
+    let ports = servers.iter().filter_map(|server| server.parse::<http::Uri>().ok()?.port_u16());
+    let starter = Standalone {
+        email,
+        file: FILE,
+        data: &data,
+        storage: storage.exists().then_some(storage.as_path()),
+        dashboard_port: starter::dashboard_port(&ports.collect::<Vec<_>>()),
+    };
+    // An installation of 0.4.0 or earlier has only `acme.json`. An upgrade must not make it open another port.
+    Ok(Tls::LetsEncrypt { starter: starter.text(), is_stateless: storage.exists() && !has_data })
 }
 
 /// The command as it is typed.

@@ -74,7 +74,7 @@ def change_timeouts_and_trust(world: World) -> None:
 
 def change_observability(world: World) -> None:
     for host in world.hosts:
-        host.edit(r"^log: .*\n", "")
+        host.edit(r"^log:.*\n(?: .*\n)*", "")
     reload(world, "log", level="WARN")
     reload(world, "log", level="INFO")
     reload(world, "accessLog", filePath=f"{DATA}/access.log")

@@ -13,12 +13,14 @@ use pontoon_control::membership::cluster::secrets;
 use pontoon_startup::{Cluster, Startup};
 use serde_json::{Map, Value};
 
+use super::search::{self, Found, is_same};
 use super::section;
-use crate::cli::local::{SERVICE_USER, service_user};
+use crate::cli::local::service_user;
 use crate::cli::{output, read_bounded};
 
 const SYSTEM_DIRECTORY: &str = "/etc/pontoon";
-const SYSTEM_DATA: &str = "/var/lib/pontoon";
+/// It is also the working directory of the systemd unit.
+pub(super) const SYSTEM_DATA: &str = "/var/lib/pontoon";
 
 /// Options of both commands.
 #[derive(Args)]
@@ -26,10 +28,10 @@ pub(super) struct Options {
     /// Name of this peer; default: the host name
     #[arg(long)]
     pub(super) name: Option<String>,
-    /// Directory for the configuration, the secret and the tokens; default: /etc/pontoon for root, else the current one
+    /// Directory for the configuration, the secret and the tokens; default: for `init`, that of the existing configuration; otherwise /etc/pontoon for root, else the current one
     #[arg(long, value_name = "DIRECTORY")]
     dir: Option<PathBuf>,
-    /// Directory for the cluster's data; default: the configured one, or /var/lib/pontoon beside /etc/pontoon, else `data` in --dir
+    /// Directory for the cluster's data; default: the configured one, or /var/lib/pontoon for root unless --dir names another place than /etc/pontoon, else `data` beside the secret
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 }
@@ -38,8 +40,12 @@ pub(super) struct Options {
 pub(super) struct Place {
     directory: PathBuf,
     pub(super) data: PathBuf,
-    /// User and group id of the service.
+    /// User and group id of the proxy, if root writes its files for it.
     owner: Option<(u32, u32)>,
+    /// The directory is the package's, and the package's user exists.
+    is_packaged: bool,
+    /// The working directory of the proxy that runs with the existing configuration.
+    pub(super) working: Option<PathBuf>,
     /// The startup configuration that is there.
     pub(super) existing: Option<Existing>,
     /// The secrets of the single node whose data is in `data`.
@@ -60,21 +66,53 @@ impl Options {
         Ok(name)
     }
 
+    /// The place of a machine that extends its configuration: `named`, or else the one that a start reads.
+    pub(super) fn place_to_extend(&self, named: Option<&Path>) -> anyhow::Result<Place> {
+        let mut found = search::find(named, self.dir.as_deref())?;
+        let parent = found.file.as_deref().and_then(Path::parent);
+        if let Some((file, parent)) = found.file.as_ref().zip(parent) {
+            ensure_writable(parent, "--dir")
+                .with_context(|| format!("extending {}", file.display()))?;
+            found.user =
+                found.user.or_else(|| fs::metadata(file).ok().map(|it| (it.uid(), it.gid())));
+        }
+        let directory = self.directory(parent)?;
+        self.place(directory, found)
+    }
+
+    /// The place of a machine that gets the configuration of another.
+    pub(super) fn place_to_replace(&self) -> anyhow::Result<Place> {
+        let directory = self.directory(None)?;
+        let paths =
+            ["toml", "yaml", "yml", "json"].map(|it| directory.join("pontoon").with_extension(it));
+        let file = paths.into_iter().find(|path| path.exists());
+        self.place(directory, Found { file, ..Found::default() })
+    }
+
+    fn directory(&self, of_existing: Option<&Path>) -> anyhow::Result<PathBuf> {
+        let usual = Path::new(if is_root() { SYSTEM_DIRECTORY } else { "." });
+        let directory = self.dir.as_deref().or(of_existing).unwrap_or(usual);
+        Ok(std::path::absolute(directory)?.components().collect())
+    }
+
     /// Checks all that could keep the files from being written, and changes nothing.
-    pub(super) fn place(&self) -> anyhow::Result<Place> {
-        let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-        let directory =
-            self.dir.clone().unwrap_or_else(|| if is_root { SYSTEM_DIRECTORY } else { "." }.into());
-        let directory = std::path::absolute(directory)?.components().collect::<PathBuf>();
+    fn place(&self, directory: PathBuf, found: Found) -> anyhow::Result<Place> {
         let is_system = directory == Path::new(SYSTEM_DIRECTORY);
         ensure_writable(&directory, "--dir")?;
-        let existing = existing(&directory)?;
+        let existing = found.file.map(Existing::read).transpose()?;
         let configured = existing.as_ref().map(Existing::data_dir).transpose()?.flatten();
-        let working = if is_system { Path::new(SYSTEM_DATA) } else { &directory };
+        let working: &Path = match &found.working {
+            Some(working) => working,
+            None if is_system => Path::new(SYSTEM_DATA),
+            None if self.dir.is_some() => &directory,
+            None => &std::env::current_dir()?,
+        };
         let configured = configured.map(|path| working.join(path));
         let data = self.data_dir.clone().or_else(|| configured.clone());
-        let data = data
-            .unwrap_or_else(|| if is_system { SYSTEM_DATA.into() } else { directory.join("data") });
+        let is_system_wide = is_system || (is_root() && self.dir.is_none());
+        let data = data.unwrap_or_else(|| {
+            if is_system_wide { SYSTEM_DATA.into() } else { directory.join("data") }
+        });
         let data = std::path::absolute(data)?;
         ensure_writable(&data, "--data-dir")?;
         let mut single_node_secrets = None;
@@ -93,12 +131,30 @@ impl Options {
                 unused.display()
             ));
         }
-        let owner = (is_root && is_system).then(service_user).flatten();
-        Ok(Place { directory, data, owner, existing, single_node_secrets })
+        let service = (is_root() && is_system).then(service_user).flatten();
+        let owner = service.or(found.user.filter(|(user, _)| is_root() && *user != 0));
+        let is_packaged = service.is_some();
+        Ok(Place {
+            directory,
+            data,
+            owner,
+            is_packaged,
+            working: found.working,
+            existing,
+            single_node_secrets,
+        })
     }
 }
 
 impl Existing {
+    fn read(path: PathBuf) -> anyhow::Result<Self> {
+        let reading = || format!("reading {}", path.display());
+        let text = read_bounded(&path).with_context(reading)?;
+        let format = Format::of(&path).with_context(reading)?;
+        let startup = section::parse(&text, format).with_context(reading)?;
+        Ok(Self { path, text, format, startup })
+    }
+
     /// The data directory of a single node. The configuration of a cluster's peer is an error.
     fn data_dir(&self) -> anyhow::Result<Option<&str>> {
         let Some(cluster) = &self.startup.cluster else { return Ok(None) };
@@ -118,21 +174,17 @@ fn ensure_writable(path: &Path, flag: &str) -> anyhow::Result<()> {
     })
 }
 
-fn existing(directory: &Path) -> anyhow::Result<Option<Existing>> {
-    let mut paths = ["toml", "yaml", "yml", "json"]
-        .into_iter()
-        .map(|it| directory.join("pontoon").with_extension(it));
-    let Some(path) = paths.find(|path| path.exists()) else { return Ok(None) };
-    let reading = || format!("reading {}", path.display());
-    let (text, format) =
-        (read_bounded(&path).with_context(reading)?, Format::of(&path).with_context(reading)?);
-    let startup = section::parse(&text, format).with_context(reading)?;
-    Ok(Some(Existing { path, text, format, startup }))
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
 }
 
 impl Place {
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    pub(super) fn is_system(&self) -> bool {
+        self.directory == Path::new(SYSTEM_DIRECTORY)
     }
 
     /// The options of `cluster` that belong to this machine.
@@ -208,15 +260,25 @@ impl Place {
         let Some((user, group)) = self.owner else { return Ok(()) };
         chown(path, Some(user), Some(group))
             .and_then(|()| sync(path))
-            .with_context(|| format!("giving {} to the user {SERVICE_USER}", path.display()))
+            .with_context(|| format!("giving {} to the proxy's user", path.display()))
     }
 
-    /// The command that starts the peer whose startup configuration is at `path`.
-    pub(super) fn start_command(&self, path: &Path) -> String {
-        if self.owner.is_some() && path == Path::new(SYSTEM_DIRECTORY).join("pontoon.yml") {
+    /// Whether the systemd unit starts the peer whose startup configuration is at `path`.
+    pub(super) fn is_service(&self, path: &Path) -> bool {
+        self.is_packaged && path == self.path("pontoon.yml")
+    }
+
+    /// The command that starts the peer whose startup configuration is at `path`. Its relative paths begin at `working`.
+    pub(super) fn start_command(&self, path: &Path, working: Option<&Path>) -> String {
+        if self.is_service(path) {
             return "systemctl enable pontoon && systemctl restart pontoon".to_owned();
         }
-        format!("pontoon --configFile={}", output::quoted(&path.display().to_string()))
+        let quoted = |path: &Path| output::quoted(&path.display().to_string());
+        let start = format!("pontoon --configFile={}", quoted(path));
+        match working.filter(|working| !is_same(working, Path::new("."))) {
+            Some(working) => format!("cd {} && {start}", quoted(working)),
+            None => start,
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! `pontoon cluster init`: writes the files of a cluster's first peer, and prints join tokens for the others.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -9,14 +8,15 @@ use clap::Args;
 use pontoon_cluster::{Conversion, FoundingError};
 use pontoon_config::node::Format;
 use pontoon_config::value::Duration;
-use pontoon_control::membership::admission::{TTL_MAX, USES_MAX, invite};
+use pontoon_control::membership::admission::{Need, Requirements, TTL_MAX, USES_MAX, invite};
 use pontoon_startup::Startup;
 use serde_json::{Value, json};
 
-use super::files::{Existing, Options, Place, address};
-use super::section::{cluster_options, parse, with_cluster};
-use super::starter::{self, PACKAGED, PACKAGED_0_3, RESOLVER};
-use super::{docker, records};
+use super::draft::Draft;
+use super::files::{Options, Place, address};
+use super::section::{cluster_options, with_cluster, without_yaml_section};
+use super::starter::{self, DASHBOARD_PORT, ROUTE_DIRECTORY};
+use super::{additions, obstacles, records, search};
 use crate::cli::output;
 
 const PORT: u16 = 7300;
@@ -26,6 +26,9 @@ pub(crate) struct Arguments {
     /// Address at which the other peers reach this one; the port is 7300 by default
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: String,
+    /// Startup configuration to extend; default: the one that a start reads, or the one in --dir
+    #[arg(long = "configFile", value_name = "FILE")]
+    config_file: Option<PathBuf>,
     /// Give every site a Let's Encrypt certificate and a redirect to HTTPS, with this contact address
     #[arg(long)]
     email: Option<String>,
@@ -54,7 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .positive()
         .filter(|ttl| *ttl <= TTL_MAX)
         .context("--ttl must be from 1s to 168h")?;
-    let place = arguments.options.place()?;
+    let place = arguments.options.place_to_extend(arguments.config_file.as_deref())?;
     let startup = place.existing.as_ref().map(|existing| &existing.startup);
     let mut cluster = startup.map(cluster_options).unwrap_or_default();
     let name = match cluster.get("name").and_then(Value::as_str) {
@@ -67,24 +70,35 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         None => vec![pontoon_cluster::new_secret()?],
     };
     let mut files = vec![(place.path("secret"), secrets.join("\n") + "\n")];
-    let (path, mut text, format) = configuration(arguments, &place, &advertise)?;
-    let adds_api =
-        is_extensible(&text, format) && startup.is_none_or(|startup| startup.api.is_none());
-    if adds_api {
+    let path =
+        place.existing.as_ref().map_or_else(|| place.path("pontoon.yml"), |it| it.path.clone());
+    if let Some(existing) = &place.existing {
+        output::line(&format!("Extending {}, which keeps its sites.", existing.path.display()));
+    } else {
+        search::note_other_file(&path);
+    }
+    let requirements = requirements(&place, &name)?;
+    let draft = configuration(arguments, &place, &advertise, &requirements)
+        .with_context(|| format!("extending {}", path.display()))?;
+    let token_file = |startup: &Startup| {
+        Some(startup.api.as_ref()?.token_file.clone()).filter(|it| !it.is_empty())
+    };
+    let adds_token = token_file(&draft.startup).is_some() && startup.and_then(token_file).is_none();
+    if adds_token {
         let (token, sha256) = pontoon_api::tokens::generate().context("no random numbers")?;
         files.push((place.path("tokens"), format!("admin admin sha256:{sha256}\n")));
         files.push((place.path("admin.token"), token + "\n"));
-        // The operator's own configuration has no entry point that keeps the API on loopback.
-        let is_on_port = unedited(&place).is_some();
-        write!(text, "{}", api(&place.path("tokens"), is_on_port))?;
     }
     files.extend(arguments.records.configure(&place, &mut cluster)?);
     cluster.extend(place.cluster(&name, &advertise));
     // With `initialPeers` it would found another cluster whenever its data is lost.
     cluster.insert("join".to_owned(), json!([advertise]));
-    files.push((path.clone(), with_cluster(&text, format, &cluster)?.0));
+    files.push((path.clone(), with_cluster(&draft.text, draft.format, &cluster)?.0));
     let tokens = (0..arguments.tokens).map(|_| invite(&secrets, vec![advertise.clone()], ttl, 1));
     let tokens = tokens.collect::<Result<Vec<_>, _>>()?;
+    if place.existing.is_none() && place.is_system() {
+        place.create_directory(Path::new(ROUTE_DIRECTORY))?;
+    }
     place.write(&files)?;
     prepare_data(&place)?;
     if arguments.docker {
@@ -92,18 +106,26 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             "On each machine, Pontoon's user needs access to the Docker socket: `usermod -aG docker pontoon`.",
         );
     }
-    print_next_steps(&place.start_command(&path), &tokens, arguments.ttl);
-    if adds_api {
-        let file = output::quoted(&place.path("admin.token").display().to_string());
-        output::line(&format!("The token for changes in the dashboard is in {file}."));
-    } else if startup
-        .is_none_or(|startup| startup.api.as_ref().is_none_or(|api| api.writable != Some(true)))
-    {
-        output::line(
-            "To change routes through the API, set `api.writable: true` before the start, and run `pontoon token create NAME` after it.",
-        );
-    }
+    obstacles::print_local_servers(&requirements);
+    let start_command = place.start_command(&path, place.working.as_deref());
+    print_next_steps(&start_command, &tokens, arguments.ttl);
+    print_access(&draft, adds_token.then(|| place.path("admin.token")).as_deref());
     Ok(ExitCode::SUCCESS)
+}
+
+/// What the existing route files need of each machine.
+fn requirements(place: &Place, name: &str) -> anyhow::Result<Requirements> {
+    let Some(existing) = &place.existing else { return Ok(Requirements::default()) };
+    // All paths of `place` are absolute, and those in the configuration must mean what they mean to the running proxy.
+    if let Some(working) = &place.working {
+        std::env::set_current_dir(working)
+            .with_context(|| format!("entering {}", working.display()))?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let requirements = obstacles::of_route_files(&existing.path, name, &runtime);
+    // A slow name lookup must not delay the command.
+    runtime.shutdown_background();
+    Ok(requirements)
 }
 
 fn prepare_data(place: &Place) -> anyhow::Result<()> {
@@ -118,93 +140,60 @@ fn prepare_data(place: &Place) -> anyhow::Result<()> {
     }
 }
 
-/// The starter configuration to build on; `None` if the operator has written or edited the existing one.
-fn unedited(place: &Place) -> Option<String> {
-    match &place.existing {
-        None => Some(starter::portable().to_owned()),
-        // Its sites may rely on plain HTTP.
-        Some(it) if it.text == PACKAGED_0_3 => Some(starter::without_https(PACKAGED)),
-        Some(it) => starter::is_packaged(&it.text, email(&it.startup)).then(|| it.text.clone()),
-    }
-}
-
-fn email(startup: &Startup) -> Option<&str> {
-    Some(&startup.certificates_resolvers.get(RESOLVER)?.acme.as_ref()?.email)
-}
-
-/// Whether sections can be appended.
-fn is_extensible(text: &str, format: Format) -> bool {
-    format == Format::Yaml && !text.trim_start().starts_with('{')
-}
-
-/// The startup configuration, with all but the sections `api` and `cluster`.
+/// The existing startup configuration or the starter, with all that a peer needs but the section `cluster`.
 fn configuration(
     arguments: &Arguments,
     place: &Place,
     advertise: &str,
-) -> anyhow::Result<(PathBuf, String, Format)> {
-    let existing = place.existing.as_ref();
-    let path = existing.map_or_else(|| place.path("pontoon.yml"), |it| it.path.clone());
-    let format = existing.map_or(Format::Yaml, |it| it.format);
-    let secure = |text: String| match &arguments.email {
-        Some(address) => with_email(text, format, address).with_context(|| {
-            format!(
-                "{} exists: add the certificate resolver there, in the place of --email",
-                path.display()
-            )
-        }),
-        None => Ok(text),
+    requirements: &Requirements,
+) -> anyhow::Result<Draft> {
+    let (host, peer_port) = advertise.rsplit_once(':').unwrap_or_default();
+    let peer_port: u16 = peer_port.parse()?;
+    let servers = requirements.all.iter().filter_map(|requirement| match &requirement.need {
+        Need::Server(server) => Some(server.port),
+        _ => None,
+    });
+    let reserved: Vec<u16> = servers.chain([peer_port]).collect();
+    let mut draft = match &place.existing {
+        Some(existing) => Draft::new(&existing.text, existing.format)?,
+        None => Draft::new(&new_configuration(place, &reserved), Format::Yaml)?,
     };
-    let text = match (unedited(place), existing) {
-        (None, Some(own)) => secure(adapt(own, arguments)?)?,
-        (starter, _) => extend(secure(starter.unwrap_or_default())?, arguments, advertise)?,
-    };
-    Ok((path, text, format))
+    if let Some(email) = &arguments.email {
+        additions::https(&mut draft, email)?;
+    }
+    additions::docker(&mut draft, arguments.docker)?;
+    add_if_possible(&mut draft, "the dashboard's port", |draft| {
+        additions::local_entry_point(draft, &reserved)
+    });
+    if let Some(port) = arguments.monitoring_port {
+        ensure!(
+            port != peer_port,
+            "--monitoring-port {port} is taken: choose another, such as 8082"
+        );
+        additions::monitoring_port(&mut draft, &format!("{host}:{port}"), port)?;
+    }
+    add_if_possible(&mut draft, "monitoring", additions::local_monitoring);
+    add_if_possible(&mut draft, "the API", |draft| additions::api(draft, &place.path("tokens")));
+    Ok(draft)
 }
 
-/// Enables the starter's lines for HTTPS, or else only adds the resolver. `None` if neither is possible.
-fn with_email(text: String, format: Format, address: &str) -> Option<String> {
-    let startup = parse(&text, format).ok()?;
-    if email(&startup) == Some(address) {
-        return Some(text);
-    }
-    if !is_extensible(&text, format) || !startup.certificates_resolvers.is_empty() {
-        return None;
-    }
-    let enabled = starter::with_https(&text, address);
-    if parse(&enabled, format).is_ok_and(|it| email(&it) == Some(address)) {
-        return Some(enabled);
-    }
-    output::line(&format!(
-        "The entry points stay as they are, without a new redirect. For a certificate, give a router `tls: {{certResolver: {RESOLVER}}}`."
-    ));
-    Some(format!(
-        "{text}\ncertificatesResolvers:\n  {RESOLVER}:\n    acme:\n      email: {}\n      tlsChallenge: {{}}\n",
-        json!(address)
-    ))
+fn new_configuration(place: &Place, reserved_ports: &[u16]) -> String {
+    let text = starter::with_dashboard_port(starter::dashboard_port(reserved_ports));
+    // `join` gives every machine the same directory of route files, and only the system's is right for all of them.
+    if place.is_system() { text } else { without_yaml_section(&text, "providers") }
 }
 
-/// Prepares the operator's own configuration for several machines.
-fn adapt(own: &Existing, arguments: &Arguments) -> anyhow::Result<String> {
-    let path = own.path.display();
-    ensure!(
-        !arguments.docker || own.startup.providers.docker.is_some(),
-        "{path} exists: add `providers.docker` there, in the place of --docker"
-    );
-    ensure!(
-        arguments.monitoring_port.is_none(),
-        "{path} exists: set `ping.entryPoint` and `metrics.prometheus.entryPoint` there, in the place of --monitoring-port"
-    );
-    let mut text = own.text.clone();
-    if docker::needs_each_peer(&text, &own.startup) {
-        let edited = docker::with_each_peer(&text, own.format);
-        let verb = if edited.is_some() { "this sets" } else { "before the start, set" };
-        output::line(&format!(
-            "Each machine has its own Docker engine, so {verb} `providers.docker.runsOn: eachPeer`."
-        ));
-        text = edited.unwrap_or(text);
+/// Makes an addition that no flag has asked for: all of it, or else nothing, with a note.
+fn add_if_possible(
+    draft: &mut Draft,
+    what: &str,
+    add: impl FnOnce(&mut Draft) -> anyhow::Result<()>,
+) {
+    let mut extended = draft.clone();
+    match add(&mut extended) {
+        Ok(()) => *draft = extended,
+        Err(error) => output::note(&format!("note: left out {what}: {error}")),
     }
-    Ok(text)
 }
 
 /// `pontoon cluster found`
@@ -231,54 +220,39 @@ fn print_next_steps(start_command: &str, tokens: &[String], ttl: Duration) {
     output::line("\n`pontoon cluster token` prints another join token.");
 }
 
-const API_ENTRY_POINT: &str = r#"
-entryPoints:
-  # The API and the dashboard, for this machine only.
-  traefik:
-    address: "127.0.0.1:8080"
-    http: {aliasHeadersStrategy: keep}
-"#;
-
-const DOCKER: &str = "\nproviders:\n  docker: {runsOn: eachPeer, exposedByDefault: false}\n";
-
-/// Adds the loopback entry point, monitoring and Docker to the starter configuration.
-fn extend(mut text: String, arguments: &Arguments, advertise: &str) -> anyhow::Result<String> {
-    let mut entry_points = API_ENTRY_POINT.to_owned();
-    if arguments.docker {
-        let section = "\nproviders:\n";
-        text =
-            if text.contains(section) { text.replacen(section, DOCKER, 1) } else { text + DOCKER };
-    }
-    let mut options = "{}";
-    if let Some(port) = arguments.monitoring_port {
-        let (host, peer_port) = advertise.rsplit_once(':').unwrap_or_default();
-        ensure!(
-            ![80, 443].contains(&port) && peer_port.parse() != Ok(port),
-            "--monitoring-port {port} is taken: choose another, such as 8080"
-        );
-        write!(entry_points, "  monitoring:\n    address: {}\n", json!(format!("{host}:{port}")))?;
-        entry_points.push_str("    http: {aliasHeadersStrategy: keep}\n");
-        // Routers without `entryPoints` must not be served there.
-        text = starter::without_https(&text);
-        if !text.contains("asDefault:") {
-            text = text.replace("\n    address:", "\n    asDefault: true\n    address:");
+/// Says how to use the dashboard, where that differs from the manual. `token_file` holds the new admin token.
+fn print_access(draft: &Draft, token_file: Option<&Path>) {
+    let api = draft.startup.api.as_ref();
+    match (api.is_some_and(|api| api.insecure), additions::local_address(draft)) {
+        (true, Some(address)) if !address.ends_with(&format!(":{DASHBOARD_PORT}")) => {
+            output::line(&format!("The dashboard is at http://{address}/dashboard/."));
         }
-        options = "{entryPoint: monitoring}";
+        (true, _) => {}
+        (false, _) => output::line(
+            "The dashboard needs a router to `api@internal`, or `api.insecure: true` with the entry point `traefik` on loopback.",
+        ),
     }
-    write!(text, "\nping: {options}\n\nmetrics:\n  prometheus: {options}\n")?;
-    Ok(text.replacen("\nentryPoints:\n", &entry_points, 1))
-}
-
-fn api(token_file: &Path, is_on_port: bool) -> String {
-    let token_file = Value::from(token_file.display().to_string());
-    format!("\napi:\n  insecure: {is_on_port}\n  writable: true\n  tokenFile: {token_file}\n")
+    if let Some(file) = token_file {
+        let file = output::quoted(&file.display().to_string());
+        output::line(&format!("The token for changes in the dashboard is in {file}."));
+    } else if api.is_none_or(|api| api.writable != Some(true)) {
+        output::line(
+            "To change routes through the API, set `api.writable: true` before the start, and run `pontoon token create NAME` after it.",
+        );
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use clap::FromArgMatches as _;
 
+    use super::super::section::parse;
+    use super::starter::PACKAGED;
     use super::*;
+
+    /// Upgrades leave the starter of an earlier release in place.
+    const PACKAGED_0_3: &str = include_str!("../../../tests/fixtures/starter/0.3.0.yml");
+    const PACKAGED_0_4: &str = include_str!("../../../tests/fixtures/starter/0.4.0.yml");
 
     /// What `init --email` makes of the `existing` configuration.
     fn initialize(existing: Option<&str>, flags: &[&str]) -> Startup {
@@ -307,16 +281,23 @@ mod tests {
     }
 
     #[test]
-    fn the_packaged_configuration_gets_all_that_a_new_one_has() {
+    fn each_starter_gets_all_that_a_new_one_has_whether_or_not_it_is_edited() {
         let enabled = starter::with_https(PACKAGED, "a@example.com");
-        for existing in [None, Some(PACKAGED), Some(enabled.as_str()), Some(PACKAGED_0_3)] {
+        let starters = [PACKAGED, &enabled, PACKAGED_0_4, PACKAGED_0_3];
+        let edited = starters.map(|text| format!("{text}accessLog: {{}}\n").replace('\n', "\r\n"));
+        let all = starters.into_iter().chain(edited.iter().map(String::as_str));
+        for existing in all.map(Some).chain([None]) {
             let startup = initialize(existing, &[]);
-            assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
+            assert!(startup.entry_points["traefik"].address.starts_with("127.0.0.1:"));
             assert_eq!(startup.providers.file.is_some(), existing.is_some());
-            assert!(startup.certificates_resolvers.contains_key("letsencrypt"));
+            let acme = startup.certificates_resolvers["letsencrypt"].acme.as_ref().unwrap();
+            assert_eq!(acme.key_type, "EC256");
+            assert_eq!(acme.http_challenge.as_ref().unwrap().entry_point, "web");
+            assert!(acme.tls_challenge.is_some());
             assert_eq!(json!(startup)["metrics"]["prometheus"]["entryPoint"], "traefik");
-            assert!(startup.providers.docker.is_none());
-            assert!(startup.ping.is_some() && startup.api.unwrap().insecure);
+            assert!(startup.providers.docker.is_none() && startup.ping.is_some());
+            let api = startup.api.unwrap();
+            assert!(api.insecure && api.writable == Some(true) && !api.token_file.is_empty());
         }
     }
 
@@ -327,7 +308,7 @@ mod tests {
         {
             let startup = initialize(existing, &["--monitoring-port=8080"]);
             assert_eq!(startup.entry_points["monitoring"].address, "10.0.0.1:8080");
-            assert_eq!(startup.entry_points["traefik"].address, "127.0.0.1:8080");
+            assert!(startup.entry_points["traefik"].address.starts_with("127.0.0.1:"));
             for (name, entry_point) in &startup.entry_points {
                 assert_eq!(entry_point.as_default, name.starts_with(default), "{name}");
             }
@@ -351,9 +332,30 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_configuration_gets_a_resolver_but_no_port() {
-        let startup = initialize(Some(&PACKAGED.replace("INFO", "WARN")), &[]);
-        assert!(startup.certificates_resolvers.contains_key("letsencrypt"));
-        assert!(!startup.entry_points.contains_key("traefik"));
+    fn a_chosen_docker_mode_and_a_remote_engine_stay() {
+        for docker in ["{runsOn: leader}", "{endpoint: 'tcp://10.0.0.9:2376'}"] {
+            let text = format!("providers: {{docker: {docker}}}");
+            let before = parse(&text, Format::Yaml).unwrap();
+            assert_eq!(initialize(Some(&text), &[]).providers, before.providers);
+        }
+    }
+
+    #[test]
+    fn the_default_entry_point_stays() {
+        let startup = initialize(Some("log: {level: WARN}"), &[]);
+        assert_eq!(startup.entry_points["http"].address, ":80");
+    }
+
+    #[test]
+    fn nothing_is_exposed_on_a_public_port() {
+        for existing in ["ping: {}", "entryPoints: {traefik: {address: ':8080'}}"] {
+            let startup = initialize(Some(existing), &[]);
+            assert_eq!(startup.entry_points["traefik"].address, ":8080");
+            assert!(startup.metrics.is_none() && !startup.api.unwrap().insecure);
+        }
+        for api in ["{insecure: true}", "{}", "{writable: false}"] {
+            let text = format!("api: {api}");
+            assert_eq!(initialize(Some(&text), &[]).api, parse(&text, Format::Yaml).unwrap().api);
+        }
     }
 }

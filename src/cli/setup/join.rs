@@ -12,9 +12,12 @@ use pontoon_config::node::Format;
 use pontoon_control::membership::admission::{Application, Callback, Cancellation, Setup};
 use pontoon_startup::{Dns, Startup};
 use serde_json::{Map, Value, json};
+use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::files::{Options, Place, address, retire};
+use super::files::{Options, Place, SYSTEM_DATA, address, retire};
+use super::obstacles::{self, Machine};
+use super::search;
 use super::section::{cluster_options, parse, with_cluster};
 use crate::cli::output;
 
@@ -44,7 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         token => token.to_owned(),
     };
     let invitation = Invitation::from_token(&token)?;
-    let place = arguments.options.place()?;
+    let place = arguments.options.place_to_replace()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut attempt = Attempt { runtime, invitation, id: rand::random(), peer: None, guess: None };
     let installed = attempt.fetch(arguments).and_then(|setup| {
@@ -52,9 +55,11 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let local = attempt.guess.map_or_else(|| setup.advertise.clone(), |it| it.to_string());
         Ok((install(&setup, &local, &place, arguments)?, setup))
     });
-    let (path, Setup { name, advertise, replaces, .. }) = &installed.map_err(|error| {
+    let (installed, setup) = &installed.map_err(|error| {
         anyhow::anyhow!("{}{}", output::one_line(&output::with_causes(&error)), attempt.cancel())
     })?;
+    let Setup { name, advertise, replaces, .. } = setup;
+    let path = &installed.path;
     if *replaces {
         output::line(&format!("It replaces the unreachable peer {}.", output::one_line(name)));
     }
@@ -71,13 +76,48 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             path.display()
         ));
     }
+    let start_command = place
+        .start_command(path, installed.has_relative_paths.then_some(installed.working.as_path()));
+    print_obstacles(installed, setup, &place, &attempt.runtime);
     output::line(&format!(
         "\nStart this peer. It joins as {}, at {}:",
         output::one_line(name),
         output::one_line(advertise)
     ));
-    output::line(&format!("  {}", place.start_command(path)));
+    output::line(&format!("  {start_command}"));
+    // A slow name lookup must not delay the end of the command.
+    attempt.runtime.shutdown_background();
     Ok(ExitCode::SUCCESS)
+}
+
+/// The startup configuration that has been written.
+struct Installed {
+    path: PathBuf,
+    startup: Startup,
+    /// The directory at which its relative paths begin.
+    working: PathBuf,
+    has_relative_paths: bool,
+}
+
+fn print_obstacles(installed: &Installed, setup: &Setup, place: &Place, runtime: &Runtime) {
+    let Installed { path, startup, working, .. } = installed;
+    // A peer of 0.4.0 does not say what its sites need, but its route files are here.
+    let requirements = setup.requirements.clone().unwrap_or_else(|| {
+        let theirs =
+            Format::of(&setup.startup.path).and_then(|it| parse(&setup.startup.text, it).ok());
+        let peer = theirs.and_then(|it| it.cluster).map(|it| it.name).filter(|it| !it.is_empty());
+        drop(std::env::set_current_dir(working));
+        obstacles::of_route_files(path, peer.as_deref().unwrap_or("THAT-PEER"), runtime)
+    });
+    let machine = Machine {
+        setup,
+        startup,
+        file: path,
+        former: place.existing.as_ref().map(|existing| &existing.startup),
+        working,
+        is_service: place.is_service(path),
+    };
+    machine.print_obstacles(&requirements, runtime);
 }
 
 /// A container's command is process 1, and its default host name is its short id.
@@ -86,17 +126,24 @@ fn is_container() -> bool {
     std::process::id() == 1 || (name.len() == 12 && name.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
-/// Writes all files, and returns the path of the startup configuration. That comes last, so a failed join can be repeated.
+/// Writes all files. The startup configuration comes last, so a failed join can be repeated.
 fn install(
     setup: &Setup,
     local: &str,
     place: &Place,
     arguments: &Arguments,
-) -> anyhow::Result<PathBuf> {
+) -> anyhow::Result<Installed> {
     let (files, path, startup) = files(setup, local, place, arguments)?;
     let dependencies = &setup.dependencies;
-    let base = if dependencies.runs_in_data_dir { place.data.clone() } else { place.path("") };
-    let routes = startup.providers.file.unwrap_or_default();
+    search::note_other_file(&path);
+    let base = if place.is_service(&path) {
+        PathBuf::from(SYSTEM_DATA)
+    } else if dependencies.runs_in_data_dir {
+        place.data.clone()
+    } else {
+        place.path("").components().collect()
+    };
+    let routes = startup.providers.file.clone().unwrap_or_default();
     if !routes.directory.is_empty() {
         place.create_directory(&base.join(&routes.directory))?;
     }
@@ -115,20 +162,17 @@ fn install(
             place.data.join("before-join").display()
         ));
     }
-    let needed =
-        dependencies.omitted.iter().map(PathBuf::as_path).chain([Path::new(&routes.filename)]);
-    for missing in needed.filter(|needed| !base.join(needed).exists()) {
-        output::line(&output::one_line(&format!(
-            "Copy {} from another peer: the configuration names it.",
-            missing.display()
-        )));
-    }
-    Ok(path)
+    let copied = dependencies.files.iter().map(|file| &file.path).chain(&dependencies.omitted);
+    let has_relative_paths = copied
+        .map(PathBuf::as_path)
+        .chain([&routes.directory, &routes.filename].map(Path::new))
+        .any(|path| path.is_relative() && !path.as_os_str().is_empty());
+    Ok(Installed { path, startup, working: base, has_relative_paths })
 }
 
 /// One use of a token.
 struct Attempt {
-    runtime: tokio::runtime::Runtime,
+    runtime: Runtime,
     invitation: Invitation,
     id: u64,
     /// The peer that may have counted it.
@@ -245,6 +289,9 @@ fn files(
         files.push((place.path("tokens"), tokens.text.clone()));
         moved.push((tokens.path.display().to_string(), place.path("tokens").display().to_string()));
     }
+    if let Some(filename) = own_route_file(setup, &theirs) {
+        moved.push((filename.to_owned(), path.display().to_string()));
+    }
     moved.extend(own_addresses(&theirs, &setup.advertised_there, local));
     let text = moved
         .iter()
@@ -269,6 +316,16 @@ fn files(
     let (text, startup) = with_cluster(&text, format, &cluster)?;
     files.push((path.clone(), text));
     Ok((files, path, startup))
+}
+
+/// `providers.file.filename`, if it names the startup configuration itself. Any other route file is among the dependencies.
+fn own_route_file<'a>(setup: &Setup, theirs: &'a Startup) -> Option<&'a str> {
+    let filename = &theirs.providers.file.as_ref()?.filename;
+    let path = Path::new(filename);
+    let dependencies = &setup.dependencies;
+    let mut others = dependencies.files.iter().map(|file| &file.path).chain(&dependencies.omitted);
+    (path.file_name() == setup.startup.path.file_name() && others.all(|other| other != path))
+        .then_some(filename.as_str())
 }
 
 /// Adapts the options in `cluster` for a standby, and points out what those of a standby may lack.

@@ -20,11 +20,19 @@ pub(super) fn with_cluster(
         }
         (_, Format::Toml) => {
             let lines = options.iter().map(|(name, value)| format!("  {name} = {}\n", toml(value)));
-            format!("{}\n[cluster]\n{}", without(text, toml_table), lines.collect::<String>())
+            format!(
+                "{}\n[cluster]\n{}",
+                without(text, "cluster", toml_table),
+                lines.collect::<String>()
+            )
         }
         (_, Format::Json | Format::Yaml) => {
             let lines = options.iter().map(|(name, value)| format!("  {name}: {value}\n"));
-            format!("{}\ncluster:\n{}", without(text, yaml_key), lines.collect::<String>())
+            format!(
+                "{}\ncluster:\n{}",
+                without_yaml_section(text, "cluster"),
+                lines.collect::<String>()
+            )
         }
     };
     let startup = parse(&text, format)
@@ -51,12 +59,16 @@ pub(super) fn parse(text: &str, format: Format) -> anyhow::Result<Startup> {
     Ok(load_document(&inputs, &document)?.startup)
 }
 
-/// `text` without the lines of `cluster`. `section_of` names the section that a line begins, if it begins one.
-fn without(text: &str, section_of: fn(&str) -> Option<&str>) -> String {
+pub(super) fn without_yaml_section(text: &str, section: &str) -> String {
+    without(text, section, yaml_key)
+}
+
+/// `text` without the lines of `section`. `section_of` names the section that a line begins, if it begins one.
+fn without(text: &str, section: &str, section_of: fn(&str) -> Option<&str>) -> String {
     let mut is_inside = false;
     let is_kept = |line: &&str| {
         if let Some(name) = section_of(line) {
-            is_inside = name.trim().trim_matches(['"', '\'']).eq_ignore_ascii_case("cluster");
+            is_inside = name.trim().trim_matches(['"', '\'']).eq_ignore_ascii_case(section);
         }
         !is_inside || line.starts_with('#')
     };
@@ -72,7 +84,7 @@ fn toml_table(line: &str) -> Option<&str> {
 }
 
 /// Texts and numbers are written as in JSON.
-fn toml(value: &Value) -> String {
+pub(super) fn toml(value: &Value) -> String {
     let members = match value {
         Value::Object(members) => members,
         Value::Array(items) => {

@@ -32,7 +32,9 @@ pub use pontoon_settings::{
     StaticRecord, Waf, Webhook, WebhookFormat,
 };
 
-pub use load::{Inputs, LoadError, Loaded, Origin, Selected, directories, load, load_document};
+pub use load::{
+    Inputs, LoadError, Loaded, Origin, Selected, directories, file_names, load, load_document,
+};
 
 pub use not_built::not_built;
 

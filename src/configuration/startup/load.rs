@@ -323,15 +323,14 @@ pub fn directories(environment: &[(String, String)]) -> Vec<PathBuf> {
     directories.into_iter().flatten().collect()
 }
 
-/// The paths to try. In each directory, Pontoon's file name precedes Traefik's.
+/// The names to try in each directory. Pontoon's precede Traefik's.
+pub fn file_names() -> impl Iterator<Item = String> {
+    let names = |stem| ["toml", "yaml", "yml"].map(|extension| format!("{stem}.{extension}"));
+    ["pontoon", "traefik"].into_iter().flat_map(names)
+}
+
+/// The paths to try, in order.
 fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
-    let mut candidates = Vec::new();
-    for directory in directories(environment) {
-        for name in ["pontoon", "traefik"] {
-            for extension in ["toml", "yaml", "yml"] {
-                candidates.push(directory.join(format!("{name}.{extension}")));
-            }
-        }
-    }
-    candidates
+    let paths = |directory: PathBuf| file_names().map(move |name| directory.join(name));
+    directories(environment).into_iter().flat_map(paths).collect()
 }

@@ -1,4 +1,4 @@
-//! The configuration in the cluster guide, with only paths and ports replaced. `edge/first_site.py` runs the README's.
+//! The configuration in the cluster guide, with only paths and ports replaced. `edge/growth.py` runs the README's.
 
 use super::peers::{json, peer_addresses, run, text, token};
 use crate::support::running::{Running, eventually, get};

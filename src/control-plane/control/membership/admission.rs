@@ -2,6 +2,7 @@
 
 mod callback;
 mod dependencies;
+mod requirements;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -23,6 +24,8 @@ use tracing::{info, warn};
 
 pub use self::callback::Callback;
 pub use self::dependencies::{Dependencies, Dependency};
+pub use self::requirements::{Need, Requirement, Requirements, Server};
+use crate::plan::follow::View;
 
 const DOCUMENT: &str = Invitation::USES_DOCUMENT;
 /// Longest validity of a token.
@@ -78,6 +81,9 @@ pub struct Setup {
     pub tokens: Option<SharedFile>,
     #[serde(default)]
     pub dependencies: Dependencies,
+    /// A peer of 0.4.0 sends none.
+    #[serde(default)]
+    pub requirements: Option<Requirements>,
     /// The machine takes the place of the unreachable member of its name.
     #[serde(default)]
     pub replaces: bool,
@@ -127,6 +133,7 @@ pub struct Admission {
     /// Absent where flags or variables configure this peer.
     pub startup_file: Option<PathBuf>,
     pub startup: Current,
+    pub view: View,
     /// Recent joins through this peer: [`Application::attempt`], and the name that was given.
     pub attempts: Mutex<VecDeque<(u64, String)>>,
 }
@@ -217,11 +224,13 @@ impl Admission {
         self.await_fresh_status(&application).await;
         let name = self.use_token(&terms, &application).await?;
         info!(name, %from, "a machine has received the setup for a join token");
+        let requirements = self.requirements(&name).await;
         let status = self.cluster.status();
         let own = status.peers.iter().find(|peer| peer.name == status.name);
         let setup = Setup {
             replaces: status.peers.iter().any(|peer| peer.name == name),
             dependencies,
+            requirements,
             name,
             advertise: application.advertise,
             advertised_there: own.map(|peer| peer.address.clone()).unwrap_or_default(),
@@ -231,6 +240,15 @@ impl Admission {
             tokens,
         };
         serde_json::to_vec(&setup).map_err(|error| error.to_string())
+    }
+
+    /// What the sites that this peer serves need of the machine `newcomer`.
+    async fn requirements(&self, newcomer: &str) -> Option<Requirements> {
+        let compiled = self.view.load().compiled.clone();
+        let peer = self.cluster.status().name;
+        let newcomer = newcomer.to_owned();
+        let collect = move || Requirements::of(&compiled, &peer, &newcomer);
+        Some(tokio::task::spawn_blocking(collect).await.ok()?.keep_host_local().await)
     }
 
     /// Replaces a guessed address if the request has come from another one, at which the machine can be reached.

@@ -11,24 +11,21 @@ import socket
 import ssl
 import subprocess
 import tempfile
-import threading
 import unittest
-from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
-from kit import ca, namespaces
+from kit import namespaces
+from kit.lets_encrypt import ADDRESS as CA
+from kit.lets_encrypt import NAME as CA_NAME
+from kit.lets_encrypt import TRUSTED, LetsEncrypt
 from kit.needs import needs
-from kit.processes import kill, start_program
 
 ROOT = Path(__file__).resolve().parents[4]
 BINARY = Path(os.environ["PONTOON"]).resolve()
 manual = SimpleNamespace(**runpy.run_path(str(ROOT / "tests/manual")))
-CA, CA_NAME = "10.0.0.100", "acme-v02.api.letsencrypt.org"
-TRUSTED = "/etc/ssl/certs/ca-certificates.crt"
 STARTUP, DATA = "/etc/pontoon/pontoon.yml", "/var/lib/pontoon"
-PACKAGED, PACKAGED_0_3 = ROOT / "deploy/package.d/pontoon.yml", ROOT / "src/cli/setup/packaged-0.3.yml"
+PACKAGED, PACKAGED_0_3 = ROOT / "deploy/package.d/pontoon.yml", ROOT / "tests/fixtures/starter/0.3.0.yml"
 # As the systemd unit runs it.
 SERVICE = (
     f"env -C {DATA} setpriv --reuid pontoon --regid pontoon --clear-groups --inh-caps +net_bind_service "
@@ -91,23 +88,10 @@ class Network(unittest.TestCase):
     def setUp(self) -> None:
         self.assertFalse(subprocess.check_output(["ip", "route"]), "needs a network namespace of its own")
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.shell = manual.Shell(BINARY, self.root)
-        self.addCleanup(self.shell.close)
         self.files = self.root / "reader"
-        self.start_ca()
-
-    def start_ca(self) -> None:
+        self.files.mkdir()
         namespaces.add_bridge("bridge0", CA)
-        context = ca.self_signed(self.files / "api.pem", self.files / "api.key", f"IP:{CA},DNS:{CA_NAME}")
-        start_program(self, *ca.NAME_SERVER, "-defaultIPv4=10.0.0.1")
-        pebble = ca.start_pebble(self.files / "api.pem", f"{CA}:14000", self.files / "pebble.log", f"{CA}:15000")
-        self.addCleanup(kill, pebble)
-        for url, name in [("14000/dir", "directory"), ("15000/roots/0", "root.pem")]:
-            manual.wait_for_output(self.shell, f"curl -fsS --cacert api.pem -o {name} https://{CA}:{url}", "")
-        # Pebble's directory has another path than Let's Encrypt's.
-        server = ThreadingHTTPServer((CA, 443), partial(SimpleHTTPRequestHandler, directory=self.files))
-        server.socket = context.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.lets_encrypt = LetsEncrypt(self, self.files)
 
     def machine(self, number: int = 1) -> Machine:
         machine = Machine(self.root, number)
@@ -150,20 +134,24 @@ class Manual(Network):
         machine.do(f"{line} --print > pontoon.yml", "pontoon check --strict")
         self.serves_across_a_restart(machine, line, line, "pontoon")
 
-    def test_the_file_of_the_readme(self) -> None:
+    def test_the_printed_file_has_a_dashboard(self) -> None:
         machine = self.machine()
-        manual.follow(machine, "yaml", block("README.md", "entryPoints:"))
+        machine.do(block("README.md", "--print").splitlines()[0])
         self.serves_across_a_restart(machine, "pontoon", "pontoon")
         machine.start("pontoon")
         machine.expect("curl -fsS http://127.0.0.1:8080/dashboard/ | grep -c '<html'", "1")
+        machine.do("pontoon token create me --role write")
 
     def test_three_machines(self) -> None:
         machines = {f"edge-{number}": self.machine(number) for number in (1, 2, 3)}
         tokens, starts = [], {}
         for step in manual.blocks(ROOT / "docs/start/THREE-MACHINES.md"):
+            # deploy/growth.py follows the section for the Debian package.
+            if "systemctl" in step.text:
+                continue
             if step.language == "yaml":
                 manual.follow(machines["edge-1"], step.language, step.text)
-            for name, command, expected in re.findall(r"(?m)^(edge-\d)# (.*)\n((?:(?!edge-\d#).*\n)*)", step.text):
+            for name, command, expected in manual.exchanges(step.text):
                 machine = machines[name]
                 if command.startswith(("curl", "pontoon cluster status")):
                     machine.expect(command, expected)

@@ -25,6 +25,9 @@ pub struct Dependencies {
     pub omitted: Vec<PathBuf>,
     /// Relative paths begin at `dataDir`, as under the systemd unit.
     pub runs_in_data_dir: bool,
+    /// Where relative paths begin on the peer. It is empty if the peer runs 0.4.0.
+    #[serde(default)]
+    pub working_directory: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,7 +60,8 @@ impl Dependencies {
             |one: &Path, other: &Path| fs::canonicalize(one).ok() == fs::canonicalize(other).ok();
         let runs_in_data_dir =
             startup.cluster.iter().any(|it| is_same(it.data_dir.as_ref(), ".".as_ref()));
-        let mut found = Self { runs_in_data_dir, ..Self::default() };
+        let working_directory = std::env::current_dir().unwrap_or_default();
+        let mut found = Self { runs_in_data_dir, working_directory, ..Self::default() };
         let (mut bytes_left, mut seen) = (BYTES_MAX, BTreeSet::new());
         for path in paths(startup)
             .into_iter()

@@ -1,0 +1,257 @@
+//! Adds options to the text of a startup configuration. The rest keeps its comments and order.
+//!
+//! YAML, TOML and JSON each have several ways to write a table. So several edits are tried, and one counts only if the
+//! parsed result is the former tree with exactly that option added.
+
+use anyhow::Context as _;
+use pontoon_config::node::{self, Document, Entry, Format, Node};
+use pontoon_startup::Startup;
+use serde_json::{Map, Value, json};
+
+use super::section::{parse, toml};
+
+/// Values that stand for a table without options.
+const EMPTY_TABLES: [&str; 5] = ["{}", "true", "True", "null", "~"];
+
+/// A valid startup configuration that is being extended.
+#[derive(Clone)]
+pub(super) struct Draft {
+    pub(super) text: String,
+    pub(super) format: Format,
+    pub(super) startup: Startup,
+    root: Node,
+}
+
+impl Draft {
+    pub(super) fn new(text: &str, format: Format) -> anyhow::Result<Self> {
+        let mut text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        if !text.ends_with('\n') {
+            text.push('\n');
+        }
+        let startup = parse(&text, format)?;
+        let root = Document::parse("", &text, format)?.root;
+        Ok(Self { text, format, startup, root })
+    }
+
+    /// Whether the option is written with a value. `startup` cannot tell that from a default.
+    pub(super) fn has(&self, path: &[&str]) -> bool {
+        let node = path.iter().try_fold(&self.root, |node, key| node.get(key));
+        node.is_some_and(|node| node.value != node::Value::Null)
+    }
+
+    /// Writes the option, unless it has a value already.
+    pub(super) fn add(&mut self, path: &[&str], value: &Value) -> anyhow::Result<()> {
+        if !self.has(path) {
+            let failure =
+                || format!("`{}: {value}` cannot be added: write it there", path.join("."));
+            let text = self.edited(path, value).with_context(failure)?;
+            *self = Self::new(&text, self.format).with_context(failure)?;
+        }
+        Ok(())
+    }
+
+    fn edited(&self, path: &[&str], value: &Value) -> Option<String> {
+        let written = self.entries_along(path);
+        let missing = path.get(written.len()..)?;
+        let mut expected = tree(&self.root);
+        let mut slot = &mut expected;
+        for key in written.iter().map(|entry| entry.key.as_str()).chain(missing.iter().copied()) {
+            if !slot.is_object() {
+                *slot = json!({});
+            }
+            slot = slot.as_object_mut()?.entry(key).or_insert(Value::Null);
+        }
+        *slot = tree(&Document::parse("", &json!([value]).to_string(), Format::Json).ok()?.root)
+            .get(0)?
+            .clone();
+
+        let addition =
+            missing.iter().rev().fold(value.clone(), |inner, key| json!({ *key: inner }));
+        let parent = written.last().copied();
+        let edits = [
+            self.as_yaml_block(parent, &addition),
+            self.as_toml_table(path, value),
+            parent.and_then(|parent| self.below_toml_header(parent, &addition)),
+            parent.and_then(|parent| self.in_place_of_empty_table(parent, &addition)),
+            self.within_braces(parent, &addition),
+            self.as_dotted_toml_key(path, value),
+        ];
+        edits.into_iter().flatten().find(|text| {
+            Document::parse("", text, self.format).is_ok_and(|it| tree(&it.root) == expected)
+        })
+    }
+
+    /// The entries of the longest beginning of `path` that is written.
+    fn entries_along(&self, path: &[&str]) -> Vec<&Entry> {
+        let mut node = &self.root;
+        let mut found = Vec::new();
+        for key in path {
+            let mut entries = node.entries().unwrap_or_default().iter();
+            let Some(entry) = entries.find(|it| it.key.eq_ignore_ascii_case(key)) else { break };
+            node = &entry.node;
+            found.push(entry);
+        }
+        found
+    }
+
+    fn split_at_key(&self, entry: &Entry) -> Option<(&str, &str)> {
+        let lines = self.text.split_inclusive('\n').take(entry.position.line.checked_sub(1)?);
+        let line_start: usize = lines.map(str::len).sum();
+        let mut characters = self.text.get(line_start..)?.char_indices();
+        let (column, _) = characters.nth(entry.position.column.checked_sub(1)?)?;
+        self.text.split_at_checked(line_start + column)
+    }
+
+    /// The text up to the `:` or `=` of `entry`, and what follows. A value that stands for an empty table is left out.
+    fn split_at_value(&self, entry: &Entry) -> Option<(&str, &str)> {
+        let (before, rest) = self.split_at_key(entry)?;
+        let (head, tail) = self.text.split_at_checked(before.len() + rest.find([':', '='])? + 1)?;
+        let value = tail.trim_start_matches([' ', '\t']);
+        let cleared = EMPTY_TABLES.iter().find_map(|empty| value.strip_prefix(empty));
+        Some((head, cleared.unwrap_or(tail)))
+    }
+
+    fn as_yaml_block(&self, parent: Option<&Entry>, addition: &Value) -> Option<String> {
+        let members = addition.as_object().filter(|_| self.format == Format::Yaml)?;
+        let Some(parent) = parent else {
+            return Some(format!("{}\n{}", self.text, block(members, 0)));
+        };
+        let sibling = parent.node.entries().and_then(<[Entry]>::first);
+        let column = sibling.map_or(parent.position.column + 2, |it| it.position.column);
+        let (head, tail) = self.split_at_value(parent)?;
+        let (line_end, rest) = tail.split_once('\n')?;
+        Some(format!("{head}{line_end}\n{}{rest}", block(members, column.checked_sub(1)?)))
+    }
+
+    fn in_place_of_empty_table(&self, parent: &Entry, addition: &Value) -> Option<String> {
+        let (head, tail) = self.split_at_value(parent)?;
+        Some(format!("{head} {}{tail}", self.inline(addition)))
+    }
+
+    fn within_braces(&self, parent: Option<&Entry>, addition: &Value) -> Option<String> {
+        let (before, rest) = match parent {
+            Some(parent) => self.split_at_key(parent)?,
+            None => ("", self.text.as_str()),
+        };
+        let (key, others) = rest.split_once('{')?;
+        let inline = self.inline(addition);
+        let members = inline.strip_prefix('{')?.strip_suffix('}')?.trim();
+        let separator = if others.trim_start().starts_with('}') { "" } else { ", " };
+        Some(format!("{before}{key}{{{members}{separator}{others}"))
+    }
+
+    fn as_toml_table(&self, path: &[&str], value: &Value) -> Option<String> {
+        let (key, parents) = path.split_last().filter(|_| self.format == Format::Toml)?;
+        let (header, lines) = match value {
+            Value::Object(members) => (path.join("."), toml_lines(members)),
+            _ => (parents.join("."), format!("  {key} = {}\n", toml(value))),
+        };
+        Some(format!("{}\n[{header}]\n{lines}", self.text))
+    }
+
+    fn below_toml_header(&self, parent: &Entry, addition: &Value) -> Option<String> {
+        let members = addition.as_object().filter(|_| self.format == Format::Toml)?;
+        let (before, rest) = self.split_at_key(parent)?;
+        let (header, rest) = rest.split_once('\n')?;
+        Some(format!("{before}{header}\n{}{rest}", toml_lines(members)))
+    }
+
+    fn as_dotted_toml_key(&self, path: &[&str], value: &Value) -> Option<String> {
+        (self.format == Format::Toml)
+            .then(|| format!("{} = {}\n{}", path.join("."), toml(value), self.text))
+    }
+
+    fn inline(&self, value: &Value) -> String {
+        if self.format == Format::Toml { toml(value) } else { value.to_string() }
+    }
+}
+
+/// The content of `node` without positions. All scalars are text.
+fn tree(node: &Node) -> Value {
+    match &node.value {
+        node::Value::Null => Value::Null,
+        node::Value::Scalar(scalar) => scalar.text.as_str().into(),
+        node::Value::List(items) => items.iter().map(tree).collect(),
+        node::Value::Map(entries) => {
+            entries.iter().map(|entry| (entry.key.clone(), tree(&entry.node))).collect()
+        }
+    }
+}
+
+fn block(members: &Map<String, Value>, indentation: usize) -> String {
+    let margin = " ".repeat(indentation);
+    let lines = members.iter().map(|(key, value)| match value {
+        Value::Object(inner) if !inner.is_empty() => {
+            format!("{margin}{key}:\n{}", block(inner, indentation + 2))
+        }
+        Value::String(text) => format!("{margin}{key}: {}\n", yaml_scalar(text)),
+        _ => format!("{margin}{key}: {value}\n"),
+    });
+    lines.collect()
+}
+
+/// `text`, in quotes unless it is a simple word.
+pub(super) fn yaml_scalar(text: &str) -> String {
+    let is_word = text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+        && !text.eq_ignore_ascii_case("null");
+    if is_word { text.to_owned() } else { json!(text).to_string() }
+}
+
+fn toml_lines(members: &Map<String, Value>) -> String {
+    let lines = members.iter().map(|(key, value)| format!("  {key} = {}\n", toml(value)));
+    lines.collect::<Vec<_>>().concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTATIONS: [(Format, &str); 13] = [
+        (Format::Yaml, "# docker\nproviders:\n    Docker: # é\n\n# b\n        network: docker\n"),
+        (Format::Yaml, "\u{feff}providers:\r\n  docker:\r\n    watch: true\r\nping:\r\nlog: {}"),
+        (Format::Yaml, "providers: {docker: {endpoint: 'unix://./docker.sock'}}"),
+        (Format::Yaml, "---\nproviders:\n  docker: {} # runsOn\n"),
+        (Format::Yaml, "providers:\n  docker: true\n"),
+        (Format::Yaml, "log: {level: INFO}\n"),
+        (Format::Yaml, r#"{"providers": {"docker": {}}}"#),
+        (Format::Json, r#"{"providers": {"docker": {"watch": true}}}"#),
+        (Format::Toml, "[providers.docker]\nwatch = true\n"),
+        (Format::Toml, "[providers]\n  [providers.docker]\n[entryPoints.web]\naddress = ':80'"),
+        (Format::Toml, "[providers]\ndocker = {}\n"),
+        (Format::Toml, "providers.docker.watch = true\n"),
+        (Format::Toml, "[log]\nlevel = 'INFO'\n"),
+    ];
+
+    #[test]
+    fn options_are_added_in_each_notation_and_comments_stay() {
+        for (format, text) in NOTATIONS {
+            let mut draft = Draft::new(text, format).unwrap();
+            draft.add(&["providers", "docker", "runsOn"], &json!("eachPeer")).expect(text);
+            draft.add(&["entryPoints", "own"], &json!({"address": "[::1]:1"})).expect(text);
+            draft.add(&["ping"], &json!({})).expect(text);
+            draft.add(&["ping", "entryPoint"], &json!("own")).expect(text);
+            let startup = json!(draft.startup);
+            assert_eq!(startup["providers"]["docker"]["runsOn"], "eachPeer", "{text}");
+            assert_eq!(startup["entryPoints"]["own"]["address"], "[::1]:1", "{text}");
+            assert_eq!(startup["ping"]["entryPoint"], "own", "{text}");
+            assert_eq!(draft.text.matches('#').count(), text.matches('#').count(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_written_value_stays() {
+        let mut draft = Draft::new("log:\n  Level: WARN\n", Format::Yaml).unwrap();
+        draft.add(&["log", "level"], &json!("INFO")).unwrap();
+        assert_eq!(draft.text, "log:\n  Level: WARN\n");
+    }
+
+    #[test]
+    fn an_edit_that_would_change_an_alias_too_is_rejected() {
+        let text = "entryPoints:\n  a: &both\n    address: ':0'\n  b: *both\n";
+        let mut draft = Draft::new(text, Format::Yaml).unwrap();
+        let error = draft.add(&["entryPoints", "a", "asDefault"], &json!(true)).unwrap_err();
+        assert!(error.to_string().contains("`entryPoints.a.asDefault: true`"), "{error}");
+        assert_eq!(draft.text, text);
+    }
+}
