@@ -14,7 +14,7 @@ const PATIENCE_MIN: Duration = Duration::from_secs(3);
 pub struct Counts {
     /// Responses below 400.
     pub successes: u64,
-    /// Responses of 500 and above, redirect loops, requests that have lost their router, and failed probes and connections.
+    /// Responses of 500 and above, redirects that loop or lead nowhere, requests that have lost their router, and failed probes and connections.
     pub errors: u64,
     /// Other responses of 400 and above, requests without a response, and failed handshakes.
     pub client_errors: u64,
@@ -28,6 +28,7 @@ pub(super) enum Outcome {
     Page,
     /// Only the next request shows whether it was a success.
     Redirect,
+    /// A redirect that never ends at a page: it loops, or its target has no router.
     Loop,
     Rejection,
     ClientError,

@@ -97,7 +97,8 @@ fn judge_router(
     hosts: &Hosts<'_>,
 ) -> Option<Finding> {
     let hosts: Vec<_> = router.hosts.iter().filter_map(|name| hosts.get(name.as_str())).collect();
-    let (own, finding) = (comparison.after, unless_failing(site, comparison.judge_traffic()));
+    let own = comparison.after;
+    let finding = unless_failing(site, comparison.judge_member(comparison.judge_traffic(), own));
     let explains =
         |host: &&Host<'_>| host.group.members.is_rerouted && host.comparison.explains(own);
     let has_moved = !router.former_routes.is_empty();
@@ -107,9 +108,7 @@ fn judge_router(
         // A mistyped host whose requests fail at a fallback router needs no baseline.
         Finding::Loss if has_moved && !is_stray && own.passes() == 0 => Finding::Outage,
         _ if hosts.is_empty() => finding,
-        Finding::Outage if !has_moved && hosts.iter().any(|it| is_alive(it.own.sample)) => {
-            Finding::Loss
-        }
+        // An outage counts even if other routers keep the host alive. If it may be intended, the rollback is only proposed.
         Finding::Loss | Finding::Quiet if is_stray => return None,
         Finding::Working if hosts.iter().any(|it| it.finding.fails()) => return None,
         _ => finding,

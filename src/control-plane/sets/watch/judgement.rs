@@ -81,7 +81,7 @@ impl Comparison {
         }
     }
 
-    /// Judges one host, which has received `own`, of a group for which `finding` holds.
+    /// Judges one host, which has received `own`, of a group for which `finding` holds. A router is a group of its own.
     pub(super) fn judge_member(&self, finding: Finding, own: Sample) -> Finding {
         let is_involved = own.failures() > 0 || (own.redirects > 0 && own.passes() == 0);
         let is_down = own.failures() >= REQUESTS_MIN && !is_alive(own);

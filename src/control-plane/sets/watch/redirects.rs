@@ -1,14 +1,14 @@
 //! Where redirects lead, and whether they end.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use pontoon_compile::Compiled;
 use pontoon_compile::source::{INTERNAL, split};
-use pontoon_router::{Target, canonical_host};
+use pontoon_router::{Target, canonical_host, tcp};
 use pontoon_upstream::resolve_location;
 
 const SLOTS: u64 = 4096;
@@ -82,6 +82,29 @@ impl Url {
             _ if split(&router.name).1 == INTERNAL => Match::Internal,
             Some(_) => Match::ByHost,
             None => Match::Other,
+        })
+    }
+
+    /// Whether an HTTP or TCP router of any entry point would take this URL from a client that sends `headers`. `is_tls`
+    /// replaces the URL's scheme.
+    pub(super) fn is_routed(
+        &self,
+        compiled: &Compiled,
+        is_tls: bool,
+        headers: &HeaderMap,
+        client: IpAddr,
+    ) -> bool {
+        let mut headers = headers.clone();
+        headers.extend(self.headers.clone());
+        let Ok(request) = Target::new(&Method::GET, &self.uri, &headers, client) else {
+            return false;
+        };
+        let protocols = [b"h2".as_slice(), b"http/1.1".as_slice()].map(Box::<[u8]>::from);
+        let handshake = tcp::Target { server_name: request.host(), protocols: &protocols, client };
+        compiled.plan.entry_points.values().any(|entry_point| {
+            let streams = entry_point.streams.as_ref().filter(|_| is_tls);
+            entry_point.table(is_tls).find(&request).is_some()
+                || streams.is_some_and(|streams| streams.secure.find(&handshake).is_some())
         })
     }
 }

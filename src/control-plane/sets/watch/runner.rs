@@ -102,7 +102,7 @@ impl Watcher {
 
     /// Starts to count for the watches whose change has become active on this peer.
     fn start_tallies(&self, active: Revision) -> Vec<(String, Revision, Arc<Tally>)> {
-        let Environment { replica, view, .. } = &self.environment;
+        let Environment { replica, view, addresses, .. } = &self.environment;
         let Some(document) = replica.document(PEOPLE) else { return Vec::new() };
         let (mut tallies, mut started) = (self.tallies.lock(), Vec::new());
         for (name, entry) in below(&document.entries, WATCHES) {
@@ -110,7 +110,8 @@ impl Watcher {
                 && !tallies.contains_key(&entry.revision)
                 && let Some(watch) = Watch::decode(entry)
             {
-                let tally = Arc::new(Tally::new(watch, view.clone()));
+                let ports = addresses.borrow().values().map(SocketAddr::port).collect();
+                let tally = Arc::new(Tally::new(watch, view.clone(), ports));
                 tallies.insert(entry.revision, tally.clone());
                 started.push((format!("{WATCHES}{name}"), entry.revision, tally));
             }

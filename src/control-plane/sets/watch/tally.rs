@@ -78,9 +78,19 @@ struct Host {
     role: Role,
 }
 
+/// A response that sends the visitor elsewhere.
+struct Redirect {
+    outcome: Outcome,
+    url: Url,
+    /// No router serves `url`.
+    is_dead_end: bool,
+}
+
 pub(super) struct Tally {
     pub(super) watch: Watch,
     view: View,
+    /// Those that this peer's entry points are bound to.
+    ports: Vec<u16>,
     started: Instant,
     /// The site of each router.
     routers: HashMap<Arc<str>, usize>,
@@ -91,7 +101,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(watch: Watch, view: View) -> Self {
+    pub(super) fn new(watch: Watch, view: View, ports: Vec<u16>) -> Self {
         let (mut routers, mut former) = (HashMap::new(), FormerTables::new());
         for (index, site) in watch.sites.iter().enumerate() {
             let Subject::Router { name, router } = &site.subject else { continue };
@@ -108,7 +118,8 @@ impl Tally {
             }
         }
         let (redirects, counted) = (Redirects::new(), PerCore::new(Slots::new));
-        Self { watch, view, started: Instant::now(), routers, hosts, former, redirects, counted }
+        let started = Instant::now();
+        Self { watch, view, ports, started, routers, hosts, former, redirects, counted }
     }
 
     pub(super) fn add(
@@ -222,7 +233,7 @@ impl Tally {
     }
 
     /// Notes where a response leads. `None` if it is no redirect.
-    fn follow(&self, visit: &Visit, response: &Response) -> Option<(Outcome, Url)> {
+    fn follow(&self, visit: &Visit, response: &Response) -> Option<Redirect> {
         let (host, is_tls) = (host_of(visit), visit.exchange.connection.tls.is_some());
         // A form may redirect to its own URL.
         let from = matches!(visit.method, Method::GET | Method::HEAD)
@@ -238,6 +249,7 @@ impl Tally {
             let mut names = compiled.plan.entry_points.keys();
             url.host() != host && names.any(|it| url.match_at(compiled, it) == Some(Match::ByHost))
         };
+        let mut is_dead_end = false;
         let outcome = if from.is_some_and(|from| self.redirects.note(from, to)) {
             Outcome::Loop
         } else if visit.exchange.is_identified() && visit.exchange.record().asked.is_none() {
@@ -245,10 +257,43 @@ impl Tally {
             Outcome::Rejection
         } else if is_other_site() {
             Outcome::Page
+        } else if self.is_new_dead_end(visit, &url) {
+            is_dead_end = true;
+            Outcome::Loop
         } else {
             Outcome::Redirect
         };
-        Some((outcome, url))
+        Some(Redirect { outcome, url, is_dead_end })
+    }
+
+    /// Whether the visitor will come back to this cluster, and find no router. What a router did before is not blamed on the
+    /// change.
+    fn is_new_dead_end(&self, visit: &Visit, url: &Url) -> bool {
+        let router = visit.exchange.record().router.clone();
+        let site = router.and_then(|name| self.watch.sites.get(*self.routers.get(&name)?));
+        let Some(before) = site.map(|site| site.baseline) else { return false };
+        let own_port = visit.headers.get(HOST).and_then(|host| {
+            host.to_str().ok()?.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
+        });
+        let port = url.port();
+        let is_our_port =
+            matches!(port, 80 | 443) || own_port == Some(port) || self.ports.contains(&port);
+        let compiled = &self.view.load().compiled;
+        let is_routed =
+            |is_tls| url.is_routed(compiled, is_tls, &visit.headers, visit.exchange.client());
+        if !is_our_port || before.redirects > before.pages() || is_routed(url.is_tls) {
+            return false;
+        }
+        let is_same_host = url.host() == host_of(visit);
+        // A proxy in front may terminate TLS, so that the visitor comes back without it.
+        if url.is_tls && visit.exchange.connection.tls.is_none() && is_routed(false) {
+            let is_same_page = is_same_host && url.uri.path() == visit.uri.path();
+            let is_first_redirect = before.pages() > 0 && before.redirects == 0;
+            let is_proxied = visit.exchange.forwarded_client().is_some();
+            let is_known = is_same_host || self.hosts.contains_key(&url.host());
+            return is_known && !is_proxied && (is_same_page || is_first_redirect);
+        }
+        is_same_host
     }
 }
 
@@ -266,15 +311,19 @@ impl Listener for Tally {
         let (status, redirect) = (response.status().as_u16(), self.follow(visit, response));
         let outcome = match (failure, &redirect) {
             (Some(failure), _) => classify(status, failure),
-            (None, Some((outcome, _))) => *outcome,
+            (None, Some(redirect)) => redirect.outcome,
             (None, None) => Outcome::Page,
         };
         let describe = |outcome| match outcome {
             Outcome::Page | Outcome::Rejection => None,
-            Outcome::Loop => Some(format!("{status}, in a loop of redirects")),
-            Outcome::Redirect => {
-                let url = &redirect.as_ref()?.1;
-                Some(format!("{status}, a redirect to {}://{}", url.uri.scheme()?, url.host()))
+            Outcome::Loop if !redirect.as_ref()?.is_dead_end => {
+                Some(format!("{status}, in a loop of redirects"))
+            }
+            Outcome::Loop | Outcome::Redirect => {
+                let Redirect { url, is_dead_end, .. } = redirect.as_ref()?;
+                let fault = if *is_dead_end { ", where no router serves it" } else { "" };
+                let scheme = url.uri.scheme()?;
+                Some(format!("{status}, a redirect to {scheme}://{}{fault}", url.host()))
             }
             Outcome::ClientError | Outcome::Hang | Outcome::Error => {
                 Some(format!("{status}, {}", failure?.message))

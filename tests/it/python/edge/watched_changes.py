@@ -146,6 +146,8 @@ class Row:
     patience_seconds: int = 40
     # `apply` can see the error in the files, so visitors need not notice it.
     is_invalid: bool = False
+    # A proposal does not suffice.
+    is_undone: bool = False
     # Why the verdict may be wrong. Even then, nothing may be opened.
     exempt: str = ""
 
@@ -223,6 +225,14 @@ ROWS = [
     # Middlewares
     bad("wrong prefix", site({"addPrefix": {"prefix": "/shop"}})),
     bad("forgotten stripPrefix", site(), site(strip("/shop")), ["/shop/cart"]),
+    bad(
+        "forgotten stripPrefix of one router",
+        beside(under("/shop")),
+        beside(under("/shop"), strip("/shop")),
+        ["/", "/shop/cart"],
+        is_undone=True,
+    ),
+    bad("wrong service of one router", beside(under("/api"), to=[OTHER]), beside(under("/api")), API, is_undone=True),
     bad("wrong capture group", site({"replacePathRegex": {"regex": "^/(api)/(.*)", "replacement": "/$1"}}), wanted=API),
     bad("body limit in the wrong unit", site({"buffering": {"maxRequestBodyBytes": 10}}), wanted=FORM),
     bad("empty API key", site(NO_KEY), site(OLD_KEY), ["/any-key"]),
@@ -233,7 +243,8 @@ ROWS = [
     bad("loop between two hosts", site(redirect("//", "//www.")) + site(redirect("www.", ""), name="SITE-2", rule=WWW)),
     bad("loop by a lost header", site(), site(header("X-Forwarded-Proto", "https")), ["/secure"]),
     bad("redirect to a missing page", site(redirect("test/$", "test/home")), wanted=["/"]),
-    bad("redirect to HTTPS without a router", site(TO_HTTPS)),
+    bad("redirect to HTTPS without a router", site(TO_HTTPS), is_undone=True),
+    bad("redirect of one path to nothing", beside(under("/api"), TO_HTTPS), beside(under("/api")), API, is_undone=True),
     # TLS
     bad("certificate for another name", secure(host="SITE-typo.test"), secure(), HTTPS),
     bad("expired certificate", secure(last_year=2021), secure(), HTTPS),
@@ -392,6 +403,8 @@ class Outcome:
             yield f"to its visitors, the change is not {row.kind}"
         if not row.exempt and row.kind == "bad" and self.status == 0:
             yield "it exits with 0"
+        if row.is_undone and self.is_live:
+            yield "it is not rolled back"
         if not row.exempt and row.kind == "good" and not self.is_live:
             yield "it is rolled back"
 
