@@ -36,6 +36,10 @@ pub(crate) static SHORTAGE: Notify = Notify::const_new();
 #[derive(Debug, Clone, Default)]
 pub struct Account(Arc<AtomicUsize>);
 
+/// Refers to an [`Account`] without keeping it.
+#[derive(Debug, Clone)]
+pub(crate) struct WeakAccount(Weak<AtomicUsize>);
+
 /// The right to one descriptor, until it is dropped. The default is exempt from the budget.
 #[derive(Debug, Default)]
 pub struct Permit([Option<Account>; 2]);
@@ -74,12 +78,20 @@ impl Account {
         account
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakAccount {
+        WeakAccount(Arc::downgrade(&self.0))
+    }
+
     pub fn try_acquire(&self) -> io::Result<Permit> {
         self.try_acquire_for(None)
     }
 
     /// Charges a descriptor to this server's account, and to that of its service.
-    pub(crate) fn try_acquire_for(&self, service: Option<&Self>) -> io::Result<Permit> {
+    pub fn try_acquire_for(&self, service: Option<&Self>) -> io::Result<Permit> {
         if cores::here().is_none() {
             return Ok(Permit::default());
         }
@@ -96,6 +108,16 @@ impl Account {
             account.0.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Permit(accounts))
+    }
+}
+
+impl WeakAccount {
+    pub(crate) fn upgrade(&self) -> Option<Account> {
+        self.0.upgrade().map(Account)
+    }
+
+    pub(crate) fn id(&self) -> usize {
+        self.0.as_ptr().addr()
     }
 }
 

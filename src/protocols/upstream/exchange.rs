@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use super::connector::{Scheme, Target};
 use super::descriptors::Account;
+use super::gauge::Gauge;
 use super::hedged_connect::Dial;
 use super::outgoing::{ConnectionChoice, Established, Outgoing};
 use super::peer::{self, Placement, server_name};
@@ -265,6 +266,11 @@ impl Server {
     #[must_use]
     pub fn charged_to(self, account: Account) -> Self {
         Self { account: Some(account), ..self }
+    }
+
+    /// It also counts the requests of other servers that share the pool.
+    pub fn gauge(&self) -> Gauge {
+        Gauge::of_pool(&self.pool)
     }
 
     /// As configured, with its owner.

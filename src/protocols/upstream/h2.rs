@@ -210,6 +210,11 @@ impl Multiplexed {
         self.sender.is_ready() && !self.usage.is_retired() && !self.status.is_retired()
     }
 
+    /// The number of its open streams; `None` once it is closed.
+    pub(super) fn streams(&self) -> Option<usize> {
+        (!self.sender.is_closed()).then(|| Arc::strong_count(&self.usage) - 1)
+    }
+
     /// When the connection was last used; `None` while it is in use.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         (Arc::strong_count(&self.usage) == 1).then_some(self.last_used)

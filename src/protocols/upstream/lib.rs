@@ -7,6 +7,7 @@ mod empty_body;
 mod exchange;
 mod fetch;
 pub mod fuzzing;
+pub mod gauge;
 mod gzip;
 mod h1;
 mod h2;

@@ -8,6 +8,7 @@ mod proxy;
 mod route;
 mod token_cache;
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,6 +85,19 @@ impl Client {
     #[must_use]
     pub fn following_redirects(self) -> Self {
         Self { follows_redirects: true, ..self }
+    }
+
+    /// The servers behind the URL's host name. Empty for an IP address, and if an egress proxy resolves the name.
+    pub async fn addresses(&self) -> Vec<SocketAddr> {
+        let name = self.server.name().filter(|_| self.server.target().proxy.is_none());
+        let Some(name) = name else { return Vec::new() };
+        name.resolve().await.targets.iter().map(|target| target.address).collect()
+    }
+
+    /// This client at one of its [`Self::addresses`]. `Host` and SNI stay the same.
+    #[must_use]
+    pub fn bound_to(self, address: SocketAddr) -> Self {
+        Self { server: self.server.bound_to(address), ..self }
     }
 
     pub fn server(&self) -> &Server {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connector::{ConnectError, Protocol, Scheme, Stream, Target, Validity};
 use super::descriptors::{Account, SHORTAGE, SHORTAGE_IDLE_TIMEOUT, Wait};
+use super::gauge::Open;
 use super::h1::Connection;
 use super::h2::{self, Multiplexed};
 use super::io_timeout;
@@ -228,6 +229,22 @@ impl Pool {
     /// How many connections the calling core has opened so far.
     pub(super) fn opened(&self) -> u64 {
         self.local().lock().opened
+    }
+
+    /// What the cores have in flight. A socket that is in no list carries one request, or is a retired HTTP/2 connection.
+    pub(super) fn open(&self) -> Open {
+        // With all cells locked, no connection can become idle between the two readings and hide a busy one.
+        let cells: Vec<_> = self.cells.iter().take(cores::count()).map(|it| it.lock()).collect();
+        let mut unlisted = self.target.account.count();
+        let mut shared = Open::default();
+        for cell in &cells {
+            unlisted = unlisted.saturating_sub(cell.http1.entries.len());
+            for streams in cell.http2.iter().filter_map(|(connection, _)| connection.streams()) {
+                unlisted = unlisted.saturating_sub(1);
+                shared = shared + Open { requests: streams, connections: streams.min(1) };
+            }
+        }
+        shared + Open { requests: unlisted, connections: unlisted }
     }
 
     /// Makes the calling core's next request open a new connection.

@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::Options;
 use super::connector::{Scheme, Stream, Target};
 use super::descriptors::{Account, Wait};
+use super::gauge::Gauge;
 use super::handshake_error::HandshakeError;
 use super::own_ports::Reach;
 use super::peer::{Path, Placement};
@@ -161,6 +162,10 @@ impl StreamServer {
     #[must_use]
     pub fn charged_to(self, account: Account) -> Self {
         Self { account: Some(account), ..self }
+    }
+
+    pub fn gauge(&self) -> Gauge {
+        Gauge::of_sockets(&self.target.account)
     }
 
     /// Connects, sends `first`, and shakes hands where TLS is spoken.

@@ -12,6 +12,7 @@ use pontoon_http::outcomes::Subject;
 use pontoon_http::{Failure, FailureKind};
 use pontoon_service::endpoints::{Endpoint, EndpointSet, Upstream};
 use pontoon_upstream::descriptors::{Account, Permit};
+use pontoon_upstream::gauge::Gauge;
 use pontoon_upstream::peer::{Path, Placement, Protocol};
 use pontoon_upstream::resolver::{Name, Subscription, Target, server_address};
 use tokio::time::Instant;
@@ -69,6 +70,8 @@ pub(crate) struct Destination {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) activity: Arc<Activity>,
     path: Option<Path>,
+    /// One for each session.
+    sockets: Account,
     service: Arc<ServiceState>,
 }
 
@@ -89,6 +92,7 @@ impl Destination {
                 .map(|address| service.activity(ServerId::new(address, path.as_ref())))
                 .unwrap_or_default(),
             path,
+            sockets: Account::default(),
             service: service.clone(),
         })
     }
@@ -114,6 +118,10 @@ impl Upstream for Destination {
 
     fn socket_address(&self) -> Option<SocketAddr> {
         self.address
+    }
+
+    fn gauge(&self) -> Option<Gauge> {
+        Some(Gauge::of_sockets(&self.sockets))
     }
 
     fn subject(service: Arc<str>, address: Arc<str>) -> Subject {
@@ -175,9 +183,9 @@ impl Server {
 
     /// Charges a socket to the service's share of the open files, and keeps the server's name up to date meanwhile.
     pub fn lease(&self) -> io::Result<Lease> {
-        let Destination { name, service, .. } = &self.endpoint.upstream;
+        let Destination { name, service, sockets, .. } = &self.endpoint.upstream;
         Ok(Lease {
-            _descriptor: service.account.try_acquire()?,
+            _descriptor: sockets.try_acquire_for(Some(&service.account))?,
             _name: name.as_ref().map(Name::subscribe),
         })
     }

@@ -6,6 +6,7 @@
 
 mod choose;
 mod endpoint;
+mod gauges;
 mod outcome;
 mod paths;
 mod picker;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use pontoon_base::core_local::Local;
 use pontoon_http::Failure;
 use pontoon_http::outcomes::Subject;
+use pontoon_upstream::gauge::Gauge;
 use pontoon_upstream::peer::{Path, without_owner};
 use pontoon_upstream::resolver::{Name, Resolution, Target};
 use tokio::time::{Instant, timeout_at};
@@ -40,6 +42,7 @@ pub use crate::balancer::Strategy;
 pub(crate) use choose::Keeps;
 pub use choose::{Affinity, Choice, Ticket, Tried, Unavailable, Wait};
 pub use endpoint::Endpoint;
+pub use gauges::{ConnectedServer, connected_servers};
 pub use paths::{Paths, ServerPath};
 pub use queue::{Limit, Permit, QueueStatus, queue_statuses};
 pub use snapshot::Endpoints;
@@ -70,6 +73,11 @@ pub trait Upstream: Clone + Send + Sync + 'static {
 
     /// `None` for a Unix socket, or a name without an address.
     fn socket_address(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// Observes its open requests and connections.
+    fn gauge(&self) -> Option<Gauge> {
         None
     }
 

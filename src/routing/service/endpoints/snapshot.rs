@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::endpoint::{Endpoint, Location};
 use super::paths::is_local;
 use super::picker::Picker;
-use super::{Config, Policy, Server, Strategy, Upstream};
+use super::{Config, Policy, Server, Strategy, Upstream, gauges};
 use crate::balancer::configured_weight;
 use crate::health::Health;
 use crate::load_balancer::SessionTable;
@@ -48,6 +48,7 @@ impl<U: Upstream> Endpoints<U> {
             let version = resolution.as_ref().map(|resolution| resolution.version);
             versions.extend(server.upstream.name().cloned().zip(version));
         }
+        gauges::register(&config.service, &builder.all);
         let is_pending = resolutions.iter().flatten().any(|resolution| resolution.is_pending);
         Self {
             config: config.clone(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use pontoon_http::outcomes::Subject;
 use pontoon_upstream as upstream;
 use pontoon_upstream::descriptors::Account;
+use pontoon_upstream::gauge::Gauge;
 use pontoon_upstream::peer::{Path, Placement};
 use pontoon_upstream::resolver::{Name, Target};
 
@@ -32,6 +33,10 @@ impl Upstream for upstream::Server {
 
     fn socket_address(&self) -> Option<SocketAddr> {
         Self::socket_address(self)
+    }
+
+    fn gauge(&self) -> Option<Gauge> {
+        Some(Self::gauge(self))
     }
 
     fn subject(service: Arc<str>, server: Arc<str>) -> Subject {

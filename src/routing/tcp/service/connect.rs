@@ -13,6 +13,7 @@ use pontoon_service::endpoints::{
     Affinity, Choice, ConnectionTest, Endpoint, EndpointSet, Endpoints, Permit, Ticket,
     Unavailable, Upstream, Wait,
 };
+use pontoon_upstream::gauge::Gauge;
 use pontoon_upstream::hedged_connect::race_with_delay;
 use pontoon_upstream::peer::Path;
 use pontoon_upstream::resolver::{Name, Target};
@@ -63,6 +64,10 @@ impl Upstream for TcpServer {
 
     fn socket_address(&self) -> Option<SocketAddr> {
         self.server.socket_address()
+    }
+
+    fn gauge(&self) -> Option<Gauge> {
+        Some(self.server.gauge())
     }
 
     fn subject(service: Arc<str>, address: Arc<str>) -> Subject {

@@ -1,0 +1,49 @@
+//! Remembers the gauges of all endpoints by the names of their servers.
+//!
+//! A request outlives its plan: its service may have been rebuilt since, or have lost its last router. So the list belongs to
+//! the process, and a gauge stays in it until its sockets are closed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pontoon_base::cores::is_sweep_due;
+use pontoon_upstream::gauge::Gauge;
+
+use super::{Endpoint, Upstream};
+
+/// The service, the server, and the ID of the gauge.
+type Key = (Arc<str>, Arc<str>, usize);
+
+static GAUGES: Mutex<BTreeMap<Key, Gauge>> = Mutex::new(BTreeMap::new());
+
+/// One address of a server to which this process has sockets.
+pub struct ConnectedServer {
+    pub service: Arc<str>,
+    pub server: Arc<str>,
+    pub gauge: Gauge,
+}
+
+/// A server may occur several times, with different gauges.
+pub fn connected_servers() -> Vec<ConnectedServer> {
+    let all = GAUGES.lock();
+    let connected = all.iter().filter(|(_, gauge)| gauge.sockets() > 0);
+    connected
+        .map(|((service, server, _), gauge)| ConnectedServer {
+            service: service.clone(),
+            server: server.clone(),
+            gauge: gauge.clone(),
+        })
+        .collect()
+}
+
+pub(super) fn register<U: Upstream>(service: &Arc<str>, endpoints: &[Endpoint<U>]) {
+    let mut all = GAUGES.lock();
+    for endpoint in endpoints {
+        let Some(gauge) = endpoint.upstream.gauge() else { continue };
+        let key = (service.clone(), endpoint.server.clone(), gauge.id());
+        if all.insert(key, gauge).is_none() && is_sweep_due(all.len()) {
+            all.retain(|_, gauge| gauge.is_live());
+        }
+    }
+}
