@@ -8,6 +8,7 @@ use pontoon_base::task::Group;
 use pontoon_control::leadership::handover::Dependencies;
 use pontoon_control::leadership::leader::{self, Duty, Timing, Work};
 use pontoon_control::membership::members::Members;
+use pontoon_control::plan::orphaned_states;
 use pontoon_control::providers::hosts::Merger;
 use pontoon_control::providers::orphaned_documents::{
     OrphanCollector, provider_of, reported_names,
@@ -37,6 +38,7 @@ fn duties(plane: &ControlPlane, resolvers: Arc<Resolvers>) -> Vec<Arc<dyn Duty>>
     vec![
         Arc::new(tickets::Rotation(store.clone())),
         Arc::new(Members(store.clone())),
+        Arc::new(orphaned_states::Collector(store.clone())),
         Arc::new(Migration(store.clone(), plane.readiness.view.clone())),
         resolvers,
     ]

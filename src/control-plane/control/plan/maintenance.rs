@@ -74,6 +74,17 @@ pub async fn switch(
     Ok(reply)
 }
 
+/// Ends the maintenance of a deleted router, unless its entry has changed since `revision`.
+pub(super) async fn forget(
+    store: &Store,
+    router: &str,
+    revision: Revision,
+    author: &str,
+) -> Result<Reply, ProposeError> {
+    record_end(store, router, author).await?;
+    write(store, router, None, Expected::At(revision), author).await
+}
+
 async fn write(
     store: &Store,
     router: &str,

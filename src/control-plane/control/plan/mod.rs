@@ -4,5 +4,6 @@ pub mod advice;
 pub mod follow;
 pub mod limited_sets;
 pub mod maintenance;
+pub mod orphaned_states;
 pub mod own_ports;
 pub mod servers;

@@ -1,19 +1,22 @@
 //! Servers that an operator has drained or taken down: the document `.servers`, and the plan that obeys it.
 //!
 //! An entry stands for a server of a service by their names, so it outlives configurations, plans and processes; a
-//! server without an entry is ready.
+//! server without an entry is ready. `orphaned_states` deletes the entries of servers that the API's document has lost.
 
 use std::sync::Arc;
 
 use pontoon_cluster::{Document, Documents, Revision};
 use pontoon_compile::Report;
-use pontoon_service::State;
+use pontoon_service::{Owner, State, server_name, without_owner};
 use serde::{Deserialize, Serialize};
 
 use crate::providers::hosts;
 
 /// Name of the document.
 pub const DOCUMENT: &str = pontoon_cluster::SERVER_STATES;
+
+/// The kinds of objects that have servers. Services of the same name share the states of equal servers.
+pub const SERVICE_KINDS: [&str; 3] = ["http/services", "tcp/services", "udp/services"];
 
 /// What was decided about a server, by whom and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,34 @@ pub fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str, Decis
         let (server, service) = key.split_once(' ')?;
         Some((service, server, serde_json::from_slice(&entry.bytes).ok()?))
     })
+}
+
+/// Whether the state that is stored under `name` applies to `server`. A name without an owner stands for all owners.
+pub fn stands_for(name: &str, server: &str) -> bool {
+    name == server || name == without_owner(server)
+}
+
+/// The names of the servers of a stored HTTP, TCP or UDP service, in their order. `None` if it cannot be read.
+pub fn server_names(service: &[u8]) -> Option<Vec<String>> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Service {
+        load_balancer: Option<LoadBalancer>,
+    }
+    #[derive(Deserialize)]
+    struct LoadBalancer {
+        #[serde(default)]
+        servers: Vec<Server>,
+    }
+    #[derive(Deserialize)]
+    struct Server {
+        #[serde(default, alias = "url")]
+        address: String,
+        owner: Option<Owner>,
+    }
+    let service: Service = serde_json::from_slice(service).ok()?;
+    let servers = service.load_balancer.into_iter().flat_map(|it| it.servers);
+    Some(servers.map(|it| server_name(&it.address, it.owner.as_ref())).collect())
 }
 
 /// What a plan was last made to obey.

@@ -110,7 +110,7 @@ impl State {
     }
 
     /// The names that a server of `NAME@docker-PEER` and its service have after the merge.
-    pub(crate) fn merged_server(
+    pub fn merged_server(
         &self,
         documents: &Documents,
         service: &str,

@@ -1,0 +1,192 @@
+//! Deletes the manual states of servers and routers that the API's document no longer has, so that their successors start
+//! fresh. Objects of providers come and go, and keep their states.
+//!
+//! A command changes only one document, so this is a separate step. The API takes it after each write, and also before, in
+//! case an earlier one was interrupted. The leader takes it for all other writers: a watch, a restore, or a peer of 0.4.0.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pontoon_async_methods::async_methods;
+use pontoon_cluster::{
+    Document, Documents, Expected, PEOPLE, PatchDocument, Reply, Revision, WriteError,
+};
+use pontoon_compile::source::split;
+use pontoon_config::entry_key::entry_key;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::maintenance;
+use super::servers::{self, SERVICE_KINDS, server_names, stands_for};
+use crate::documents::Store;
+use crate::leadership::leader::Duty;
+
+/// An attempt fails only because somebody else has changed one of the states.
+const ATTEMPTS_MAX: usize = 8;
+/// Lets the writer go first, so that the history has its name. It also paces retries.
+const DELAY: Duration = Duration::from_millis(500);
+
+/// The leader's duty.
+pub struct Collector(pub Store);
+
+/// The keys of orphaned entries, each with its revision.
+#[derive(Debug, Default, PartialEq)]
+struct Orphans {
+    servers: Vec<(String, Revision)>,
+    routers: Vec<(String, Revision)>,
+}
+
+/// Proposes nothing if there are no orphans.
+pub async fn delete(store: &Store, author: &str) -> Result<(), WriteError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let Orphans { servers, routers } = Orphans::find(&store.documents());
+        let mut replies = Vec::new();
+        if !servers.is_empty() {
+            let delete = servers.into_iter().map(|(key, revision)| (key, Expected::At(revision)));
+            let patch = PatchDocument {
+                provider: servers::DOCUMENT.to_owned(),
+                delete: delete.collect(),
+                ..PatchDocument::default()
+            };
+            replies.push(store.patch(patch, author).await?);
+        }
+        for (router, revision) in routers {
+            replies.push(maintenance::forget(store, &router, revision, author).await?);
+        }
+        let mut has_conflict = false;
+        for reply in replies {
+            match reply {
+                Reply::Stored { .. } | Reply::Unchanged => {}
+                Reply::Conflict { .. } => has_conflict = true,
+                Reply::Refused { reason, .. } => return Err(WriteError::Refused(reason)),
+            }
+        }
+        if !has_conflict {
+            return Ok(());
+        }
+    }
+    Err(WriteError::Conflict)
+}
+
+impl Orphans {
+    fn find(documents: &Documents) -> Self {
+        let document = |name: &str| documents.documents.get(name).cloned().unwrap_or_default();
+        let objects = document(PEOPLE);
+        let mut orphans = Self::default();
+        let states = document(servers::DOCUMENT);
+        let mut services = BTreeMap::new();
+        for (key, entry) in &states.entries {
+            let Some((server, service)) = key.split_once(' ') else { continue };
+            let (name, PEOPLE) = split(service) else { continue };
+            let configured = services.entry(name).or_insert_with(|| servers_of(&objects, name));
+            if configured.as_ref().is_some_and(|all| !all.iter().any(|it| stands_for(server, it))) {
+                orphans.servers.push((key.to_string(), entry.revision));
+            }
+        }
+        for (router, entry) in &document(maintenance::DOCUMENT).entries {
+            if let (name, PEOPLE) = split(router)
+                && !objects.entries.contains_key(&*entry_key("http/routers", name))
+            {
+                orphans.routers.push((router.to_string(), entry.revision));
+            }
+        }
+        orphans
+    }
+}
+
+/// Those of all protocols. `None` if a service cannot be read, which then keeps its states.
+fn servers_of(objects: &Document, service: &str) -> Option<Vec<String>> {
+    let mut all = Vec::new();
+    for kind in SERVICE_KINDS {
+        if let Some(entry) = objects.entries.get(&*entry_key(kind, service)) {
+            all.extend(server_names(&entry.bytes)?);
+        }
+    }
+    Some(all)
+}
+
+impl Collector {
+    fn revisions(&self) -> [Option<Revision>; 3] {
+        [PEOPLE, servers::DOCUMENT, maintenance::DOCUMENT]
+            .map(|name| self.0.document(name).map(|document| document.revision))
+    }
+}
+
+#[async_methods]
+impl Duty for Collector {
+    fn name(&self) -> &'static str {
+        "states of deleted objects"
+    }
+
+    /// Its deletions name the revisions that they expect, so they need no fence.
+    async fn run(&self, _term: u64, stop: CancellationToken) {
+        let work = async {
+            let mut applied = self.0.watch();
+            let mut checked = [None; 3];
+            loop {
+                applied.mark_unchanged();
+                if self.revisions() == checked {
+                    if applied.changed().await.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+                tokio::time::sleep(DELAY).await;
+                let revisions = self.revisions();
+                match delete(&self.0, "leader").await {
+                    Ok(()) => checked = revisions,
+                    Err(error) => debug!(%error, "cannot delete the states of deleted objects yet"),
+                }
+            }
+        };
+        stop.run_until_cancelled(work).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pontoon_cluster::Entry;
+
+    use super::*;
+
+    fn document(entries: &[(&str, &str)]) -> Arc<Document> {
+        let entry = |value: &str| Entry { revision: Revision(7), bytes: value.into() };
+        let entries = entries.iter().map(|(key, value)| ((*key).into(), entry(value)));
+        Arc::new(Document { revision: Revision(7), entries: entries.collect() })
+    }
+
+    #[test]
+    fn only_what_the_document_of_the_api_has_lost_is_orphaned() {
+        let http = r#"{"loadBalancer":{"servers":[{"url":"http://a","owner":{"peers":["p"]}}]}}"#;
+        let objects = document(&[
+            ("http/routers/shop", "{}"),
+            ("http/services/shop", http),
+            ("udp/services/shop", r#"{"loadBalancer":{"servers":[{"address":"a:53"}]}}"#),
+            ("http/services/split", r#"{"weighted":{}}"#),
+            ("http/services/later", r#"{"loadBalancer":{"servers":"another form"}}"#),
+        ]);
+        let kept = [
+            "a:53 shop@cluster",
+            "http://a later@cluster",
+            "http://a shop@cluster",
+            "http://a#p shop@cluster",
+            "http://b gone@file",
+        ];
+        let lost = ["http://a gone@cluster", "http://a split@cluster", "http://a#q shop@cluster"];
+        let states: Vec<_> = kept.into_iter().chain(lost).map(|key| (key, "{}")).collect();
+        let closed = ["shop@cluster", "gone@cluster", "gone@docker"].map(|key| (key, "{}"));
+        let all = [
+            (PEOPLE, objects),
+            (servers::DOCUMENT, document(&states)),
+            (maintenance::DOCUMENT, document(&closed)),
+        ];
+        let documents = all.map(|(name, document)| (name.to_owned(), document)).into();
+        let expected = Orphans {
+            servers: lost.map(|key| (key.to_owned(), Revision(7))).into(),
+            routers: vec![("gone@cluster".to_owned(), Revision(7))],
+        };
+        assert_eq!(Orphans::find(&Documents { revision: Revision(7), documents }), expected);
+    }
+}
