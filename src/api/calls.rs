@@ -10,12 +10,14 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pontoon_async_methods::async_methods;
+use pontoon_feature::api::WriteKey;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::identity::{Authenticator, Identity, Scheme};
 use pontoon_http::{Body, Exchange, Handler, ProxyError, Request, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::guesses::Guesses;
+use super::idempotency;
 use super::large_bodies::{check_size, spool, timed_out, too_large, unreadable};
 use super::list::Query;
 use super::login_roles::reject_limited_token;
@@ -84,6 +86,7 @@ impl NativeApi {
             guesses: Guesses::default(),
             routes: Routes::new(parts.features.all.iter().flat_map(|it| it.clone().routes())),
             optimistic_write: Semaphore::new(1),
+            server_write: Semaphore::new(1),
             parts,
             tokens,
             replicated_tokens: Default::default(),
@@ -175,12 +178,10 @@ impl NativeApi {
             self.0.parts.store.await_first_level(self.0.parts.timeout).await;
         }
         let (headers, client) = (parts.headers, exchange.client());
-        let head = RequestHead { headers, query, author, caller, client, role, login, limits };
+        let key = WriteKey::default();
+        let head = RequestHead { headers, query, author, key, caller, client, role, login, limits };
         let asked = ApiRequest { head, body, spooled, values, permit };
-        let work = match call.target {
-            Target::Core(work) => work(self.0.clone(), asked),
-            Target::Feature(handler) => Box::pin(self.0.clone().call_feature(handler, asked)),
-        };
+        let work = dispatch(self.0.clone(), call, asked);
         let mut response = control.spawn(work).await.map_err(|_error| interrupted())??;
         if is_volatile {
             response.headers_mut().insert(VOLATILE, HeaderValue::from_static("true"));
@@ -208,6 +209,22 @@ impl NativeApi {
         headers.contains_key(AS_TOKEN)
             && startup.api.as_ref().is_some_and(|api| api.insecure)
             && startup.entry_points.get("traefik").is_some_and(|it| it.port() == Some(USUAL_PORT))
+    }
+}
+
+/// Runs on the control plane, because the digest of a large body takes long.
+async fn dispatch(
+    state: Arc<ApiState>,
+    call: Row,
+    mut request: ApiRequest,
+) -> Result<Response, Problem> {
+    if call.callers.write() && !call.writes_document() {
+        let cluster = state.parts.store.cluster();
+        request.head.key = idempotency::write_key(cluster, &call.name(), &request)?;
+    }
+    match call.target {
+        Target::Core(work) => work(state, request).await,
+        Target::Feature(handler) => state.call_feature(handler, request).await,
     }
 }
 
@@ -256,7 +273,7 @@ impl Authenticator for NativeApi {
 }
 
 /// What parameters of a write can be, where that is not any text.
-const PARAMETER_VALUES: [(&str, &[&str]); 7] = [
+const PARAMETER_VALUES: [(&str, &[&str]); 9] = [
     ("dryRun", &["true", "false"]),
     ("wait", &["all"]),
     ("cluster", &["true", "false"]),
@@ -264,6 +281,8 @@ const PARAMETER_VALUES: [(&str, &[&str]); 7] = [
     ("order", &["true", "false"]),
     ("takeOver", &["true", "false"]),
     ("includePrivate", &["true", "false"]),
+    ("keepServers", &["true", "false"]),
+    ("protocol", &["http", "tcp", "udp"]),
 ];
 
 /// Refuses what would be passed over: of `dryrun=true`, what was only to be tried would be done.

@@ -8,8 +8,8 @@ use pontoon_acme::customers;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::operations::{Action, Operation, Reason};
 use pontoon_acme::state::{self, Place, key_of};
-use pontoon_base::clock;
-use pontoon_cluster::{Reply, Revision};
+use pontoon_base::{clock, hex};
+use pontoon_cluster::{Applied, Reply, Revision};
 use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_control::tls::acme::propose;
 use pontoon_feature::api::Describe;
@@ -24,6 +24,7 @@ use super::{certificates, json_response};
 
 /// Longest wait for the leader's result; after it, the response is 202.
 const OPERATION_WAIT: Duration = Duration::from_secs(45);
+const OPERATION_KEY_BYTES: usize = 16;
 
 pub(super) const OPERATION_RESPONSES: Describe =
     |it| it.json::<AcmeOperation>(200).json::<AcmeOperation>(202);
@@ -72,7 +73,7 @@ impl ApiState {
         };
         let (key, value) = state::renewal_wanted(&resolver, &id, now);
         batch.entry(key, Some(value));
-        let revision = self.commit(batch, &inventory, head).await?;
+        let revision = self.commit_once(batch, &inventory, head).await?;
         Ok(json_response(StatusCode::ACCEPTED, &CertificateChange { resolver, id, revision }))
     }
 
@@ -99,9 +100,17 @@ impl ApiState {
     ) -> Result<Response, Problem> {
         self.newest().await?;
         let (inventory, mut batch) = (self.parts.store.inventory(), Batch::default());
-        let (resolver, id) = self.issued(&inventory, name, "remove")?;
+        let (resolver, id) = match self.issued(&inventory, name, "remove") {
+            Ok(place) => place,
+            Err(problem) => {
+                // After an earlier attempt, only the name in the request is left.
+                head.key.earlier(self.replica()).await?.ok_or(problem)?;
+                let (id, resolver) = pontoon_compile::source::split(name);
+                (resolver.to_owned(), id.to_owned())
+            }
+        };
         batch.delete_certificate(&resolver, &id);
-        let revision = self.commit(batch, &inventory, head).await?;
+        let revision = self.commit_once(batch, &inventory, head).await?;
         Ok(json_response(StatusCode::OK, &CertificateChange { resolver, id, revision }))
     }
 
@@ -146,9 +155,15 @@ impl ApiState {
         head: &RequestHead,
     ) -> Result<Response, Problem> {
         self.check_resolver(&operation.resolver)?;
-        let (key, store) = (format!("{:032x}", rand::random::<u128>()), &self.parts.store);
+        // A repetition finds the operation of its first attempt under this key.
+        let key = hex::lower(head.key.derive("operation").split_at(OPERATION_KEY_BYTES).0);
+        let store = &self.parts.store;
         let mut watch = store.watch();
-        self.commit(Batch::of_record(operation.write(&key)), &store.inventory(), head).await?;
+        if head.key.earlier(self.replica()).await?.is_some() {
+            // The certificate may be the successor of the revoked one.
+            body.cert_fingerprint = None;
+        }
+        self.commit_once(Batch::of_record(operation.write(&key)), &store.inventory(), head).await?;
         let result = async {
             loop {
                 if let Some(result) =
@@ -209,6 +224,29 @@ impl ApiState {
     ) -> Result<Revision, Problem> {
         let applied =
             propose(&self.parts.store, batch.operations(inventory, None), &head.author).await?;
+        self.await_committed(applied).await
+    }
+
+    /// As [`Self::commit`], for the only batch of a request, which a repetition must not store again.
+    async fn commit_once(
+        &self,
+        batch: Batch,
+        inventory: &Inventory,
+        head: &RequestHead,
+    ) -> Result<Revision, Problem> {
+        if let Some(revision) = head.key.earlier(self.replica()).await? {
+            return Ok(revision);
+        }
+        let mut operations = batch.operations(inventory, None);
+        let last = operations.pop();
+        let mut applied = propose(&self.parts.store, operations, &head.author).await?;
+        if let (Some(last), Reply::Stored { .. } | Reply::Unchanged) = (last, &applied.reply) {
+            applied = head.key.propose(self.replica(), last).await?;
+        }
+        self.await_committed(applied).await
+    }
+
+    async fn await_committed(&self, applied: Applied) -> Result<Revision, Problem> {
         match applied.reply {
             Reply::Stored { .. } | Reply::Unchanged => {
                 self.parts.readiness.view.reached(applied.revision, self.parts.timeout).await;

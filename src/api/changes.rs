@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use pontoon_cluster::{Change, ChangeKind, MEMBERS, PEOPLE, SERVER_STATES, is_internal};
 use pontoon_http::url::without_secrets;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::audit;
@@ -16,7 +16,7 @@ use super::mask::{Masker, shape_of};
 const BYTES_MAX: usize = 1 << 20;
 
 /// What happens to one object.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ObjectChange {
     /// Such as `http.routers.shop`.
@@ -35,7 +35,7 @@ pub(super) struct ObjectChange {
 }
 
 /// A `transferred` object only gets another owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 enum ObjectAction {
     Created,

@@ -51,6 +51,8 @@ pub(super) enum Write {
     PatchDocument,
     PutObject(Object),
     DeleteObject(Object),
+    PutServer(super::servers::ServerPath),
+    DeleteServer(super::servers::ServerPath),
     ApplySet(String),
     DeleteSet(String),
     Rollback,

@@ -70,6 +70,7 @@ impl ApiState {
             values: values.0.iter().map(|value| super::decoded(value).into_owned()).collect(),
             query: head.query,
             author: head.author,
+            key: head.key,
             client: head.client,
             hosts: head.limits.map(|limits| limits.hosts.clone()).unwrap_or_default(),
             body,

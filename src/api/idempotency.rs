@@ -2,73 +2,126 @@
 //!
 //! A key belongs to one request of one token: method, path, condition and body. `wait` may differ.
 
+use std::sync::LazyLock;
+
+use aws_lc_rs::hmac;
 use http::header;
-use pontoon_cluster::Idempotency;
+use pontoon_base::hex;
+use pontoon_cluster::{Cluster, Idempotency};
+use pontoon_feature::api::WriteKey;
 use pontoon_feature::api::problem::Problem;
 use sha2::{Digest as _, Sha256};
 
 use super::document::Write;
-use super::parts::RequestHead;
+use super::parts::{ApiRequest, RequestHead};
 
 /// Longest key.
 const KEY_BYTES_MAX: usize = 256;
 
-/// The key of a write, and what makes it the same write. None for a dry run: it does nothing.
+/// A digest of several parts. Each enters with its length, so that none can be taken for a piece of another.
+#[derive(Default)]
+struct Parts(Sha256);
+
+impl Parts {
+    fn add(&mut self, part: impl AsRef<[u8]>) {
+        self.0.update(part.as_ref().len().to_be_bytes());
+        self.0.update(part);
+    }
+
+    /// Adds the conditions and the body of a request.
+    fn finish(mut self, head: &RequestHead, body: &[u8]) -> bytes::Bytes {
+        for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
+            for value in head.headers.get_all(&name) {
+                self.add(name.as_str());
+                self.add(value);
+            }
+        }
+        self.add(body);
+        self.0.finalize().to_vec().into()
+    }
+}
+
+/// The key of a write of the document, and what makes it the same write.
 pub(super) fn of(
     write: &Write,
     head: &RequestHead,
     body: &[u8],
 ) -> Result<Option<Idempotency>, Problem> {
-    let Some(key) = head.headers.get("idempotency-key") else { return Ok(None) };
-    let key = match key.to_str() {
-        Ok(key) if !key.is_empty() && key.len() <= KEY_BYTES_MAX => key.to_owned(),
-        _ => {
-            return Err(Problem::bad_request(
-                "Idempotency-Key must have 1 to 256 visible characters",
-            ));
-        }
-    };
-    if head.query.get("dryRun") == Some("true") {
-        return Ok(None);
-    }
-    let request = request(write, head, body);
-    Ok(Some(Idempotency { key, request }))
+    let request =
+        |key: &str| Idempotency { key: key.to_owned(), request: digest(write, head, body) };
+    Ok(key(head)?.map(request))
 }
 
-/// A digest of all that decides what the call does.
-fn request(write: &Write, head: &RequestHead, body: &[u8]) -> bytes::Bytes {
-    let mut digest = Sha256::new();
-    // Each part with its length, so that none can be taken for a piece of another.
-    let mut add = |part: &[u8]| {
-        digest.update(part.len().to_be_bytes());
-        digest.update(part);
+/// The key of any other write. Only its digest is replicated, so not even a peer's disk lets anybody derive the credential
+/// that the write has created.
+pub(super) fn write_key(
+    cluster: Option<&Cluster>,
+    route: &str,
+    ApiRequest { head, body, values, .. }: &ApiRequest,
+) -> Result<WriteKey, Problem> {
+    static OF_PROCESS: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+    let author = head.author.clone();
+    let Some(key) = key(head)? else {
+        return Ok(WriteKey { author, idempotency: None, seed: rand::random() });
     };
+    let mut request = Parts::default();
+    request.add(route);
+    for index in 0..values.0.len() {
+        request.add(values.text(index));
+    }
+    for (name, value) in head.query.pairs().iter().filter(|(name, _)| name != "wait") {
+        request.add(name);
+        request.add(value);
+    }
+    let request = request.finish(head, body);
+    let mut identity = Parts::default();
+    for part in [author.as_bytes(), key.as_bytes(), &*request] {
+        identity.add(part);
+    }
+    let secret = cluster.and_then(|cluster| cluster.derived_key("write keys").ok());
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.unwrap_or_else(|| *OF_PROCESS));
+    let seed = Sha256::digest(hmac::sign(&secret, &identity.0.finalize())).into();
+    let key = hex::lower(&Sha256::digest(key));
+    Ok(WriteKey { author, idempotency: Some(Idempotency { key, request }), seed })
+}
+
+/// `None` for a dry run: it does nothing.
+fn key(head: &RequestHead) -> Result<Option<&str>, Problem> {
+    let Some(key) = head.headers.get("idempotency-key") else { return Ok(None) };
+    let key = key.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()));
+    let key = key.ok_or_else(|| {
+        Problem::bad_request("Idempotency-Key must have 1 to 256 visible characters")
+    })?;
+    Ok((head.query.get("dryRun") != Some("true")).then_some(key))
+}
+
+/// A digest of all that decides what the call does. Peers of different releases must agree on it.
+fn digest(write: &Write, head: &RequestHead, body: &[u8]) -> bytes::Bytes {
     let (name, object) = match write {
         Write::PutObject(object) => ("put", object.key.as_str()),
         Write::DeleteObject(object) => ("delete", object.key.as_str()),
         Write::PutDocument => ("put", ""),
         Write::PatchDocument => ("patch", ""),
+        Write::PutServer(path) => ("put server", path.service.as_str()),
+        Write::DeleteServer(path) => ("delete server", path.service.as_str()),
         Write::ApplySet(set) => ("apply", set.as_str()),
         Write::DeleteSet(set) => ("delete set", set.as_str()),
         Write::Rollback => ("rollback", head.query.get("revision").unwrap_or_default()),
         Write::Restore => ("restore", head.query.get("force").unwrap_or_default()),
     };
-    add(name.as_bytes());
-    add(object.as_bytes());
-    for name in ["set", "source", "takeOver", "watch", "probe"] {
+    let mut parts = Parts::default();
+    parts.add(name);
+    parts.add(object);
+    if let Write::PutServer(path) | Write::DeleteServer(path) = write {
+        parts.add(&path.server);
+    }
+    for name in ["set", "source", "takeOver", "watch", "probe", "keepServers", "protocol"] {
         for value in head.query.all(name) {
-            add(name.as_bytes());
-            add(value.as_bytes());
+            parts.add(name);
+            parts.add(value);
         }
     }
-    for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-        for value in head.headers.get_all(&name) {
-            add(name.as_str().as_bytes());
-            add(value.as_bytes());
-        }
-    }
-    add(body);
-    digest.finalize().to_vec().into()
+    parts.finish(head, body)
 }
 
 #[cfg(test)]
@@ -92,6 +145,7 @@ mod tests {
             headers: map,
             query: Query::parse(query),
             author: "ann".to_owned(),
+            key: WriteKey::default(),
             caller: crate::parts::Caller::Token,
         }
     }

@@ -45,6 +45,7 @@ pub mod rest;
 mod route;
 mod secrets;
 mod selection;
+pub mod server_usage;
 mod servers;
 mod sets;
 pub mod summary;
@@ -79,6 +80,7 @@ pub use document::OBJECT_KINDS;
 pub use features::RunningFeatures;
 pub use overview::EnabledFeatures;
 pub use reload::Reloader;
+pub use write::WriteResult;
 
 use pontoon_base::task::run_blocking;
 use pontoon_compile::{Report, Status};
@@ -151,6 +153,7 @@ impl ControlPlane {
         if let Some(cluster) = self.store.cluster() {
             self.reloader.serve_peers(cluster);
             unhealthy_servers::serve_peers(cluster, self.readiness.view.clone());
+            server_usage::serve_peers(cluster, self.readiness.view.clone());
         }
     }
 }

@@ -118,15 +118,27 @@ impl ApiState {
         // A router may have been deleted during its maintenance.
         let closed =
             resolve(&name, &notices(store).into_keys().collect()).ok().flatten().filter(|_| !is_on);
-        let router = closed.map_or_else(|| self.router_named(&name), Ok)?;
+        let router = closed.map_or_else(|| self.router_named(&name), Ok).or_else(|problem| {
+            if is_on || problem.status() != StatusCode::NOT_FOUND {
+                return Err(problem);
+            }
+            let former = self.former_states(maintenance::DOCUMENT).entries;
+            resolve(&name, &former.keys().map(ToString::to_string).collect())?.ok_or(problem)
+        })?;
         let notice = is_on.then(|| notice(request)).transpose()?;
         let author = &request.head.author;
         if !has_quorum {
             return self.switch_without_quorum(router, notice, author).await;
         }
-        match maintenance::switch(store, &router, notice.as_ref(), author).await {
+        let key = &request.head.key;
+        let reply = match key.earlier(self.replica()).await? {
+            Some(_) => Ok(Reply::Unchanged),
+            None => maintenance::switch(store, &router, notice.as_ref(), author).await,
+        };
+        match reply {
             Ok(Reply::Refused { reason, .. }) => Err(Problem::rejected(&reason)),
             Ok(_) => {
+                key.remember(self.replica()).await;
                 let body = MaintenanceSwitch { router, maintenance: is_on, pending: None };
                 let revision = store.documents().revision;
                 let written = self.with_progress(&request.head.query, revision, body).await;

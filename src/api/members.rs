@@ -129,7 +129,15 @@ impl ApiState {
             MemberAction::Demote => MemberChange::Demote(named()?),
             MemberAction::Transfer => MemberChange::Transfer(name),
         };
-        cluster.change(change, dry).await?;
+        // A removed peer cannot record anything.
+        let is_leaving =
+            matches!(&change, MemberChange::Remove(name) if *name == cluster.status().name);
+        if head.key.earlier(self.replica()).await?.is_none() {
+            cluster.change(change, dry).await?;
+            if !is_leaving {
+                head.key.remember(self.replica()).await;
+            }
+        }
         let leader = cluster.status().leader;
         Ok(json_response(StatusCode::OK, &MembersChanged { changed: !dry, leader }))
     }

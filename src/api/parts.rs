@@ -23,7 +23,7 @@ use pontoon_control::monitoring::requests::Requests;
 use pontoon_control::monitoring::traffic::ClusterTraffic;
 use pontoon_control::providers::files::Files;
 use pontoon_feature::api::problem::{FieldError, Problem};
-use pontoon_feature::api::{PeerProgress, WriteProgress, Written};
+use pontoon_feature::api::{PeerProgress, WriteKey, WriteProgress, Written};
 use pontoon_http::identity::{Identity, Session};
 use pontoon_provider::Providers;
 use serde::Serialize;
@@ -129,6 +129,8 @@ pub(super) struct ApiState {
     pub(super) writes: Arc<Semaphore>,
     /// Held by the one write that skips its read.
     pub(super) optimistic_write: Semaphore,
+    /// Held while a server is added or removed, so that at most one such write of each peer competes for a service.
+    pub(super) server_write: Semaphore,
     pub(super) reads: Arc<Semaphore>,
     pub(super) watches: Arc<Semaphore>,
     pub(super) summary: Shared,
@@ -176,6 +178,8 @@ pub(super) struct RequestHead {
     pub(super) query: Query,
     /// Who calls, for the history; empty if anonymous.
     pub(super) author: String,
+    /// For writes other than those of the API's document, which have `idempotency::of`.
+    pub(super) key: WriteKey,
     pub(super) caller: Caller,
     pub(super) client: IpAddr,
     /// Decides which secrets the caller sees.

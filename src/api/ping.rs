@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use http::StatusCode;
+use http::header::ACCEPT;
 use pontoon_async_methods::async_methods;
 use pontoon_cluster::{Cluster, Standing, Start};
 use pontoon_control::overlay::Mode;
@@ -28,6 +29,8 @@ impl Draining {
 }
 
 /// `ping@internal`: 200 `OK` for any method; below it, `/ready`.
+///
+/// Differs: a client that sends `Accept` gets a `Content-Type`, as the API's description promises. Traefik never sends one.
 pub struct Ping {
     pub draining: Draining,
     /// While draining.
@@ -36,12 +39,15 @@ pub struct Ping {
 
 #[async_methods]
 impl Handler for Ping {
-    async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
+    async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let (status, text) = if self.draining.now() {
             (self.terminating, self.terminating.canonical_reason().unwrap_or_default())
         } else {
             (StatusCode::OK, "OK")
         };
+        if request.headers().contains_key(ACCEPT) {
+            return Ok(plain_text(status, text));
+        }
         let mut response = Response::new(Body::from(text));
         *response.status_mut() = status;
         Ok(response)

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use parking_lot::Mutex;
-use pontoon_base::{clock, date};
+use pontoon_base::{clock, date, hex};
 use pontoon_cluster::{
-    Entry, Expected, Map, PatchDocument, REVOKED_TOKENS, Reply, Standing, level,
+    Entry, Expected, Map, Operation, PatchDocument, REVOKED_TOKENS, Reply, Revision, Standing,
+    level,
 };
 use pontoon_config::value::Duration;
 use pontoon_control::documents::Store;
 use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
 use pontoon_feature::api::Problem;
+use pontoon_feature::api::write_key::{created_entry, revoked_since};
 use pontoon_http::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -102,7 +104,7 @@ struct OwnLogin {
 pub(super) struct CreatedToken {
     #[serde(flatten)]
     rights: TokenRights,
-    /// Shown only this once.
+    /// Shown only here, and to a repetition with the same `Idempotency-Key`.
     token: String,
     peers: Vec<TokenPeer>,
 }
@@ -130,6 +132,9 @@ impl Stored {
     fn token(&self, name: &str) -> Option<Token> {
         let mut token = Token::new(name, self.role.trim_start_matches(RESTRICTED), &self.sha256)?;
         (token.expires, token.limits) = (self.expires, self.limits.clone());
+        let lifetime = self.expires.zip(date::parse_rfc3339::<i64>(&self.created));
+        token.is_short_lived =
+            lifetime.is_some_and(|(end, start)| end - start <= tokens::NOTICE_SECONDS);
         Some(token)
     }
 }
@@ -235,23 +240,49 @@ impl ApiState {
             self.require_upgraded_peers("a token can expire or be limited")?;
             role.insert_str(0, RESTRICTED);
         }
-        if self.parts.store.document(DOCUMENT).is_some_and(|it| it.entries.len() >= TOKENS_MAX) {
-            return Err(Problem::new(
-                StatusCode::CONFLICT,
-                format!("there are {TOKENS_MAX} tokens: revoke some"),
-            ));
-        }
-        let (token, sha256) = tokens::generate().ok_or_else(interrupted)?;
+        self.make_room_for_token(head).await?;
+        let derive = |created: &str| tokens::with_secret(&hex::lower(&head.key.derive(created)));
         let (created, by) = (date::rfc3339(clock::now().as_secs()), head.author.clone());
-        let entry = Stored { role, sha256, created, by, expires, limits };
-        let rights = TokenRights::from(&entry.token(&name).ok_or_else(interrupted)?);
+        let entry = Stored { role, sha256: derive(&created).1, created, by, expires, limits };
         let bytes = serde_json::to_vec(&entry).unwrap_or_default();
         let set = vec![(name.clone(), bytes.into(), Expected::Absent)];
         let patch = PatchDocument { set, ..PatchDocument::default() };
-        let peers = self.change_tokens(head, DOCUMENT, patch).await?.ok_or_else(|| {
+        let revision = self.change_tokens(head, DOCUMENT, patch).await?.ok_or_else(|| {
             Problem::new(StatusCode::CONFLICT, format!("a token `{name}` exists: revoke it first"))
         })?;
+        let peers = self.await_peers(revision).await?;
+        // The entry may be that of an earlier attempt.
+        let entry = created_entry(self.replica(), DOCUMENT, &name, revision)?;
+        let (current, entry) =
+            entry.and_then(|entry| decode(&name, &entry)).ok_or_else(|| revoked_since(&name))?;
+        let (token, sha256) = derive(&entry.created);
+        if sha256 != entry.sha256 {
+            return Err(revoked_since(&name));
+        }
+        let rights = TokenRights::from(&current);
         Ok(json_response(StatusCode::CREATED, &CreatedToken { rights, token, peers }))
+    }
+
+    /// At the limit, the expired tokens are deleted.
+    async fn make_room_for_token(&self, head: &RequestHead) -> Result<(), Problem> {
+        let document = || self.parts.store.document(DOCUMENT).unwrap_or_default();
+        let is_full = || document().entries.len() >= TOKENS_MAX;
+        if !is_full() || head.key.earlier(self.replica()).await?.is_some() {
+            return Ok(());
+        }
+        let mut patch = PatchDocument { provider: DOCUMENT.to_owned(), ..PatchDocument::default() };
+        for (name, entry) in &document().entries {
+            if decode(name, entry).is_some_and(|(token, _)| token.is_expired()) {
+                patch.delete.push((name.to_string(), Expected::At(entry.revision)));
+            }
+        }
+        // A conflict means that somebody else has deleted one.
+        self.parts.store.patch(patch, &head.author).await?;
+        if is_full() {
+            let detail = format!("there are {TOKENS_MAX} tokens: revoke some");
+            return Err(Problem::new(StatusCode::CONFLICT, detail));
+        }
+        Ok(())
     }
 
     /// `DELETE /api/tokens/{name}`: responds once every reachable peer rejects the token.
@@ -263,15 +294,16 @@ impl ApiState {
         self.cluster()?;
         let delete = vec![(name.to_owned(), Expected::Present)];
         let patch = PatchDocument { delete, ..PatchDocument::default() };
-        let mut peers = self.change_tokens(head, DOCUMENT, patch).await?;
-        if peers.is_none() {
-            peers = self.revoke_file_token(head, name).await?;
+        let mut revision = self.change_tokens(head, DOCUMENT, patch).await?;
+        if revision.is_none() {
+            revision = self.clone().revoke_file_token(head, name).await?;
         }
-        let peers = peers.ok_or_else(|| {
+        let revision = revision.ok_or_else(|| {
             Problem::not_found(format!(
                 "neither the cluster nor this peer's `api.tokenFile` has a valid token `{name}`"
             ))
         })?;
+        let peers = self.await_peers(revision).await?;
         Ok(json_response(StatusCode::OK, &RevokedToken { name: name.to_owned(), peers }))
     }
 
@@ -279,7 +311,7 @@ impl ApiState {
         self: Arc<Self>,
         head: &RequestHead,
         name: &str,
-    ) -> Result<Option<Vec<TokenPeer>>, Problem> {
+    ) -> Result<Option<Revision>, Problem> {
         let state = self.clone();
         let all = tokio::task::spawn_blocking(move || state.file_tokens()).await;
         let all = all.map_err(|_error| interrupted())?;
@@ -301,23 +333,26 @@ impl ApiState {
         Err(Problem::new(StatusCode::CONFLICT, detail))
     }
 
-    /// Waits for all peers. `None`: the entry is not as the patch expects it.
+    /// `None`: the entry is not as the patch expects it.
     async fn change_tokens(
         &self,
         head: &RequestHead,
         document: &str,
         patch: PatchDocument,
-    ) -> Result<Option<Vec<TokenPeer>>, Problem> {
+    ) -> Result<Option<Revision>, Problem> {
         let patch = PatchDocument { provider: document.to_owned(), ..patch };
-        let revision = match self.parts.store.patch(patch, &head.author).await? {
-            Reply::Stored { revision, .. } => revision,
-            Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),
+        match head.key.propose(self.replica(), Operation::Patch(patch)).await?.reply {
+            Reply::Stored { revision, .. } => Ok(Some(revision)),
+            Reply::Unchanged | Reply::Conflict { .. } => Ok(None),
             Reply::Refused { reason, .. } => {
-                return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, reason));
+                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, reason))
             }
-        };
+        }
+    }
+
+    async fn await_peers(&self, revision: Revision) -> Result<Vec<TokenPeer>, Problem> {
         let peers = self.cluster()?.wait_all(revision, self.parts.timeout).await;
-        Ok(Some(peers.into_iter().map(|(name, applied)| TokenPeer { name, applied }).collect()))
+        Ok(peers.into_iter().map(|(name, applied)| TokenPeer { name, applied }).collect())
     }
 
     /// `POST /api/cluster/token`

@@ -28,7 +28,7 @@ use super::tokens::{Requirement, Role};
 use super::write::WriteResult;
 use super::{
     certificate_actions, cluster_status, explain, members, on_demand, read, requests, resolvers,
-    response_schemas, servers, summary, traffic,
+    response_schemas, server_usage, servers, summary, traffic,
 };
 
 /// Largest body of what only reads: anybody may ask for that.
@@ -188,7 +188,7 @@ static ROWS: &[Row] = &[
     })
     .returns::<NamedSet>(),
     Row {
-        parameters: &["takeOver", "force", "watch", "probe"],
+        parameters: &["takeOver", "force", "watch", "probe", "keepServers"],
         body_bytes_max: DOCUMENT_BYTES_MAX,
         ..row("PUT", "/api/sets/{name}", WRITE, |inner, request| {
             Box::pin(async move {
@@ -351,6 +351,28 @@ static ROWS: &[Row] = &[
         Box::pin(async move { Ok(inner.servers(&request.head).await) })
     })
     .returns::<Vec<servers::ServerInfo>>(),
+    row("GET", "/api/servers/{service}/{server}", ANY, |inner, request| {
+        Box::pin(async move { inner.server_usage(&request.head, &server(&request.values)?).await })
+    })
+    .returns::<server_usage::ServerUsage>(),
+    Row {
+        parameters: &["protocol"],
+        ..row("PUT", "/api/servers/{service}/{server}", WRITE, |inner, request| {
+            Box::pin(async move {
+                inner.write(&Write::PutServer(server(&request.values)?), &request).await
+            })
+        })
+        .returns::<WriteResult>()
+    },
+    Row {
+        parameters: &["protocol"],
+        ..row("DELETE", "/api/servers/{service}/{server}", WRITE, |inner, request| {
+            Box::pin(async move {
+                inner.write(&Write::DeleteServer(server(&request.values)?), &request).await
+            })
+        })
+        .returns::<WriteResult>()
+    },
     row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, request| {
         Box::pin(async move { inner.read_server(&request.head, &server(&request.values)?) })
     })
@@ -476,6 +498,17 @@ impl Row {
         self.callers.write() && !self.is_for_owner && !self.is_purge && !is_acme
     }
 
+    /// `METHOD PATH`
+    pub(super) fn name(&self) -> String {
+        format!("{} {}", self.method, self.path)
+    }
+
+    /// Whether its handler is [`ApiState::write`], if it is a write.
+    pub(super) fn writes_document(&self) -> bool {
+        ["/api/config", "/api/sets/"].iter().any(|prefix| self.path.starts_with(prefix))
+            || matches!(self.path, "/api/cluster/restore" | "/api/servers/{service}/{server}")
+    }
+
     pub(super) fn requirement(
         &self,
         values: &PathValues,
@@ -486,6 +519,11 @@ impl Row {
             ("/api/tokens/self" | "/api/sets" | "/api/config/history", _) => Requirement::AnyToken,
             ("/api/config/rollback", Some(set)) => Requirement::Set(set.to_owned()),
             (path, _) if path.starts_with("/api/sets/{name}") => Requirement::Set(values.text(0)),
+            // The handlers check whose service it is.
+            ("/api/servers/{service}/{server}", _) => Requirement::AnyToken,
+            ("/api/servers/{service}/{server}/state", _) if self.callers.write() => {
+                Requirement::AnyToken
+            }
             _ => Requirement::Unlimited,
         }
     }
@@ -546,7 +584,7 @@ impl Routes {
 
     /// The responses of each `METHOD PATH`.
     pub(super) fn responses(&self) -> impl Iterator<Item = (String, Describe)> {
-        self.rows.iter().map(|row| (format!("{} {}", row.method, row.path), row.responses))
+        self.rows.iter().map(|row| (row.name(), row.responses))
     }
 
     /// Whether a request belongs to these endpoints instead of Traefik's. Only `certificates` has both kinds.
@@ -616,7 +654,7 @@ mod tests {
             (Method::GET, "/api/cluster/leave", Err(405)),
             (Method::POST, "/api/cluster/merge", Err(404)),
             (Method::POST, "/api/certificates/%2A.a.test/renew", Ok(renew)),
-            (Method::GET, "/api/servers/a/b", Err(404)),
+            (Method::GET, "/api/servers/a", Err(404)),
         ] {
             assert_eq!(find(&method, path), expected, "{method} {path}");
         }

@@ -1,4 +1,4 @@
-//! `/servers`: lists servers with their health, and sets them to ready, draining or down.
+//! `/servers`: lists servers with their health and what is open at them, and sets them to ready, draining or down.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,16 +8,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 use pontoon_base::date;
-use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
+use pontoon_cluster::{Document, Expected, Operation, PEOPLE, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
+use pontoon_compile::source::split;
+use pontoon_config::entry_key::entry_key;
 use pontoon_control as control;
 use pontoon_control::monitoring::failing::{Culprit, Report as Failure, Reports};
-use pontoon_control::plan::servers::{DOCUMENT, Decision, decisions, key};
+use pontoon_control::plan::servers::{DOCUMENT, Decision, SERVICE_KINDS, decisions, key};
+use pontoon_control::providers::hosts;
 use pontoon_feature::api::problem::Problem;
-use pontoon_feature::api::{PeerProgress, with_missing_peers};
+use pontoon_feature::api::{PeerProgress, await_consistency, with_missing_peers};
 use pontoon_http::Response;
 use pontoon_http::url::{redact, without_secrets};
-use pontoon_peers::Gathered;
+use pontoon_peers::{Gathered, MissingPeers};
 use pontoon_service::health::ProbeResult;
 use pontoon_service::{AddressStatus, ServerStatus, State};
 use schemars::JsonSchema;
@@ -25,8 +28,10 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::condition::{Condition, check, etag};
+use super::document::Stored;
 use super::parts::{ApiState, RequestHead};
-use super::tokens::Role;
+use super::server_usage::{self, Open, ServerUsage};
+use super::tokens::{Requirement, Role};
 use super::unhealthy_servers;
 use super::{certificates, decoded, json_response, list};
 
@@ -38,21 +43,43 @@ const NAMES_MAX: usize = 20;
 /// A server as a path names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerPath {
-    /// `name@provider`
-    service: String,
+    /// `name@provider`, or the name of a service of the API.
+    pub(crate) service: String,
     /// URL or address; its scheme may be left out.
-    server: String,
+    pub(crate) server: String,
 }
 
 impl ServerPath {
     pub(super) fn parse(service: &str, server: &str) -> Result<Self, Problem> {
         let (service, server) = (decoded(service).into_owned(), decoded(server).into_owned());
         if service.is_empty() || server.is_empty() || server.contains(char::is_whitespace) {
-            let detail = "the path must be /api/servers/SERVICE@PROVIDER/SERVER/state, with the server's \
+            let detail = "the path must begin with /api/servers/SERVICE@PROVIDER/SERVER, with the server's \
                  URL encoded";
             return Err(Problem::bad_request(detail));
         }
         Ok(Self { service, server })
+    }
+
+    pub(super) fn qualified_service(&self) -> String {
+        if self.service.contains('@') {
+            self.service.clone()
+        } else {
+            format!("{}@{PEOPLE}", self.service)
+        }
+    }
+
+    /// A limited token reaches only the services of its sets. Those of all protocols count, because they share their states.
+    pub(super) fn permit(&self, head: &RequestHead, stored: &Stored) -> Result<(), Problem> {
+        let Some(limits) = &head.limits else { return Ok(()) };
+        let qualified = self.qualified_service();
+        let (name, provider) = split(&qualified);
+        let mut keys = SERVICE_KINDS.map(|kind| entry_key(kind, name)).to_vec();
+        keys.retain(|key| provider == PEOPLE && stored.contains_key(key.as_str()));
+        if !keys.is_empty() && keys.iter().all(|key| head.may_see(pontoon_sets::owner(stored, key)))
+        {
+            return Ok(());
+        }
+        limits.require(&Requirement::ForeignService(qualified), &head.author)
     }
 }
 
@@ -108,6 +135,11 @@ pub(super) struct ServerInfo {
     failing_at: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_fail: Option<ServerFailure>,
+    /// In the list: what is open at it, on all peers but `uncountedPeers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open: Option<Open>,
+    #[serde(skip_serializing_if = "MissingPeers::is_empty")]
+    uncounted_peers: MissingPeers,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -193,6 +225,8 @@ impl ServerView {
             since: decision.map(|decision| decision.since.clone()),
             failing_at: None,
             requests_fail: None,
+            open: None,
+            uncounted_peers: MissingPeers::new(),
         }
     }
 }
@@ -281,13 +315,31 @@ fn wanted(body: &Bytes) -> Result<State, Problem> {
 }
 
 /// The first of `names`, and how many more there are.
-fn abbreviated<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn abbreviated<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let shown = names.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMES_MAX) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
+}
+
+/// The distinct `names` that `given` may stand for: itself, or else those from which it omits the scheme or the owner.
+pub(super) fn select<'a>(
+    names: impl Iterator<Item = &'a str>,
+    given: &str,
+    head: &RequestHead,
+) -> Vec<&'a str> {
+    let bare = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
+    // Below `admin`, secrets are not compared: finding the server would confirm a guess.
+    let wanted = redact(given);
+    let may_compare = wanted == given || head.role == Some(Role::Admin);
+    let fits = |url: &str| bare(&redact(url)) == wanted || redact(url) == wanted;
+    let names: BTreeSet<&str> = names.collect();
+    if let Some(exact) = names.get(given).filter(|_| may_compare) {
+        return vec![exact];
+    }
+    names.into_iter().filter(|it| fits(it) || fits(pontoon_service::without_owner(it))).collect()
 }
 
 /// The server that is meant, or what there is instead.
@@ -297,20 +349,12 @@ fn find(
     named: &ServerPath,
     head: &RequestHead,
 ) -> Result<ServerView, Problem> {
-    let mut known = servers(report, document, Some(&named.service));
-    let bare = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
-    // Below `admin`, secrets are not compared: finding the server would confirm a guess.
-    let wanted = redact(&named.server);
-    let may_compare = wanted == named.server || head.role == Some(Role::Admin);
-    let fits = |url: &str| bare(&redact(url)) == wanted || redact(url) == wanted;
-    let mut fitting = known
-        .keys()
-        .filter(|(_, server)| fits(server) || fits(pontoon_service::without_owner(server)));
-    let exact = (named.service.as_str().into(), named.server.as_str().into());
-    let found = match (may_compare && known.contains_key(&exact), fitting.next(), fitting.next()) {
-        (true, ..) => Some(exact),
-        (false, Some(only), None) => Some(only.clone()),
-        (false, ..) => None,
+    let service = named.qualified_service();
+    let mut known = servers(report, document, Some(&service));
+    let names = known.keys().map(|(_, server)| &**server);
+    let found: Option<(Arc<str>, Arc<str>)> = match select(names, &named.server, head)[..] {
+        [only] => Some((service.into(), only.into())),
+        _ => None,
     };
     if let Some(found) = found.and_then(|found| known.remove(&found)) {
         return Ok(found);
@@ -321,6 +365,9 @@ fn find(
         let detail =
             format!("service `{}` has no server `{}`; it has {names}", named.service, named.server);
         return Err(Problem::not_found(detail));
+    }
+    if head.limits.is_some() {
+        return Err(Problem::not_found(format!("service `{}` has no servers", named.service)));
     }
     let all = servers(report, document, None);
     let mut services: Vec<&str> = all.keys().map(|(service, _)| &**service).collect();
@@ -339,8 +386,18 @@ fn find(
 }
 
 impl ApiState {
-    fn override_document(&self) -> Arc<Document> {
+    pub(super) fn override_document(&self) -> Arc<Document> {
         self.parts.store.document(DOCUMENT).unwrap_or_default()
+    }
+
+    /// The entries that the history shows as deleted from a document of states. A script that resets a state after it has
+    /// deleted the object must not fail because the state is gone already.
+    pub(super) fn former_states(&self, document: &str) -> Document {
+        let changes = self.replica().all_changes();
+        let own = changes.iter().filter(|change| change.provider == document);
+        let keys = own.flat_map(|change| &change.keys);
+        let entries = keys.filter_map(|it| Some((it.key.clone(), it.previous.clone()?)));
+        Document { entries: entries.collect(), ..Document::default() }
     }
 
     /// `GET /servers`; `service` and `state` choose some. The health checks of the other peers are included for one service only.
@@ -353,7 +410,9 @@ impl ApiState {
         };
         let requests =
             control::monitoring::failing::gather(&self.parts.name, self.parts.store.cluster());
-        let (failing, requests) = tokio::join!(checks, requests);
+        let only = head.query.get("service").map(str::to_owned);
+        let usage = server_usage::gather(&self.parts, Vec::from_iter(only));
+        let (failing, requests, usage) = tokio::join!(checks, requests, usage);
         let missing = &failing.missing | &requests.missing;
         let (failing, requests) = (failing.value, requests.value);
         let now = self.parts.readiness.view.load();
@@ -365,10 +424,43 @@ impl ApiState {
             head.visible(ServerInfo {
                 failing_at: failing.get(&*one.server).cloned(),
                 requests_fail: one.failure(&requests),
+                open: Some(usage.of(&one.service, &one.server).map(|(_, open)| open).sum()),
+                uncounted_peers: usage.missing(Revision(0)),
                 ..one.info()
             })
         };
         with_missing_peers(list::page(all.map(show).collect(), &head.query), &missing)
+    }
+
+    /// `GET /servers/SERVICE/SERVER`
+    pub(super) async fn server_usage(
+        &self,
+        head: &RequestHead,
+        named: &ServerPath,
+    ) -> Result<Response, Problem> {
+        await_consistency(self.replica(), &head.query).await?;
+        named.permit(head, &self.local().await.entries)?;
+        let (documents, states) = (self.parts.store.documents(), self.override_document());
+        let found = find(&self.parts.readiness.view.load().compiled.report, &states, named, head)?;
+        let (service, server) = (found.service.to_string(), found.server.to_string());
+        // One host's part of a Docker service gets its requests under the name of the whole.
+        let merged = hosts::State::stored(&documents).merged_server(&documents, &service, &server);
+        let names: Vec<_> = merged.into_iter().chain([(service.clone(), server.clone())]).collect();
+        let services = names.iter().map(|(service, _)| service.clone()).collect();
+        let reports = server_usage::gather(&self.parts, services).await;
+        let mut peers = BTreeMap::<String, Open>::new();
+        for (peer, open) in names.iter().flat_map(|(service, server)| reports.of(service, server)) {
+            let sum = peers.entry(peer.to_owned()).or_default();
+            *sum = *sum + open;
+        }
+        let decided = states.entries.get(&*key(&service, &server)).map(|entry| entry.revision);
+        let missing_peers = reports.missing(decided.unwrap_or_default());
+        let open: Open = peers.values().copied().sum();
+        let idle = open.is_zero() && missing_peers.is_empty();
+        let state = found.state();
+        let usage = ServerUsage { service, server, state, idle, open, peers, missing_peers };
+        let response = json_response(StatusCode::OK, &head.visible(&usage));
+        Ok(with_missing_peers(response, &usage.missing_peers))
     }
 
     /// `GET /servers/SERVICE/SERVER/state`
@@ -396,14 +488,23 @@ impl ApiState {
     ) -> Result<Response, Problem> {
         let state = wanted(body)?;
         let store = &self.parts.store;
-        self.newest().await?;
+        named.permit(head, &self.newest().await?.entries)?;
+        let earlier = head.key.earlier(self.replica()).await?;
         let (now, document) = (self.parts.readiness.view.load(), self.override_document());
-        let mut found = find(&now.compiled.report, &document, named, head)?;
+        let mut found = find(&now.compiled.report, &document, named, head).or_else(|problem| {
+            if state != State::Ready && earlier.is_none() {
+                return Err(problem);
+            }
+            let former = find(&now.compiled.report, &self.former_states(DOCUMENT), named, head);
+            former.map(|found| ServerView { decision: None, ..found }).or(Err(problem))
+        })?;
         let key = key(&found.service, &found.server);
         let current = document.entries.get(&*key).map_or(Revision(0), |entry| entry.revision);
-        let expected = Condition::of(&head.headers)?.expected(current)?;
+        let condition =
+            if earlier.is_some() { Condition::None } else { Condition::of(&head.headers)? };
+        let expected = condition.expected(current)?;
         check(expected, current)?;
-        let mut revision = store.documents().revision;
+        let mut revision = earlier.unwrap_or_else(|| store.documents().revision);
         let dry = head.query.get("dryRun") == Some("true");
         if found.state() != state {
             if state != State::Ready && document.entries.len() >= DECISIONS_MAX {
@@ -416,10 +517,12 @@ impl ApiState {
                 by: head.author.clone(),
                 since: date::rfc3339(certificates::now()),
             };
-            if !dry {
+            if !dry && earlier.is_none() {
                 revision = self.store_override(head, key, expected, &decision).await?;
             }
             found.decision = (state != State::Ready).then_some(decision);
+        } else if earlier.is_none() {
+            head.key.remember(self.replica()).await;
         }
         let mut change = ServerChange {
             server: found.info(),
@@ -461,7 +564,7 @@ impl ApiState {
             let bytes = serde_json::to_vec(decision).unwrap_or_default();
             patch.set.push((key, bytes.into(), expected));
         }
-        match self.parts.store.patch(patch, &head.author).await? {
+        match head.key.propose(self.replica(), Operation::Patch(patch)).await?.reply {
             Reply::Stored { revision, .. } => Ok(revision),
             Reply::Unchanged => Ok(self.parts.store.documents().revision),
             Reply::Conflict { current, .. } => Err(Problem::precondition(current)),

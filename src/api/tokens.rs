@@ -33,6 +33,11 @@ const NAME_BYTES_MAX: usize = 128;
 /// At most this often the file is looked at.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long before and after its expiry a token is a problem. One that is created for no longer than this never is.
+pub const NOTICE_SECONDS: i64 = 7 * 24 * 3600;
+/// Marks such a token in the file, whose lines have no time of creation. As a comment, earlier releases ignore it.
+pub const SHORT_LIVED: &str = "# short-lived";
+
 /// What a token allows; each role may do what the ones before it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -68,13 +73,22 @@ pub(super) struct Token {
     digest: [u8; 32],
     /// In seconds since 1970.
     pub(super) expires: Option<i64>,
+    /// It was made to expire within [`NOTICE_SECONDS`].
+    pub(super) is_short_lived: bool,
     pub(super) limits: Option<Arc<TokenLimits>>,
 }
 
 impl Token {
     pub(super) fn new(name: &str, role: &str, sha256: &str) -> Option<Self> {
         let (role, digest) = (Role::parse(role)?, unhex(sha256)?);
-        Some(Self { name: name.into(), role, digest, expires: None, limits: None })
+        Some(Self {
+            name: name.into(),
+            role,
+            digest,
+            expires: None,
+            is_short_lived: false,
+            limits: None,
+        })
     }
 
     pub(super) fn sha256(&self) -> String {
@@ -111,9 +125,14 @@ fn parse_time(text: &str) -> Option<i64> {
 
 /// A new token, and its SHA-256 digest in hex digits. `None`: the system has no random numbers.
 pub fn generate() -> Option<(String, String)> {
-    let token = format!("pontoon_{}", pontoon_cluster::new_secret().ok()?);
+    Some(with_secret(&pontoon_cluster::new_secret().ok()?))
+}
+
+/// The token for a secret in hex digits, and its digest.
+pub(super) fn with_secret(secret: &str) -> (String, String) {
+    let token = format!("pontoon_{secret}");
     let digest = pontoon_base::hex::lower(&Sha256::digest(&token));
-    Some((token, digest))
+    (token, digest)
 }
 
 /// The one of `tokens` that the request carries, unless it has expired.
@@ -324,6 +343,7 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
     let mut tokens: Vec<Token> = Vec::new();
     let mut mistakes = Vec::new();
     for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
+        let is_short_lived = line.contains(SHORT_LIVED);
         let line = line.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {
             continue;
@@ -332,7 +352,7 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
             Ok(token) if tokens.iter().any(|known| known.name == token.name) => {
                 mistakes.push((number, format!("duplicate name `{}`", token.name)));
             }
-            Ok(token) => tokens.push(token),
+            Ok(token) => tokens.push(Token { is_short_lived, ..token }),
             Err(problem) => mistakes.push((number, problem)),
         }
     }
@@ -360,7 +380,7 @@ fn parse_line(line: &str) -> Result<Token, String> {
     let (expires, limits) = parse_restrictions(restrictions)?;
     let limits = (limits != TokenLimits::default()).then(|| Arc::new(limits));
     limits.iter().try_for_each(|it| it.validate(role)).map_err(|error| error.to_string())?;
-    Ok(Token { name: name.into(), role, digest, expires, limits })
+    Ok(Token { name: name.into(), role, digest, expires, is_short_lived: false, limits })
 }
 
 fn parse_restrictions(words: &[&str]) -> Result<(Option<i64>, TokenLimits), String> {

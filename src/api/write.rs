@@ -5,6 +5,7 @@ mod owners;
 mod permission;
 mod response;
 mod rollback;
+mod servers;
 mod sets;
 
 use std::collections::HashSet;
@@ -22,6 +23,7 @@ use pontoon_compile::Source;
 use pontoon_compile::losses::{Clues, Loss, between};
 use pontoon_compile::named_files::named_files;
 use pontoon_compile::validation::{Verdict, trial};
+use pontoon_control::plan::orphaned_states;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_http::url::redact_in_text;
@@ -37,7 +39,7 @@ use super::placeholders::changes_secret;
 use super::watch::PROVIDER;
 use super::{idempotency, secrets};
 
-pub(super) use self::response::WriteResult;
+pub use self::response::WriteResult;
 
 /// Attempts to write the whole document while others write, too.
 const ATTEMPTS_MAX: usize = 8;
@@ -172,6 +174,10 @@ impl ApiState {
             Write::PatchDocument => self.patch_document(pending).await,
             Write::PutObject(object) => self.put_object(pending, object).await,
             Write::DeleteObject(object) => self.delete_object(pending, object).await,
+            Write::PutServer(path) => self.write_server(pending, path, servers::Edit::Put).await,
+            Write::DeleteServer(path) => {
+                self.write_server(pending, path, servers::Edit::Delete).await
+            }
             Write::ApplySet(set) => self.apply_set(pending, set).await,
             Write::DeleteSet(set) => self.delete_set(pending, set).await,
             Write::Rollback => self.rollback(pending).await,
@@ -373,7 +379,7 @@ impl ApiState {
     }
 
     /// The document as this peer has applied it.
-    async fn local(&self) -> Arc<Document> {
+    pub(super) async fn local(&self) -> Arc<Document> {
         let documents = self.replica().documents();
         // What is compiled against what is in force should know of what was just written.
         self.parts.readiness.view.reached(documents.revision, PLAN_TIMEOUT).await;
@@ -444,6 +450,7 @@ impl ApiState {
         }
         verdict.warnings.extend(templates);
         verdict.warnings.extend(permission::uses_of_limited_sets(change));
+        verdict.warnings.extend(servers::without_ready_server(&self.override_document(), change));
         if let Some(cluster) = self.parts.store.cluster() {
             verdict.warnings.extend(owners::unknown_owners(cluster, &difference.set));
         }
@@ -500,7 +507,12 @@ impl ApiState {
         operation: Operation,
     ) -> Result<Applied, Problem> {
         let (author, idempotency) = (pending.head.author.clone(), pending.idempotency.clone());
-        Ok(self.replica().propose(Command { operation, author, idempotency }).await?)
+        // What this write adds must not inherit the state of a predecessor.
+        orphaned_states::delete(&self.parts.store, &author).await?;
+        let applied = self.replica().propose(Command { operation, author, idempotency }).await?;
+        // The write has succeeded either way. After a failure, the leader deletes them.
+        drop(orphaned_states::delete(&self.parts.store, &pending.head.author).await);
+        Ok(applied)
     }
 }
 
@@ -509,10 +521,7 @@ fn accepted(applied: Applied) -> Result<Applied, Problem> {
     let problem = match &applied.reply {
         Reply::Stored { .. } | Reply::Unchanged => return Ok(applied),
         Reply::Conflict { current, .. } => Problem::precondition(*current),
-        Reply::Refused { reason, kind: Refusal::Key } => Problem::new(
-            StatusCode::CONFLICT,
-            format!("{reason}: an earlier request with it was applied; this one was not"),
-        ),
+        Reply::Refused { reason, kind: Refusal::Key } => Problem::reused_key(reason),
         Reply::Refused { reason, kind: Refusal::TooLarge } => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, reason.clone())
         }

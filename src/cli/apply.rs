@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::call::Call;
 use super::check::Installation;
-use super::client::{Api, IDEMPOTENCY_KEY, Unauthorized, escape};
+use super::client::{Api, POLL_TIMEOUT, Unauthorized, escape};
 use super::config::diff;
 use super::{output, sets};
 
@@ -55,6 +55,9 @@ pub(super) struct Arguments {
     /// Move existing objects with the same names into this set, from other sets or from none
     #[arg(long)]
     take_over: bool,
+    /// Services for which the files list no servers keep theirs, such as those of `pontoon server add`
+    #[arg(long)]
+    keep_servers: bool,
     /// Let the cluster roll the change back if the sites that it touches begin to fail within this time, such as `60s`
     #[arg(long, value_name = "DURATION")]
     watch: Option<value::Duration>,
@@ -92,7 +95,6 @@ impl Arguments {
     fn apply(&self) -> anyhow::Result<bool> {
         let (name, (document, ignored)) = (&self.name, self.read()?);
         let mut call = Call::json("PUT", format!("/api/sets/{name}?{}", self.query()), &document);
-        call.headers.push((IDEMPOTENCY_KEY, format!("{:032x}", rand::random::<u128>())));
         call.headers.extend((!ignored.is_empty()).then(|| ("pontoon-ignored", ignored.join(","))));
         let response = &self.api.json(&call)?;
         diff::print(response);
@@ -151,6 +153,7 @@ impl Arguments {
     fn query(&self) -> String {
         let mut parameters = vec![format!("dryRun={}&takeOver={}", self.dry_run, self.take_over)];
         parameters.extend(self.force.then(|| "force=true".to_owned()));
+        parameters.extend(self.keep_servers.then(|| "keepServers=true".to_owned()));
         parameters.extend(self.wait_all.then(|| "wait=all".to_owned()));
         parameters.extend(self.watch.map(|it| format!("watch={}", escape(&it.to_string()))));
         parameters.extend(self.probe.iter().map(|url| format!("probe={}", escape(url))));
@@ -161,10 +164,9 @@ impl Arguments {
     fn follow(&self, revision: u64, mut duration: Duration) -> anyhow::Result<WatchReport> {
         let call = Call::new("GET", format!("/api/sets/{}/watches/{revision}", self.name));
         let started = Instant::now();
+        let api = self.api.with_read_timeout(POLL_TIMEOUT);
         loop {
-            let report =
-                self.api.json(&call).and_then(|it| Ok(serde_json::from_value::<WatchReport>(it)?));
-            let error = match report {
+            let error = match api.fetch::<WatchReport>(&call) {
                 Ok(report) if report.state != WatchState::Running => return Ok(report),
                 Ok(report) => {
                     duration = Duration::from_millis(report.duration_ms);
@@ -177,6 +179,10 @@ impl Arguments {
                     "the verdict is unknown (`pontoon sets show {}` has it on any peer)",
                     self.name
                 ));
+            }
+            // A peer that has been cut off meanwhile never learns of the verdict.
+            if started.elapsed() > duration {
+                api.move_on();
             }
             #[expect(clippy::disallowed_methods, reason = "a command has no runtime to block")]
             std::thread::sleep(POLL_INTERVAL);

@@ -1,6 +1,7 @@
 //! Runs calls of the outbound client for commands, which are synchronous.
 
 use std::io::{self, BufRead as _, BufReader, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ pub(super) struct Client {
     /// The paths of calls are relative to this URL.
     pub(super) base: Uri,
     pub(super) route: Route,
+    /// The one address of the host of `base` that is used.
+    pub(super) address: Option<SocketAddr>,
     /// Replaces the host of `base`.
     pub(super) socket: Option<Socket>,
     pub(super) token: Option<String>,
@@ -40,6 +43,8 @@ pub(super) struct Client {
     pub(super) authorities: Option<PathBuf>,
     /// Longest wait for the next byte.
     pub(super) read_timeout: Duration,
+    /// Lets the peers recognize the repetitions of a write.
+    pub(super) idempotency_key: Option<String>,
 }
 
 /// A call.
@@ -52,6 +57,8 @@ pub(super) struct Call<'a> {
     pub(super) body: Vec<u8>,
     /// What `Host` says. Default: the host of the URL.
     pub(super) host: Option<&'a str>,
+    /// It acts on the peer that receives it, so it is neither repeated nor sent to another one.
+    pub(super) is_for_one_peer: bool,
 }
 
 impl<'a> Call<'a> {
@@ -68,6 +75,11 @@ impl<'a> Call<'a> {
 
     pub(super) fn new(method: &'a str, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), ..Self::default() }
+    }
+
+    /// A POST that acts on the peer that receives it.
+    pub(super) fn for_one_peer(path: impl Into<String>) -> Self {
+        Self { is_for_one_peer: true, ..Self::new("POST", path) }
     }
 }
 
@@ -88,12 +100,22 @@ impl Client {
         Ok(Self {
             base,
             route: Route::Direct,
+            address: None,
             socket: None,
             token: None,
             reads_as_token: false,
             authorities: None,
             read_timeout,
+            idempotency_key: None,
         })
+    }
+
+    /// Those of the host's name. Empty if there is nothing to choose from.
+    pub(super) fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
+        let client = self.outbound()?;
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let addresses = runtime.block_on(client.addresses());
+        Ok(if addresses.len() > 1 { addresses } else { Vec::new() })
     }
 
     /// Returns the response, whatever its status.
@@ -147,7 +169,13 @@ impl Client {
             Some(socket) => {
                 Server::at_socket(Path::new(&format!("\0{}", socket.name)), transport).into()
             }
-            None => outbound::Client::with_transport(&self.base.to_string(), transport)?,
+            None => {
+                let client = outbound::Client::with_transport(&self.base.to_string(), transport)?;
+                match self.address {
+                    Some(address) => client.bound_to(address),
+                    None => client,
+                }
+            }
         })
     }
 
@@ -169,6 +197,9 @@ impl Client {
             if self.reads_as_token {
                 request = request.header(AS_TOKEN, "true");
             }
+        }
+        if let Some(key) = &self.idempotency_key {
+            request = request.header("Idempotency-Key", key);
         }
         for (name, value) in &call.headers {
             ensure!(!value.contains(['\r', '\n']), "the value of {name} has several lines");

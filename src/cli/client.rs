@@ -1,12 +1,15 @@
 //! How commands ask a running peer: which one, as whom, and what its errors say.
 
+mod failover;
+
 use std::io::{ErrorKind, Read as _};
 use std::path::PathBuf;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use http::Uri;
 use parking_lot::Mutex;
 use pontoon_api::calls::VOLATILE;
 use pontoon_base::waits;
@@ -16,6 +19,7 @@ use pontoon_http::url::without_secrets;
 use pontoon_upstream::outbound::Route;
 use serde_json::Value;
 
+use self::failover::{Peers, split_urls};
 use super::call::{Answer, Call, Client};
 use super::local::{self, Proxies};
 use super::output;
@@ -28,10 +32,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_BYTES_MAX: u64 = 4096;
 /// Longest wait for the next byte; a watch sends a comment more often than this.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
-/// A call with this header is repeated while the cluster elects a leader.
-pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
-const RETRIES_MAX: usize = 4;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The read timeout of a question that is asked again anyway.
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Mistakes that are told one by one.
 const MISTAKES_MAX: usize = 50;
 
@@ -47,9 +49,9 @@ const TOKEN_WANTED: &str = "  Pass a token with --token, --token-file or the var
 /// Which peer is asked, and as whom.
 #[derive(Args, Clone)]
 pub(super) struct Api {
-    /// API URL of any peer, including `api.basePath`; default: the local peer
+    /// API URL of any peer, including `api.basePath`; list several, with commas, to fail over; default: the local peer
     #[arg(long = "api", value_name = "URL")]
-    address: Option<String>,
+    address: Vec<String>,
     /// Connect to this process, if several peers run on this machine
     #[arg(long, conflicts_with = "address")]
     pid: Option<u32>,
@@ -64,6 +66,9 @@ pub(super) struct Api {
     cacert: Option<PathBuf>,
     #[arg(skip)]
     read_timeout: Option<Duration>,
+    /// Found at the first call. Clones share it, so that a command stays with a peer that works.
+    #[arg(skip)]
+    peers: Arc<Mutex<Option<Peers>>>,
 }
 
 /// The peer has rejected the token, so a repetition cannot succeed.
@@ -84,10 +89,28 @@ impl Api {
 
     /// Returns the response, whatever its status.
     fn send(&self, client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
-        send_with_retries(client, call).map_err(|error| match &client.socket {
+        self.send_to_peers(client, call).map_err(|error| match &client.socket {
             Some(socket) => error.context(format!("querying process {}", socket.pid)),
             None => self.unreached(&error),
         })
+    }
+
+    fn send_to_peers(&self, client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
+        let urls = self.urls()?;
+        if call.is_for_one_peer {
+            ensure!(urls.len() == 1, "this command acts on one peer: give --api only its URL");
+            return client.send(call);
+        }
+        let mut known = self.peers.lock();
+        let peers = known.take().map_or_else(|| Peers::find(&urls, client), Ok)?;
+        known.insert(peers).send(client, call)
+    }
+
+    /// Lets the next call begin at another address, if there is one.
+    pub(super) fn move_on(&self) {
+        if let Some(peers) = self.peers.lock().as_mut() {
+            peers.move_on();
+        }
     }
 
     /// False only for a peer whose release lacks `GET path`. The next call reports any other trouble.
@@ -129,7 +152,7 @@ impl Api {
             }
             Err(_) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         };
-        if self.address.is_none() && self.pid.is_none() {
+        if self.address.is_empty() && self.pid.is_none() {
             told = format!("{told}\n  This is the response of {target}.");
         }
         match status {
@@ -172,7 +195,20 @@ impl Api {
 
     /// For messages.
     fn address(&self) -> String {
-        without_secrets(self.address.as_deref().unwrap_or(USUAL_ADDRESS))
+        if let Some(peers) = self.peers.lock().as_ref() {
+            return peers.name();
+        }
+        let first = self.address.first().and_then(|text| split_urls(text).into_iter().next());
+        without_secrets(first.as_deref().unwrap_or(USUAL_ADDRESS))
+    }
+
+    /// Never empty.
+    fn urls(&self) -> anyhow::Result<Vec<Uri>> {
+        if self.address.is_empty() {
+            return Ok(vec![Uri::from_static(USUAL_ADDRESS)]);
+        }
+        let urls = self.address.iter().flat_map(|text| split_urls(text));
+        urls.map(|url| url.parse().context("--api is not a URL")).collect()
     }
 
     fn target(&self, socket: Option<&Socket>) -> String {
@@ -181,19 +217,16 @@ impl Api {
 
     fn client(&self) -> anyhow::Result<Client> {
         let client = Client {
-            base: self
-                .address
-                .as_deref()
-                .unwrap_or(USUAL_ADDRESS)
-                .parse()
-                .context("--api is not a URL")?,
+            base: self.urls()?.into_iter().next().unwrap_or_default(),
             route: Route::Environment,
+            address: None,
             socket: None,
             token: self.token()?,
             reads_as_token: self.pid.is_none()
                 && (self.token.is_some() || self.token_file.is_some()),
             authorities: self.cacert.clone(),
             read_timeout: self.read_timeout.unwrap_or(READ_TIMEOUT),
+            idempotency_key: None,
         };
         Ok(Client { socket: self.socket(&client)?, ..client })
     }
@@ -201,7 +234,7 @@ impl Api {
     /// The socket that is asked in the place of the port of `client`.
     fn socket(&self, client: &Client) -> anyhow::Result<Option<Socket>> {
         static ANNOUNCED: Once = Once::new();
-        if self.address.is_some() || self.pid.is_some() {
+        if !self.address.is_empty() || self.pid.is_some() {
             return self.pid.map(local::of_process).transpose();
         }
         let proxies = Proxies::find()?;
@@ -236,7 +269,7 @@ impl Api {
             Client { token: None, read_timeout: waits::capped(PROBE_TIMEOUT), ..client.clone() };
         let answer = self.send(&anonymous, &Call::new("GET", "/api/version"))?;
         let version = serde_json::from_reader::<_, Value>(answer.reader().take(PROBE_BYTES_MAX));
-        anyhow::ensure!(
+        ensure!(
             version.is_ok_and(|it| it.get("Codename").is_some_and(|name| name == "pontoon")),
             "found no proxy that you can access, and {USUAL_ADDRESS} does not respond as Pontoon: run this as root, or use --api URL"
         );
@@ -254,20 +287,6 @@ impl Api {
         let variable = std::env::var("PONTOON_TOKEN").ok();
         Ok(variable.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty()))
     }
-}
-
-fn send_with_retries(client: &Client, call: &Call<'_>) -> anyhow::Result<Answer> {
-    if call.headers.iter().any(|(name, _)| *name == IDEMPOTENCY_KEY) {
-        for _ in 0..RETRIES_MAX {
-            let response = client.send(call)?;
-            if !matches!(response.status, 503 | 504) {
-                return Ok(response);
-            }
-            #[expect(clippy::disallowed_methods, reason = "a command has no runtime to block")]
-            std::thread::sleep(RETRY_DELAY);
-        }
-    }
-    client.send(call)
 }
 
 /// Goes to standard error, once for each change of `names`: a command may make several requests.

@@ -145,7 +145,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Restore(restore) => restore.run(),
         Command::Found { config_file } => setup::init::found(config_file.as_deref()),
         Command::PublishFiles { api } => {
-            let response = &api.json(&Call::new("POST", "/api/cluster/publish-files?wait=all"))?;
+            let response = &api.json(&Call::for_one_peer("/api/cluster/publish-files?wait=all"))?;
             diff::print(response);
             output::line(&output::one_line(&format!(
                 "the files of {} are active at revision {}",

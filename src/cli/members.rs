@@ -33,14 +33,14 @@ pub(super) fn join(api: &Api, addresses: &[String]) -> anyhow::Result<ExitCode> 
     let addresses: Vec<String> =
         addresses.iter().map(|address| format!("address={}", escape(address))).collect();
     let call = format!("/api/cluster/join?{}", addresses.join("&"));
-    let Joined { name, role } = api.fetch(&Call::new("POST", call))?;
+    let Joined { name, role } = api.fetch(&Call::for_one_peer(call))?;
     output::line(&format!("{name} is a {role}"));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Has the peer that is asked drain, leave and end.
 pub(super) fn leave(api: &Api) -> anyhow::Result<ExitCode> {
-    let Leaving { leaving: name } = api.fetch(&Call::new("POST", "/api/cluster/leave"))?;
+    let Leaving { leaving: name } = api.fetch(&Call::for_one_peer("/api/cluster/leave"))?;
     output::line(&format!(
         "{name} is draining its connections, and will leave the cluster and exit; query another \
          peer for the status"

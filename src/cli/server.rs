@@ -1,8 +1,12 @@
-//! `pontoon server`: drains servers, takes them down and back, and lists them.
+//! `pontoon server`: adds and removes servers, drains them, takes them down and back, and lists them.
+
+mod registration;
+mod wait;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_config::value::Duration;
 use serde_json::Value;
 
 use super::call::Call;
@@ -11,13 +15,19 @@ use super::output;
 
 const EXAMPLES: &str = "\
 A drained server keeps its existing sessions (sticky cookies, learned sessions) and gets no new ones; a server that \
-is down gets no requests. Both states apply on every peer until `ready`, across restarts and configuration changes.
+is down gets no requests. Both states apply on every peer until `ready`, across restarts and configuration changes. A server \
+that is removed through the API loses its state.
 
 To take a server out of rotation gracefully:
   pontoon server drain shop@file http://10.0.0.5:8080
   pontoon server list shop@file          how many learned sessions it still has
-  pontoon server down shop@file http://10.0.0.5:8080
+  pontoon server down shop@file http://10.0.0.5:8080 --wait
   pontoon server ready shop@file http://10.0.0.5:8080
+
+To replace a server of a service that was written through the API:
+  pontoon server add shop http://10.0.0.6:8080 --wait-all
+  pontoon server drain shop http://10.0.0.5:8080 --wait
+  pontoon server remove shop http://10.0.0.5:8080
 
 Except for root on a peer, changes require `api.writable` and a token with the role write.";
 
@@ -39,10 +49,16 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
+    /// Add a server to a service of the API or of a set, or replace its options
+    Add(registration::Add),
+    /// Remove a server from such a service; its open requests finish
+    Remove(registration::Target),
     /// Send a server no new sessions; existing sessions stay
-    Drain(Change),
+    #[command(after_help = wait::EXIT_STATUS)]
+    Drain(Withdrawal),
     /// Take a server out of rotation
-    Down(Change),
+    #[command(after_help = wait::EXIT_STATUS)]
+    Down(Withdrawal),
     /// Put a server back into rotation
     Ready(Change),
 }
@@ -60,6 +76,18 @@ struct Change {
     api: Api,
 }
 
+#[derive(Args)]
+struct Withdrawal {
+    #[command(flatten)]
+    change: Change,
+    /// Wait until no peer has a request or connection open at the server
+    #[arg(long)]
+    wait: bool,
+    /// Give up waiting after this time
+    #[arg(long, value_name = "DURATION", default_value = "5m", requires = "wait")]
+    timeout: Duration,
+}
+
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::List { service, json, api } => {
@@ -74,10 +102,20 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Drain(change) => set(change, "drain"),
-        Command::Down(change) => set(change, "down"),
-        Command::Ready(change) => set(change, "ready"),
+        Command::Add(arguments) => arguments.run().map(|()| ExitCode::SUCCESS),
+        Command::Remove(target) => target.remove().map(|()| ExitCode::SUCCESS),
+        Command::Drain(withdrawal) => withdraw(withdrawal, "drain"),
+        Command::Down(withdrawal) => withdraw(withdrawal, "down"),
+        Command::Ready(change) => set(change, "ready").map(|_| ExitCode::SUCCESS),
     }
+}
+
+fn withdraw(withdrawal: &Withdrawal, state: &str) -> anyhow::Result<ExitCode> {
+    let path = set(&withdrawal.change, state)?;
+    if !withdrawal.wait {
+        return Ok(ExitCode::SUCCESS);
+    }
+    wait::until_idle(&withdrawal.change.api, &path, withdrawal.timeout)
 }
 
 /// All pages.
@@ -120,11 +158,13 @@ fn qualified(api: &Api, name: &str) -> anyhow::Result<String> {
     Ok(services.pop().unwrap_or(name).to_owned())
 }
 
-fn set(change: &Change, state: &str) -> anyhow::Result<ExitCode> {
+/// Returns the server's path in the API.
+fn set(change: &Change, state: &str) -> anyhow::Result<String> {
     let wait = if change.wait_all { "?wait=all" } else { "" };
     let (service, name) =
         (escape(&qualified(&change.api, &change.service)?), escape(&change.server));
-    let mut call = Call::new("PUT", format!("/api/servers/{service}/{name}/state{wait}"));
+    let path = format!("/api/servers/{service}/{name}");
+    let mut call = Call::new("PUT", format!("{path}/state{wait}"));
     call.body = state.as_bytes().to_vec();
     call.headers.push(("Content-Type", "text/plain".to_owned()));
     let answer = &change.api.json(&call)?;
@@ -137,7 +177,7 @@ fn set(change: &Change, state: &str) -> anyhow::Result<ExitCode> {
         let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
         output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(path)
 }
 
 fn table(servers: &[Value]) -> Vec<String> {

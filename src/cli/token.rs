@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use pontoon_api::tokens::{self, TokenLimits, generate, is_name};
-use pontoon_base::date;
+use pontoon_base::{clock, date};
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -149,10 +149,13 @@ fn for_file(name: &str, role: Role, restrictions: &Restrictions) -> anyhow::Resu
     );
     let (token, sha256) = generate().context("no random numbers")?;
     let mut words = vec![format!("{name} {} sha256:{sha256}", role.as_str())];
-    if let Some(expires) = &restrictions.expires {
-        words.push(format!("expires={}", date::rfc3339(tokens::expiry(expires)?)));
-    }
+    let expires = restrictions.expires.as_deref().map(tokens::expiry).transpose()?;
+    words.extend(expires.map(|time| format!("expires={}", date::rfc3339(time))));
     words.extend(restrictions.limits(role)?.map(|limits| limits.to_string()));
+    let now = clock::now().as_secs().cast_signed();
+    if expires.is_some_and(|time| time - now <= tokens::NOTICE_SECONDS) {
+        words.push(tokens::SHORT_LIVED.to_owned());
+    }
     output::line(&format!("token: {token}"));
     output::line(&format!("line for api.tokenFile: {}", words.join(" ")));
     output::hint(&format!(

@@ -1,4 +1,4 @@
-//! API tokens that are about to expire, or have just expired.
+//! API tokens that are about to expire, or have just expired, unless they were made to be short-lived.
 
 use pontoon_base::date;
 
@@ -8,10 +8,7 @@ use super::finding::{Finding, Severity};
 use crate::ControlPlane;
 use crate::certificates::now;
 use crate::replicated_tokens::DecodedTokens;
-use crate::tokens::Token;
-
-/// How long before and after its expiry a token is listed.
-const LISTED_SECONDS: u64 = 7 * 24 * 3600;
+use crate::tokens::{NOTICE_SECONDS, Token};
 
 /// Blocks.
 pub(super) fn inspect(plane: &ControlPlane, replicated: &DecodedTokens) -> Vec<Finding> {
@@ -23,7 +20,8 @@ pub(super) fn inspect(plane: &ControlPlane, replicated: &DecodedTokens) -> Vec<F
 }
 
 fn finding(token: &Token) -> Option<Finding> {
-    let expires = token.expires.filter(|time| time.abs_diff(now()) < LISTED_SECONDS)?;
+    let is_near = |time: &i64| time.abs_diff(now()) < NOTICE_SECONDS.unsigned_abs();
+    let expires = token.expires.filter(|time| !token.is_short_lived && is_near(time))?;
     let (what, state) = if token.is_expired() {
         ("token_expired", "has expired")
     } else {

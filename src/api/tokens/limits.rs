@@ -45,6 +45,8 @@ pub enum InvalidLimits {
 pub(crate) enum Requirement {
     AnyToken,
     Set(String),
+    /// A service outside the token's sets.
+    ForeignService(String),
     Purge,
     Unlimited,
 }
@@ -75,6 +77,7 @@ impl TokenLimits {
     pub(crate) fn require(&self, requirement: &Requirement, token: &str) -> Result<(), Problem> {
         let denied = match requirement {
             Requirement::Set(name) if !self.sets.contains(name) => format!("the set `{name}`"),
+            Requirement::ForeignService(name) => format!("the service `{name}`"),
             Requirement::Purge if !self.purge => "purging".to_owned(),
             Requirement::Unlimited => "this endpoint".to_owned(),
             Requirement::AnyToken | Requirement::Set(_) | Requirement::Purge => return Ok(()),

@@ -8,7 +8,7 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_sets::watch::{find_report, unresolved};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Checked, missing};
 use crate::changes::{self, Changes, ObjectChange};
@@ -18,13 +18,13 @@ use crate::json_response;
 use crate::parts::{ApiState, RequestHead};
 
 /// What a write has changed, or what it would change.
-#[derive(Default, Serialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WriteResult {
+pub struct WriteResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) dry_run: Option<bool>,
     #[serde(flatten)]
-    pub(super) progress: Option<WriteProgress>,
+    pub progress: Option<WriteProgress>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) term: Option<u64>,
     /// A dry run also has each object before and after.
@@ -32,7 +32,7 @@ pub(crate) struct WriteResult {
     /// False without a cluster: the change ends with the process.
     pub(super) durable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) warnings: Option<Vec<String>>,
+    pub warnings: Option<Vec<String>>,
     /// The revision whose watch decides on this write. If nothing has changed, it is that of an earlier write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) watch: Option<Revision>,
@@ -42,6 +42,12 @@ pub(crate) struct WriteResult {
     /// Of the dry run of a restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) needs_force: Option<bool>,
+}
+
+impl WriteResult {
+    pub fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
 }
 
 pub(super) struct WriteOutcome {

@@ -13,7 +13,7 @@ use pontoon_sets::watch::{self, Watch};
 use serde_json::json;
 
 use super::permission::ProposedChange;
-use super::{Checked, PendingWrite, Strict, WriteOutcome, accepted, dry_run, patch_of};
+use super::{Checked, PendingWrite, Strict, WriteOutcome, accepted, dry_run, patch_of, servers};
 use crate::condition::check;
 use crate::document::{self, Desired, Difference, Stored, path_of};
 use crate::parts::{ApiState, RequestHead};
@@ -70,13 +70,17 @@ impl ApiState {
         }
         let named = decoded.into_iter().map(|(key, bytes)| (edits::key_in(set, &key), bytes));
         let wanted = self.with_secrets(head, named.collect(), &pending.now.entries)?;
-        let values: BTreeMap<_, _> =
+        let written: BTreeMap<_, _> =
             wanted.iter().map(|(key, bytes)| (key.clone(), bytes.clone().into())).collect();
         let takes_over = head.query.get("takeOver") == Some("true");
+        let keeps_servers = head.query.get("keepServers") == Some("true");
         let is_watched = watch.is_some();
         let derive = |now: &Document| -> Result<Edits, Problem> {
             let hint = "Rename them, or pass `--take-over` to move them into this set.";
-            let edits = edits::apply(&now.entries, set, &values, takes_over);
+            let kept = keeps_servers.then(|| servers::with_stored_servers(&written, &now.entries));
+            let values = kept.transpose()?;
+            let edits =
+                edits::apply(&now.entries, set, values.as_ref().unwrap_or(&written), takes_over);
             let edits = edits.map_err(|it| foreign(&it, hint))?;
             // Repeating a failed pipeline must not dismiss the rollback that its watch has proposed.
             let is_repeated =
@@ -111,12 +115,22 @@ impl ApiState {
         set: &str,
         mut edits: Edits,
     ) -> Edits {
-        if head.limits.is_some() && self.level() >= level::LIMITED_SETS {
-            edits::limit(&now.entries, set, &mut edits);
-        }
+        self.mark_if_limited(head, &now.entries, set, &mut edits);
         let write = LastWrite { author: head.author.clone(), time_ms: clock::now_ms() };
         edits::record(now, set, &write, &mut edits);
         edits
+    }
+
+    pub(super) fn mark_if_limited(
+        &self,
+        head: &RequestHead,
+        stored: &Stored,
+        set: &str,
+        edits: &mut Edits,
+    ) {
+        if head.limits.is_some() && self.level() >= level::LIMITED_SETS {
+            edits::limit(stored, set, edits);
+        }
     }
 
     fn level(&self) -> u32 {

@@ -158,14 +158,21 @@ async fn add(bans: Arc<Bans>, call: Call) -> Outcome {
     if is_dry_run(&call) {
         return Ok(dry_run_response(&call, body));
     }
+    if let Some(revision) = call.key.earlier(call.replica()).await? {
+        return Ok(json_response(StatusCode::OK, &call.applied(revision, body).await));
+    }
     let revision = bans.commit(call.replica(), &writes).await?;
     audit::Entry::added(&networks, "", &reason).record(&call).await;
+    call.key.remember(call.replica()).await;
     Ok(json_response(StatusCode::OK, &call.applied(revision, body).await))
 }
 
 async fn remove(bans: Arc<Bans>, call: Call) -> Outcome {
     let network = manual::network(&call.values.join("/"))?;
     call.replica().linearizable().await?;
+    if let Some(response) = lifted_earlier(&call).await? {
+        return Ok(response);
+    }
     let list = call.query.get("list").unwrap_or_default();
     let Gathered { value, missing } = bans.remove(call.replica(), network, list).await;
     let Lifted { revision, count, warnings } = value.map_err(|error| match error {
@@ -173,8 +180,17 @@ async fn remove(bans: Arc<Bans>, call: Call) -> Outcome {
         error => error.into(),
     })?;
     audit::Entry::lifted(&[network], list).record(&call).await;
+    call.key.remember(call.replica()).await;
     let body = LiftedBans { removed: count, warnings };
     Ok(gathered_response(call.applied(revision, body).await, &missing))
+}
+
+/// The response to a repetition, which must neither fail nor lift bans that were added since.
+async fn lifted_earlier(call: &Call) -> Result<Option<Response>, Problem> {
+    let Some(revision) = call.key.earlier(call.replica()).await? else { return Ok(None) };
+    let warnings = vec!["an earlier attempt has lifted the bans".to_owned()];
+    let body = LiftedBans { removed: 0, warnings };
+    Ok(Some(json_response(StatusCode::OK, &call.applied(revision, body).await)))
 }
 
 /// `None` if no ban applies to the caller.

@@ -86,6 +86,9 @@ async fn end(logins: Arc<Logins>, call: Call) -> Outcome {
     if id.is_none() && user.is_none() && middleware.is_none() {
         return Err(Problem::bad_request("give `user` or `middleware`; nothing was changed"));
     }
+    if let Some(revision) = call.key.earlier(call.replica()).await? {
+        return Ok(json_response(StatusCode::OK, &EndedLogins { ended: 0, revision }));
+    }
     let of_middleware = middleware.map(|name| logins.registry.sessions_of(name));
     let is_meant = |login: &Listed| {
         id.is_none_or(|id| id == login.id())
@@ -103,6 +106,9 @@ async fn end(logins: Arc<Logins>, call: Call) -> Outcome {
         })?;
     if ended == 0 && id.is_some() {
         return Err(Problem::not_found("no login has this id"));
+    }
+    if ended > 0 {
+        call.key.remember(call.replica()).await;
     }
     Ok(json_response(StatusCode::OK, &EndedLogins { ended, revision }))
 }

@@ -6,6 +6,7 @@ pub mod problem;
 mod query;
 mod response;
 mod schema;
+pub mod write_key;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub use response::{
     gathered_response, json_response, traefik_error, with_missing_peers,
 };
 pub use schema::{Describe, ResponseSchema, Responses, SchemaFn, merge_schemas, schema_of};
+pub use write_key::WriteKey;
 
 pub type Outcome = Result<Response, Problem>;
 pub type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -124,6 +126,8 @@ pub struct Call {
     pub query: Query,
     /// The name of the token; empty without one.
     pub author: String,
+    /// An endpoint uses it unless repeating its request is harmless.
+    pub key: WriteKey,
     /// The caller's address, as the entry point sees it.
     pub client: IpAddr,
     /// The hosts that the token is limited to; empty if it has no such limit.

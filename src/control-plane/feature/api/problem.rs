@@ -105,6 +105,12 @@ impl Problem {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}"))
     }
 
+    /// 409 for an idempotency key that belongs to another request.
+    pub fn reused_key(reason: &str) -> Self {
+        let detail = format!("{reason}: an earlier request with it was applied; this one was not");
+        Self::new(StatusCode::CONFLICT, detail)
+    }
+
     /// 422 with all that is wrong.
     pub fn invalid(mistakes: &[FieldError]) -> Self {
         let count = mistakes.len();

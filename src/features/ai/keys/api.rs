@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header};
 use pontoon_base::{clock, date, hex};
-use pontoon_cluster::{Command, Expected, PatchDocument, Reply, Revision};
+use pontoon_cluster::{Expected, Operation, PatchDocument, Reply, Revision};
 use pontoon_config::decode;
+use pontoon_feature::api::write_key::{created_entry, revoked_since};
 use pontoon_feature::api::{Call, Outcome, Problem, await_consistency, json_response, merge_patch};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use crate::gateway::Gateway;
 use crate::peers::{KEY_OWNER, KEYS, keys};
 
 const KEYS_MAX: usize = 10_000;
+const SECRET_BYTES: usize = 24;
 /// An attempt fails only because another change of the same key has succeeded.
 const ATTEMPTS_MAX: usize = 32;
 
@@ -54,17 +56,17 @@ pub(crate) async fn get(_: Arc<Gateway>, call: Call) -> Outcome {
     Ok(json_response(StatusCode::OK, &without_digest(stored(&call)?.0)))
 }
 
-/// The key itself is in this response, and nowhere else.
+/// The key itself is in this response and in that of a repetition, and nowhere else.
 pub(crate) async fn create(gateway: Arc<Gateway>, call: Call) -> Outcome {
-    let secret = format!("sk-pontoon-{}", hex::lower(&rand::random::<[u8; 24]>()));
+    let created = date::rfc3339(clock::now().as_secs());
     let options = KeyOptions {
-        sha256: hex::lower(&Sha256::digest(&secret)),
-        created: date::rfc3339(clock::now().as_secs()),
+        sha256: hex::lower(&Sha256::digest(secret(&call, &created))),
+        created,
         by: call.author.clone(),
         ..parse(&call.body)?
     };
     let (_, key) = options.build(KEY_OWNER).map_err(invalid)?;
-    if gateway.keys.load().len() >= KEYS_MAX {
+    if gateway.keys.load().len() >= KEYS_MAX && call.key.earlier(call.replica()).await?.is_none() {
         return Err(invalid(format!("there are {KEYS_MAX} keys: revoke some")));
     }
     let Some(revision) = store(&call, &options, Expected::Absent).await? else {
@@ -74,6 +76,14 @@ pub(crate) async fn create(gateway: Arc<Gateway>, call: Call) -> Outcome {
         );
         return Err(Problem::new(StatusCode::CONFLICT, message));
     };
+    // The entry may be that of an earlier attempt.
+    let entry = created_entry(call.replica(), KEYS, &options.name, revision)?;
+    let current = entry.and_then(|entry| serde_json::from_slice::<KeyOptions>(&entry.bytes).ok());
+    let options = current.ok_or_else(|| revoked_since(&key.name))?;
+    let secret = secret(&call, &options.created);
+    if hex::lower(&Sha256::digest(&secret)) != options.sha256 {
+        return Err(revoked_since(&key.name));
+    }
     let warnings = gateway.audiences.warnings(&key);
     let body = CreatedKey { options: without_digest(options), key: secret, warnings };
     let mut response = json_response(StatusCode::CREATED, &call.applied(revision, body).await);
@@ -97,6 +107,11 @@ pub(crate) async fn revoke(_: Arc<Gateway>, call: Call) -> Outcome {
     Ok(json_response(StatusCode::OK, &call.applied(revision, RevokedKey { name }).await))
 }
 
+fn secret(call: &Call, created: &str) -> String {
+    let bytes = call.key.derive(created);
+    format!("sk-pontoon-{}", hex::lower(bytes.split_at(SECRET_BYTES).0))
+}
+
 /// Merges the body into `base`. The write expects the revision that was read, so it undoes no other change and no revocation.
 async fn update(gateway: &Gateway, call: &Call, base: fn(&KeyOptions) -> Value) -> Outcome {
     let changes = serde_json::from_slice(pontoon_json::without_mark(&call.body))
@@ -105,6 +120,11 @@ async fn update(gateway: &Gateway, call: &Call, base: fn(&KeyOptions) -> Value) 
     let mut digest = None;
     for _ in 0..ATTEMPTS_MAX {
         call.replica().linearizable().await?;
+        if let Some(revision) = call.key.earlier(call.replica()).await? {
+            let options = without_digest(stored(call)?.0);
+            let body = ChangedKey { options, warnings: Vec::new() };
+            return Ok(json_response(StatusCode::OK, &call.applied(revision, body).await));
+        }
         let (current, mut revision) = stored(call)?;
         // The key was revoked meanwhile, and its name belongs to another one.
         if *digest.get_or_insert_with(|| current.sha256.clone()) != current.sha256 {
@@ -119,6 +139,8 @@ async fn update(gateway: &Gateway, call: &Call, base: fn(&KeyOptions) -> Value) 
             let Some(new) = store(call, &options, Expected::At(revision)).await? else { continue };
             revision = new;
             warnings.extend(carry_over(gateway, &current, &key).await);
+        } else {
+            call.key.remember(call.replica()).await;
         }
         let body = ChangedKey { options: without_digest(options), warnings };
         return Ok(json_response(StatusCode::OK, &call.applied(revision, body).await));
@@ -174,7 +196,7 @@ async fn store(
 /// `None` if the key is not as expected.
 async fn propose(call: &Call, patch: PatchDocument) -> Result<Option<Revision>, Problem> {
     let patch = PatchDocument { provider: KEYS.to_owned(), ..patch };
-    match call.replica().propose(Command::patch(patch, &call.author)).await?.reply {
+    match call.key.propose(call.replica(), Operation::Patch(patch)).await?.reply {
         Reply::Stored { revision, .. } => Ok(Some(revision)),
         Reply::Unchanged | Reply::Conflict { .. } => Ok(None),
         Reply::Refused { reason, .. } => Err(Problem::rejected(&reason)),

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::{
-    DEFAULT_DURATION, LiftedBans, caller, dry_run_response, duration, is_dry_run, warnings,
+    DEFAULT_DURATION, LiftedBans, caller, dry_run_response, duration, is_dry_run, lifted_earlier,
+    warnings,
 };
 use crate::lists::{self, Terms, Update};
 use crate::manual::{self, Error};
@@ -109,9 +110,10 @@ async fn apply<T: Serialize + Send + 'static>(
         return Ok(dry_run_response(&call, response));
     }
     let mut revision = call.replica().documents().revision;
-    if !writes.is_empty() {
+    if !writes.is_empty() && call.key.earlier(call.replica()).await?.is_none() {
         revision = bans.commit(call.replica(), &writes).await?;
         history.record(&call).await;
+        call.key.remember(call.replica()).await;
     }
     drop((writes, turn));
     Ok(json_response(StatusCode::OK, &call.applied(revision, response).await))
@@ -122,10 +124,16 @@ async fn store(bans: Arc<Bans>, call: Call) -> Outcome {
 }
 
 async fn remove(bans: Arc<Bans>, call: Call) -> Outcome {
+    if let Some(response) = lifted_earlier(&call).await? {
+        return Ok(response);
+    }
     apply(bans, call, |_, call| prepare_removal(call)).await
 }
 
 async fn lift(bans: Arc<Bans>, call: Call) -> Outcome {
+    if let Some(response) = lifted_earlier(&call).await? {
+        return Ok(response);
+    }
     apply(bans, call, |_, call| prepare_lift(call)).await
 }
 

@@ -39,9 +39,14 @@ pub(crate) async fn handle(presence: Option<Presence>, call: Call, drained: bool
         ));
     };
     let name = call.query.get("name").ok_or_else(|| Problem::bad_request("`name` is required"))?;
+    if let Some(revision) = call.key.earlier(call.replica()).await? {
+        let body = call.applied(revision, PeerDrain { name: name.to_owned(), drained }).await;
+        return Ok(json_response(StatusCode::OK, &body));
+    }
     let change = Change { presence: &presence, cluster, name, drained };
     for _ in 0..ATTEMPTS {
         let Some(revision) = change.attempt(&call.author).await? else { continue };
+        call.key.remember(call.replica()).await;
         let is_reported = |peers: &Peers, now| {
             peers.report_of(name, now).is_none_or(|report| report.fitness.drained == drained)
         };

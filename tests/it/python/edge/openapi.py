@@ -143,6 +143,10 @@ def call_newer_endpoints(peer):
         peer.call(method, f"/api/{path}", b"203.0.113.0/24")
     for method, path in [("GET", "bans"), ("GET", "ban-lists"), ("DELETE", "ban-lists/a")]:
         peer.call(method, f"/api/{path}")
+    peer.call("PUT", "/api/config/http/services/pool", {"loadBalancer": {}})
+    for method in ["PUT", "GET", "DELETE"]:
+        peer.call(method, "/api/servers/pool/127.0.0.1:9")
+    peer.call("DELETE", "/api/config/http/services/pool")
     peer.call("DELETE", "/api/sets/a")
     peer.call("POST", "/api/ai/keys", {"name": "changed", "team": "a"})
     for method, body in [("PUT", {"team": "b"}), ("PATCH", {"models": ["m"]}), ("GET", None), ("DELETE", None)]:

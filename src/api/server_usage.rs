@@ -1,0 +1,100 @@
+//! The open requests and connections of servers, added up over all peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pontoon_cluster::{Cluster, Revision};
+use pontoon_control::plan::follow::View;
+use pontoon_control::plan::servers::stands_for;
+use pontoon_peers::{Gathered, MissingPeers, Topic};
+use pontoon_service::State;
+use pontoon_service::endpoints::{ConnectedServer, connected_servers};
+pub use pontoon_upstream::gauge::Open;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::parts::Parts;
+
+/// The request has the names of services; none stands for all.
+const TOPIC: Topic<Vec<String>, PeerReport> =
+    Topic::json("server-usage", Duration::from_millis(500));
+
+/// Whether a server can be stopped without interrupting anybody.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ServerUsage {
+    pub service: String,
+    pub server: String,
+    pub state: State,
+    /// Nothing is open, and no peer is missing.
+    pub idle: bool,
+    /// The sum of `peers`. HTTP services with the same address and transport share their counts.
+    pub open: Open,
+    pub peers: BTreeMap<String, Open>,
+    /// The peers that did not respond, or have not applied the server's state yet. They may still send it requests.
+    #[serde(default, skip_serializing_if = "MissingPeers::is_empty")]
+    pub missing_peers: MissingPeers,
+}
+
+/// What one peer has open.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PeerReport {
+    /// It was active before the counting began.
+    revision: Revision,
+    /// By service and server, without those that are idle.
+    open: BTreeMap<String, BTreeMap<String, Open>>,
+}
+
+/// The reports of all peers, by their names.
+pub(super) struct Reports(Gathered<Vec<(String, PeerReport)>>);
+
+pub(super) fn serve_peers(cluster: &Cluster, view: View) {
+    TOPIC.serve(cluster, move |_, services| Some(local(&view, &services)));
+}
+
+/// Without `services`, it covers all.
+pub(super) async fn gather(parts: &Parts, services: Vec<String>) -> Reports {
+    let others = TOPIC.gather(parts.store.cluster(), &services).await;
+    Reports(others.with_local(&parts.name, local(&parts.readiness.view, &services)))
+}
+
+impl Reports {
+    /// What each peer has open at the server.
+    pub(super) fn of(&self, service: &str, server: &str) -> impl Iterator<Item = (&str, Open)> {
+        self.0.value.iter().map(move |(peer, report)| {
+            let servers = report.open.get(service).into_iter().flatten();
+            let own = servers.filter(|(name, _)| stands_for(server, name));
+            (peer.as_str(), own.map(|(_, open)| *open).sum())
+        })
+    }
+
+    /// The peers without a report, and those that have not reached `revision`.
+    pub(super) fn missing(&self, revision: Revision) -> MissingPeers {
+        let behind = self.0.value.iter().filter(|(_, report)| report.revision < revision);
+        behind.map(|(peer, _)| peer).chain(&self.0.missing).cloned().collect()
+    }
+}
+
+fn local(view: &View, services: &[String]) -> PeerReport {
+    let plan = view.load();
+    let mut report = PeerReport { revision: plan.revision, open: BTreeMap::new() };
+    let mut counted = BTreeSet::new();
+    for ConnectedServer { service, server, gauge } in connected_servers() {
+        // The copies of a Docker service obey the states of its servers, so they count for it.
+        let aliases = plan.hosts.notes.service_aliases.iter();
+        let originals = aliases.filter(|(_, copies)| copies.contains(&*service));
+        for name in originals.map(|(name, _)| name.clone()).chain([service.to_string()]) {
+            let is_wanted = services.is_empty() || services.contains(&name);
+            if !is_wanted || !counted.insert((name.clone(), server.clone(), gauge.id())) {
+                continue;
+            }
+            let open = gauge.read();
+            if !open.is_zero() {
+                let sum = report.open.entry(name).or_default().entry(server.to_string());
+                let sum = sum.or_default();
+                *sum = *sum + open;
+            }
+        }
+    }
+    report
+}

@@ -1,0 +1,362 @@
+//! Adds one server to a service of the API's document, or removes it.
+//!
+//! The service is rewritten on the condition that it is unchanged. After a conflict, that is repeated here, not by the caller.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{StatusCode, Uri};
+use pontoon_cluster::{Document, Expected, PEOPLE, PatchDocument, Reply};
+use pontoon_compile::source::split;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::Format;
+use pontoon_control::plan::servers::{SERVICE_KINDS, decisions, server_names, stands_for};
+use pontoon_dynamic::references::kind_of;
+use pontoon_feature::api::problem::Problem;
+use pontoon_http::url::redact;
+use pontoon_service::without_owner;
+use pontoon_sets::edits::Edits;
+use pontoon_upstream::resolver::server_address;
+use serde_json::{Map, Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use super::permission::ProposedChange;
+use super::{
+    Checked, PendingWrite, Strict, WriteOutcome, accepted, dry_run, revision_of, with_metadata,
+};
+use crate::condition::check;
+use crate::document::{self, Desired, Difference, Object, Stored, name_of, path_of};
+use crate::parts::{ApiState, RequestHead};
+use crate::servers::{ServerPath, abbreviated, select};
+
+/// A write loses only while others succeed, so a queue of them ends. Commands wait twice as long for a response.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
+const SERVERS: &str = "/loadBalancer/servers";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Edit {
+    Put,
+    Delete,
+}
+
+/// A stored service with a load balancer.
+struct Service {
+    object: Object,
+    options: Map<String, Value>,
+    /// The name and the options of each server.
+    servers: Vec<(String, Value)>,
+}
+
+impl ApiState {
+    pub(super) async fn write_server(
+        &self,
+        pending: &PendingWrite<'_>,
+        path: &ServerPath,
+        edit: Edit,
+    ) -> Result<WriteOutcome, Problem> {
+        let deadline = Instant::now() + TURN_TIMEOUT;
+        let busy = || Problem::busy("changes of servers");
+        let _turn =
+            timeout_at(deadline, self.server_write.acquire()).await.map_err(|_elapsed| busy())?;
+        while Instant::now() < deadline {
+            let now = self.local().await;
+            path.permit(pending.head, &now.entries)?;
+            let object = find_service(&now.entries, path, pending.head.query.get("protocol"))?;
+            let current = revision_of(&now, &object);
+            check(pending.condition.expected(current)?, current)?;
+            let mut service = Service::read(object, &now.entries)?;
+            let warnings = match edit {
+                Edit::Put => self.put_server(pending, &now.entries, &mut service, &path.server)?,
+                Edit::Delete => service.delete(&path.server, pending.head)?,
+            };
+            let checked = self.check_service(pending.head, &now.entries, service, warnings).await?;
+            if dry_run(pending.head) {
+                return Ok(self.dry_run_outcome(checked, &now));
+            }
+            // With a key, that nothing was to be done must be remembered, too.
+            if checked.difference.is_empty() && pending.idempotency.is_none() {
+                return Ok(WriteOutcome::done(self.unchanged(), checked, current));
+            }
+            let expected = Expected::At(current);
+            let set = checked.difference.set.iter();
+            let patch = PatchDocument {
+                provider: PEOPLE.to_owned(),
+                set: set.map(|(key, it)| (key.clone(), it.clone().into(), expected)).collect(),
+                // What a limited token may do depends on other entries, such as the service's owner.
+                expected_document: match pending.head.limits {
+                    Some(_) => Expected::still(now.revision),
+                    None => Expected::Any,
+                },
+                ..PatchDocument::default()
+            };
+            let applied = self.propose(pending, with_metadata(patch, &checked)).await?;
+            if !matches!(applied.reply, Reply::Conflict { .. }) {
+                return Ok(WriteOutcome::done(accepted(applied)?, checked, current));
+            }
+        }
+        Err(busy())
+    }
+
+    /// Returns warnings.
+    fn put_server(
+        &self,
+        pending: &PendingWrite<'_>,
+        stored: &Stored,
+        service: &mut Service,
+        server: &str,
+    ) -> Result<Vec<String>, Problem> {
+        let name = service.put(server, server_options(pending.head, pending.body)?)?;
+        let key = service.object.key.as_str();
+        let former = stored.get(key).map_or(&[][..], |entry| &entry.bytes);
+        let is_unready = unready_servers(&self.override_document(), key, former).contains(&name);
+        let warning =
+            || format!("`{}` stays drained or down until `pontoon server ready`", redact(&name));
+        Ok(Vec::from_iter(is_unready.then(warning)))
+    }
+
+    /// Like any other edit of one object, this is no write of its set: it neither ends a watch nor dismisses a verdict.
+    async fn check_service(
+        &self,
+        head: &RequestHead,
+        stored: &Stored,
+        service: Service,
+        mut warnings: Vec<String>,
+    ) -> Result<Checked, Problem> {
+        let key = service.object.key.clone();
+        let set = pontoon_sets::owner(stored, &key);
+        let wanted = self.with_secrets(head, service.encode()?, stored)?;
+        let difference = Difference::of_objects(stored, &wanted, &[]);
+        let change = ProposedChange {
+            head,
+            set,
+            stored,
+            difference: &difference,
+            transferred: &[],
+            probes: &[],
+        };
+        warnings.extend(self.check_change(&change, &Strict::Changed).await?);
+        let mut metadata = Edits::new();
+        if let Some(set) = set.filter(|_| !difference.is_empty()) {
+            self.mark_if_limited(head, stored, set, &mut metadata);
+            warnings.push(format!(
+                "{} belongs to the set `{set}`, whose next apply undoes this, unless it lists no servers and has `--keep-servers`",
+                path_of(&key)
+            ));
+        }
+        Ok(Checked { difference, metadata, transferred: Vec::new(), warnings })
+    }
+}
+
+/// The service that `path` names. If several protocols have that name, the server or `protocol` must decide.
+fn find_service(
+    stored: &Stored,
+    path: &ServerPath,
+    protocol: Option<&str>,
+) -> Result<Object, Problem> {
+    let qualified = path.qualified_service();
+    let (name, provider) = split(&qualified);
+    if provider != PEOPLE {
+        let detail = format!(
+            "the provider `{provider}` decides which servers `{name}` has: change them there, or drain the server"
+        );
+        return Err(Problem::new(StatusCode::CONFLICT, detail));
+    }
+    let mut keys = SERVICE_KINDS.map(|kind| entry_key(kind, name)).to_vec();
+    keys.retain(|key| {
+        stored.contains_key(key.as_str()) && protocol.is_none_or(|it| key.starts_with(it))
+    });
+    if keys.len() > 1 && path.server.contains("://") {
+        keys.retain(|key| key.starts_with("http/"));
+    }
+    match keys.as_slice() {
+        [key] => object_of(key),
+        [] => Err(Problem::not_found(format!(
+            "there is no service `{qualified}`: create it first, with `pontoon apply` or `pontoon config put`"
+        ))),
+        _ => Err(Problem::new(
+            StatusCode::CONFLICT,
+            format!("several protocols have a service `{qualified}`: choose one with `protocol`"),
+        )),
+    }
+}
+
+fn object_of(key: &str) -> Result<Object, Problem> {
+    let mut parts = key.splitn(3, '/');
+    let mut next = || parts.next().unwrap_or_default();
+    let object = Object::parse(next(), next(), next());
+    object.unwrap_or_else(|| Err(Problem::not_found(format!("there is no {}", path_of(key)))))
+}
+
+impl Service {
+    fn read(object: Object, stored: &Stored) -> Result<Self, Problem> {
+        let bytes = stored.get(object.key.as_str()).map_or(&[][..], |entry| &entry.bytes);
+        Self::parse(object, bytes)
+    }
+
+    fn parse(object: Object, bytes: &[u8]) -> Result<Self, Problem> {
+        let options: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let names = server_names(bytes).filter(|_| options.get("loadBalancer").is_some());
+        let listed = options.pointer(SERVERS).and_then(Value::as_array).cloned();
+        let (Some(names), Value::Object(options)) = (names, options) else {
+            let detail = format!(
+                "{} is not a `loadBalancer`: name one of the services that it leads to",
+                path_of(&object.key)
+            );
+            return Err(Problem::new(StatusCode::CONFLICT, detail));
+        };
+        let servers = names.into_iter().zip(listed.unwrap_or_default()).collect();
+        Ok(Self { object, options, servers })
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.servers.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Adds a server, or replaces its options. Returns its name.
+    fn put(&mut self, given: &str, mut options: Map<String, Value>) -> Result<String, Problem> {
+        let address = without_owner(given);
+        let (member, address) = if self.object.key.starts_with("http/") {
+            ("url", self.url(address)?)
+        } else if address.contains('/') || server_address(address).is_none() {
+            return Err(invalid(address, "write `host:port`"));
+        } else {
+            ("address", address.to_owned())
+        };
+        if options.insert(member.to_owned(), json!(address)).is_some_and(|it| it != address) {
+            return Err(invalid(&address, &format!("the body has another `{member}`: omit it")));
+        }
+        if let Some((_, peer)) = given.rsplit_once('#') {
+            options.entry("owner").or_insert_with(|| json!({ "peers": [peer] }));
+        }
+        let options = Value::Object(options);
+        let name = match options.pointer("/owner/peers/0").and_then(Value::as_str) {
+            Some(peer) => format!("{address}#{peer}"),
+            None => address,
+        };
+        match self.servers.iter_mut().find(|(known, _)| *known == name) {
+            Some((_, known)) => *known = options,
+            None => self.servers.push((name.clone(), options)),
+        }
+        Ok(name)
+    }
+
+    /// Without a scheme, a server keeps the one that it has, and a new one gets `http`.
+    fn url(&self, given: &str) -> Result<String, Problem> {
+        let is_meant = |url: &&str| url.split_once("://").is_some_and(|(_, rest)| rest == given);
+        let url = match self.names().map(without_owner).find(is_meant) {
+            Some(known) => known.to_owned(),
+            None if given.contains("://") => given.to_owned(),
+            None => format!("http://{given}"),
+        };
+        let is_valid = url.parse::<Uri>().is_ok_and(|uri| {
+            let authority = uri.authority().map_or("", |it| it.as_str());
+            let host = uri.host().unwrap_or_default();
+            matches!(uri.scheme_str(), Some("http" | "https" | "h2c"))
+                && !host.is_empty()
+                && (uri.port().is_some() || authority.ends_with(host))
+        });
+        if !is_valid {
+            return Err(invalid(given, "write `http://`, `https://` or `h2c://`, host and port"));
+        }
+        Ok(url)
+    }
+
+    /// Returns warnings. A server that is gone already is no error, so that an instance can always deregister.
+    fn delete(&mut self, given: &str, head: &RequestHead) -> Result<Vec<String>, Problem> {
+        let path = path_of(&self.object.key);
+        let fitting = select(self.names(), given, head);
+        let name = match fitting.as_slice() {
+            [name] => (*name).to_owned(),
+            [] => return Ok(vec![format!("{path} has no server `{}`", redact(given))]),
+            several => {
+                let names: Vec<_> = several.iter().map(|name| redact(name)).collect();
+                let names = abbreviated(names.iter().map(|name| &**name));
+                let detail = format!("`{}` is ambiguous: {path} has {names}", redact(given));
+                return Err(Problem::new(StatusCode::CONFLICT, detail));
+            }
+        };
+        self.servers.retain(|(known, _)| *known != name);
+        let warning = || format!("{path} has no server left, so its clients get errors");
+        Ok(Vec::from_iter(self.servers.is_empty().then(warning)))
+    }
+
+    /// Validates it, and returns its canonical form.
+    fn encode(mut self) -> Result<Desired, Problem> {
+        if let Some(Value::Object(balancer)) = self.options.get_mut("loadBalancer") {
+            let servers = self.servers.into_iter().map(|(_, options)| options);
+            balancer.insert("servers".to_owned(), servers.collect());
+        }
+        self.object.decode(&Value::Object(self.options).to_string().into(), Format::Json)
+    }
+}
+
+/// The options of a server. An empty body means the defaults.
+fn server_options(head: &RequestHead, body: &Bytes) -> Result<Map<String, Value>, Problem> {
+    let body = pontoon_json::without_mark(body);
+    if body.trim_ascii().is_empty() {
+        return Ok(Map::new());
+    }
+    if !matches!(document::format(&head.headers)?, Format::Json) {
+        let detail = "send the options of a server as application/json";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+    }
+    serde_json::from_slice(body).map_err(|error| {
+        Problem::bad_request(format!(
+            r#"the body must be empty, or the server's options, such as {{"weight": 2}}: {error}"#
+        ))
+    })
+}
+
+fn invalid(server: &str, remedy: &str) -> Problem {
+    let detail =
+        format!("the server `{}` is invalid: {remedy}; nothing was stored", redact(server));
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
+}
+
+/// The objects of a set, in which each load balancer without servers has those that it has now.
+pub(super) fn with_stored_servers(
+    objects: &BTreeMap<String, pontoon_cluster::Value>,
+    stored: &Stored,
+) -> Result<BTreeMap<String, pontoon_cluster::Value>, Problem> {
+    let mut result = objects.clone();
+    for (key, bytes) in objects.iter().filter(|(key, _)| SERVICE_KINDS.contains(&kind_of(key))) {
+        let object = object_of(key)?;
+        if let Ok(current) = Service::read(object.clone(), stored)
+            && let Ok(wanted) = Service::parse(object, bytes)
+            && wanted.servers.is_empty()
+        {
+            let encoded = Service { servers: current.servers, ..wanted }.encode()?;
+            result.extend(encoded.into_iter().map(|(key, bytes)| (key, bytes.into())));
+        }
+    }
+    Ok(result)
+}
+
+/// Warns about the written services that have only servers which an operator has drained or taken down.
+pub(super) fn without_ready_server(states: &Document, change: &ProposedChange<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let written = change.difference.set.iter();
+    for (key, bytes) in written.filter(|(key, _)| SERVICE_KINDS.contains(&kind_of(key))) {
+        let Some(former) = change.stored.get(key.as_str()) else { continue };
+        let unready = unready_servers(states, key, &former.bytes);
+        let names = server_names(bytes).unwrap_or_default();
+        if !names.is_empty() && names.iter().all(|name| unready.contains(name)) {
+            warnings.push(format!(
+                "each server of {} is drained or down, so new clients get errors: see `pontoon server ready`",
+                path_of(key)
+            ));
+        }
+    }
+    warnings
+}
+
+/// The servers of the stored service `key` that have a manual state.
+fn unready_servers(states: &Document, key: &str, service: &[u8]) -> Vec<String> {
+    let qualified = format!("{}@{PEOPLE}", name_of(key));
+    let own = decisions(states).filter(|(service, ..)| *service == qualified);
+    let unready: Vec<&str> = own.map(|(_, server, _)| server).collect();
+    let mut names = server_names(service).unwrap_or_default();
+    names.retain(|server| unready.iter().any(|name| stands_for(name, server)));
+    names
+}

@@ -1,0 +1,83 @@
+//! `pontoon server add` and `remove`.
+
+use clap::Args;
+use pontoon_api::WriteResult;
+use pontoon_http::url::redact;
+use serde_json::{Map, Value, json};
+
+use crate::cli::call::Call;
+use crate::cli::client::{Api, escape};
+use crate::cli::output;
+
+#[derive(Args)]
+pub(super) struct Target {
+    /// Name of the service
+    service: String,
+    /// URL, or `host:port` for TCP and UDP; `http://` can be omitted
+    server: String,
+    /// Protocol of the service, if several have that name
+    #[arg(long, value_parser = ["http", "tcp", "udp"])]
+    protocol: Option<String>,
+    /// Wait until every reachable peer has applied the change
+    #[arg(long)]
+    wait_all: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+#[derive(Args)]
+pub(super) struct Add {
+    #[command(flatten)]
+    target: Target,
+    /// Relative share of requests, for HTTP; default: 1
+    #[arg(long)]
+    weight: Option<u32>,
+    /// Prepend the URL's path to that of requests, for HTTP
+    #[arg(long)]
+    preserve_path: bool,
+    /// Connect with TLS, for TCP
+    #[arg(long)]
+    tls: bool,
+    /// Peer on whose machine the address has its meaning; the others relay through it
+    #[arg(long, value_name = "PEER")]
+    owner: Option<String>,
+}
+
+impl Add {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        // Each protocol rejects the options of the others.
+        let options = [
+            ("weight", self.weight.map(Value::from)),
+            ("preservePath", self.preserve_path.then_some(Value::Bool(true))),
+            ("tls", self.tls.then_some(Value::Bool(true))),
+            ("owner", self.owner.as_ref().map(|peer| json!({ "peers": [peer] }))),
+        ];
+        let options: Map<_, _> = options
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+            .collect();
+        self.target.write(&Call::json("PUT", self.target.path(), &options.into()), "registered")
+    }
+}
+
+impl Target {
+    pub(super) fn remove(&self) -> anyhow::Result<()> {
+        self.write(&Call::new("DELETE", self.path()), "removed")
+    }
+
+    fn path(&self) -> String {
+        let mut query = Vec::from_iter(self.wait_all.then(|| "wait=all".to_owned()));
+        query.extend(self.protocol.as_ref().map(|protocol| format!("protocol={protocol}")));
+        let (service, server) = (escape(&self.service), escape(&self.server));
+        format!("/api/servers/{service}/{server}?{}", query.join("&"))
+    }
+
+    fn write(&self, call: &Call<'_>, effect: &str) -> anyhow::Result<()> {
+        let result: WriteResult = self.api.fetch(call)?;
+        let effect = if result.has_changes() { effect } else { "no changes" };
+        let line = format!("{} of {}: {effect}", redact(&self.server), self.service);
+        output::line(&output::one_line(&line));
+        output::caveats(&json!(result));
+        Ok(())
+    }
+}
