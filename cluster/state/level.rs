@@ -17,9 +17,10 @@ use crate::records::Kind;
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
 /// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional; deadlines of retained routes; named sets; aliases of `CrowdSec` keys; drained peers; limits of tokens; a history of tokens, maintenance and bans; shared logins; ends of maintenance; named ban lists; gzipped country databases; the status of resolvers; owners of AI objects |
 /// | 6 | 0.4 | the marks of sets that a limited token has written; checkpoints of rate limits; summonses for their shares |
+/// | 7 | 0.5 | the roots of local CAs |
 ///
 /// What a release adds has one level, however many things it is; name them here.
-pub const OWN: u32 = 6;
+pub const OWN: u32 = 7;
 
 /// From this level on people's changes and those of providers are remembered apart, each with the time that the leader's wall
 /// clock showed. Before, all peers have to keep what older releases keep.
@@ -89,14 +90,34 @@ pub const RATE_CHECKPOINTS: u32 = 6;
 /// From this level on the leader summons the peers when it moves shares of a limit. Before, they have to poll it.
 pub const LIMIT_SUMMONS: u32 = 6;
 
+/// From this level on there are records of [`Kind::Authorities`].
+pub const LOCAL_CA: u32 = 7;
+
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {
     match operation {
         Operation::Put(_) | Operation::Patch(_) | Operation::Restore(_) => 1,
         Operation::RaiseLevel(_) | Operation::Learn(_) => 2,
-        Operation::Records(it) if it.writes.iter().any(|write| write.kind == Kind::AiObjects) => {
-            AI_OBJECTS
+        Operation::Records(it) => {
+            it.writes.iter().map(|write| of_kind(write.kind)).max().unwrap_or(RECORDS)
         }
-        Operation::Records(_) => RECORDS,
+    }
+}
+
+fn of_kind(kind: Kind) -> u32 {
+    match kind {
+        Kind::Chains
+        | Kind::Certificates
+        | Kind::Orders
+        | Kind::AllowedNames
+        | Kind::RequestedNames
+        | Kind::AcmeOperations
+        | Kind::AiUsage
+        | Kind::Bans
+        | Kind::Decisions
+        | Kind::Purges
+        | Kind::Logins => RECORDS,
+        Kind::AiObjects => AI_OBJECTS,
+        Kind::Authorities => LOCAL_CA,
     }
 }

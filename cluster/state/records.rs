@@ -44,10 +44,12 @@ pub enum Kind {
     Logins = 11,
     /// The owners of files and batches at AI providers, and the secret that seals their ids.
     AiObjects = 12,
+    /// The roots of local CAs, with their keys.
+    Authorities = 13,
 }
 
 impl Kind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Chains,
         Self::Certificates,
         Self::Orders,
@@ -60,6 +62,7 @@ impl Kind {
         Self::Purges,
         Self::Logins,
         Self::AiObjects,
+        Self::Authorities,
     ];
 
     /// The name in metrics and messages.
@@ -77,6 +80,7 @@ impl Kind {
             Self::Purges => "purges",
             Self::Logins => "logins",
             Self::AiObjects => "ai_objects",
+            Self::Authorities => "authorities",
         }
     }
 
@@ -88,7 +92,7 @@ impl Kind {
             Self::Chains | Self::AllowedNames | Self::Decisions => 128 << 20,
             Self::Bans | Self::Purges => 64 << 20,
             Self::RequestedNames => 1 << 20,
-            Self::AcmeOperations => 16 << 20,
+            Self::AcmeOperations | Self::Authorities => 16 << 20,
         }
     }
 

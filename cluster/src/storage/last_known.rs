@@ -24,8 +24,14 @@ pub(crate) const FILE: &str = "last-known";
 /// These documents hold counters and sticky sessions. They change every few seconds, and no route or guard depends on them.
 const VOLATILE_DOCUMENTS: [&str; 4] = [".budgets", ".leases", ".rates", ".sessions"];
 /// The records that are copied. Older ones are better than none, unlike logins, where an old copy would undo a logout.
-pub(crate) const KINDS: [Kind; 5] =
-    [Kind::Chains, Kind::Certificates, Kind::AllowedNames, Kind::Bans, Kind::Decisions];
+pub(crate) const KINDS: [Kind; 6] = [
+    Kind::Chains,
+    Kind::Certificates,
+    Kind::AllowedNames,
+    Kind::Bans,
+    Kind::Decisions,
+    Kind::Authorities,
+];
 
 /// What decides whether a copy is current.
 pub(crate) struct Contents {

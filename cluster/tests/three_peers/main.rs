@@ -261,13 +261,13 @@ async fn the_level_rises_once_all_peers_have_told_theirs_and_stays() {
     let clusters = peers.start_all().await;
     for cluster in &clusters {
         let mut watch = cluster.replica().watch();
-        timeout(LIMIT, watch.wait_for(|_| cluster.level() == 6)).await.expect("in time").unwrap();
+        timeout(LIMIT, watch.wait_for(|_| cluster.level() == 7)).await.expect("in time").unwrap();
     }
     for cluster in clusters {
         cluster.shutdown().await;
     }
     let one = peers.start("one").await;
-    assert_eq!(one.level(), 6);
+    assert_eq!(one.level(), 7);
     one.shutdown().await;
 }
 

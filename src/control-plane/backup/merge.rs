@@ -86,7 +86,7 @@ impl RestorePolicy for Merge {
     fn admits(&self, kind: Kind, key: &str) -> bool {
         match kind {
             Kind::Certificates | Kind::Orders => !self.revoked_certificates.contains_key(key),
-            Kind::Chains | Kind::AiUsage | Kind::AiObjects => true,
+            Kind::Chains | Kind::AiUsage | Kind::AiObjects | Kind::Authorities => true,
             Kind::Bans
             | Kind::AllowedNames
             | Kind::RequestedNames

@@ -217,7 +217,7 @@ async fn opens_whole(archive: &str) {
     let document = ask(&peers, 0, &peers.admin, "/api/config").await;
     compare("the document of then", &expected["before"], &document);
     eventually("this release's level", || async {
-        (peers.status(0).await["level"] == 6).then_some(())
+        (peers.status(0).await["level"] == 7).then_some(())
     })
     .await;
 }
