@@ -11,6 +11,7 @@ pub(crate) mod handover;
 mod leader_work;
 mod limits;
 pub(crate) mod liveness;
+mod local_ca;
 mod ports;
 mod presence;
 mod quic_forwarding;
@@ -247,6 +248,7 @@ async fn start_serving<'a>(
         wait_for_own_sources(view, &providers).await;
     } else if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(store, view, &providers).await;
+        components.resolvers.await_local_certificates().await;
     }
     let mut ports =
         Ports::new(cores, bound.shared().clone(), view.clone(), tasks.clone(), entry_points);
@@ -275,6 +277,7 @@ fn close_gate_if_blank(components: &Components) {
 /// Starts what looks after logs, metrics, problems and free memory.
 fn start_observers(components: &Components, settings: &Settings) {
     let Base { plane, observers, log, tasks, .. } = &components.base;
+    local_ca::add_problems(plane, &components.resolvers);
     plane.diagnosis.start(plane, components.api_settings.clone(), tasks);
     let (features, diagnosis) = (plane.features.all.clone(), plane.diagnosis.clone());
     let families = move || {

@@ -155,6 +155,7 @@ impl ApiState {
         head: &RequestHead,
     ) -> Result<Response, Problem> {
         self.check_resolver(&operation.resolver)?;
+        self.check_acme(&operation.resolver)?;
         // A repetition finds the operation of its first attempt under this key.
         let key = hex::lower(head.key.derive("operation").split_at(OPERATION_KEY_BYTES).0);
         let store = &self.parts.store;

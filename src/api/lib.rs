@@ -42,6 +42,7 @@ pub mod requests;
 mod resolvers;
 mod response_schemas;
 pub mod rest;
+mod roots;
 mod route;
 mod secrets;
 mod selection;

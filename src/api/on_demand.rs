@@ -109,8 +109,9 @@ impl ApiState {
         let resolver = asked.values.text(0);
         self.check_resolver(&resolver)?;
         let Some(options) = self.parts.on_demand.get(&resolver).filter(|it| it.allow_list) else {
+            let kind = if self.local_ca(&resolver).is_some() { "localCA" } else { "acme" };
             let hint =
-                format!("set certificatesResolvers.{resolver}.acme.onDemand.allowList to true");
+                format!("set certificatesResolvers.{resolver}.{kind}.onDemand.allowList to true");
             let detail = format!("the resolver `{resolver}` has no allow list");
             return Err(Problem::new(StatusCode::CONFLICT, detail).with("hint", json!(hint)));
         };

@@ -40,6 +40,9 @@ pub(super) type AcmeFile = BTreeMap<String, Map<String, Value>>;
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ResolverName {
     pub(super) name: String,
+    /// It signs with a root of its own.
+    #[serde(rename = "localCA", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) local_ca: bool,
 }
 
 #[derive(Serialize, JsonSchema)]

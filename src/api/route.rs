@@ -28,7 +28,7 @@ use super::tokens::{Requirement, Role};
 use super::write::WriteResult;
 use super::{
     certificate_actions, cluster_status, explain, members, on_demand, read, requests, resolvers,
-    response_schemas, server_usage, servers, summary, traffic,
+    response_schemas, roots, server_usage, servers, summary, traffic,
 };
 
 /// Largest body of what only reads: anybody may ask for that.
@@ -291,7 +291,10 @@ static ROWS: &[Row] = &[
             .parts
             .resolvers
             .keys()
-            .map(|name| resolvers::ResolverName { name: name.clone() })
+            .map(|name| resolvers::ResolverName {
+                name: name.clone(),
+                local_ca: inner.local_ca(name).is_some(),
+            })
             .collect();
         Box::pin(async move { Ok(super::json_response(StatusCode::OK, &names)) })
     })
@@ -419,6 +422,14 @@ static ROWS: &[Row] = &[
         Box::pin(async move { inner.roll_key(&request.head, &request.values.text(0)).await })
     })
     .responds(certificate_actions::OPERATION_RESPONSES),
+    row("GET", "/api/resolvers/{resolver}/root", ANY, |inner, request| {
+        Box::pin(async move { inner.root(&request.values.text(0)) })
+    })
+    .returns::<roots::RootCertificate>(),
+    action("POST", "/api/resolvers/{resolver}/root", ADMIN, |inner, request| {
+        Box::pin(async move { inner.replace_root(&request.head, &request.values.text(0)).await })
+    })
+    .returns::<roots::RootCertificate>(),
     row("GET", "/api/resolvers/{resolver}/names", READ, |inner, request| {
         Box::pin(blocking(move || inner.allowed_names(&request.head, &request.values.text(0))))
     })

@@ -183,12 +183,12 @@ pub(super) fn calls(
         resolvers: startup
             .certificates_resolvers
             .iter()
-            .filter_map(|(name, options)| Some((name.clone(), options.acme.clone()?.ca_server)))
+            .filter_map(|(name, options)| Some((name.clone(), options.directory()?.to_owned())))
             .collect(),
         on_demand: startup
             .certificates_resolvers
             .iter()
-            .filter_map(|(name, it)| Some((name.clone(), it.acme.as_ref()?.on_demand.clone()?)))
+            .filter_map(|(name, it)| Some((name.clone(), it.on_demand()?.clone())))
             .collect(),
         leave,
         providers: plane.providers.clone(),

@@ -113,6 +113,7 @@ pub(super) fn settings_with(
         ai: Some(features.ai_services.clone()),
         model_reader: Features::MODEL_READER,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
+        local_resolvers: pontoon_acme::local::resolvers(&startup.certificates_resolvers),
         issued: None,
         sessions: Sessions::default(),
         default_transport: transports.http.1.clone(),

@@ -1,6 +1,7 @@
 //! `pontoon certificate`: what is served, what is on order, and Traefik's `acme.json` in and out.
 
 mod on_demand;
+mod root;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,6 +25,7 @@ const EXAMPLES: &str = "Examples:
   pontoon certificate list                   served and ordered certificates
   pontoon certificate show www.example.com   details, with the last error
   pontoon certificate renew www.example.com  renew now
+  pontoon certificate root > root.crt        the root of the local CA
   pontoon certificate import acme.json       import from Traefik
   pontoon certificate export acme.json       export in Traefik's format
   pontoon certificate revoke a.example.com   revoke it and order a new one
@@ -32,7 +34,7 @@ const EXAMPLES: &str = "Examples:
   pontoon certificate status le shop.example
 
 Root on a peer needs no token. For others, \
-`export`, `revoke` and `rollover` require a token with the role admin, other changes one with the role write. Pass it with --token, \
+`export`, `revoke`, `rollover` and `root --replace` require a token with the role admin, other changes one with the role write. Pass it with --token, \
 --token-file or PONTOON_TOKEN; `pontoon token create NAME --role write` creates one. Changes also require `api.writable`.";
 
 #[derive(Args)]
@@ -82,6 +84,8 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
+    /// Print the root certificate of a local CA in PEM, for clients to trust
+    Root(root::Root),
     /// Replace the keys of a resolver's ACME accounts
     Rollover {
         resolver: String,
@@ -163,6 +167,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Allow { order, names } => names.change("add", "allowed", *order)?,
         Command::Disallow(names) => names.change("remove", "no longer allowed", false)?,
+        Command::Root(root) => root.run()?,
         Command::Status(status) => status.show()?,
         Command::Import { file, json, api } => show(*json, &import(file, api)?, imported),
         Command::Export { file, api } => {

@@ -73,6 +73,7 @@ PACKAGES = {
         "knot-dnsutils": "kdig",
         "libio-string-perl": "/usr/share/perl5/IO/String.pm",
         "liblemonldap-ng-portal-perl": "/usr/share/lemonldap-ng/portal/templates",
+        "libnss3-tools": "certutil",
         "libstring-random-perl": "/usr/share/perl5/String/Random.pm",
         "nftables": "nft",
         "nghttp2-client": "h2load",

@@ -119,6 +119,7 @@ pub(crate) fn retry_hint(record: &Record) -> String {
     } else {
         "Check that its names resolve to this cluster, and that the CA is reachable."
     };
+    let advice = super::roots::order_hint(record).unwrap_or_else(|| advice.to_owned());
     format!("{advice}{}", next.unwrap_or_default())
 }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::cache::Cache;
 use super::finding::{Finding, Findings, Onsets};
 use super::{
-    engines, features, objects, peers, process, providers, resolvers, servers, sets, tokens,
+    engines, features, objects, peers, process, providers, resolvers, roots, servers, sets, tokens,
 };
 use crate::ControlPlane;
 use crate::parts::DeferredSettings;
@@ -137,6 +137,7 @@ impl Inspector {
         state.cache.refresh(plane, compiled);
         configuration.append(state.cache.sites.clone());
         resolvers::inspect(plane, &mut configuration);
+        roots::inspect(plane, &mut configuration);
         configuration.append(state.cache.certificates.clone());
         let mut runtime = Findings::from_iter(self.inspect_parts(&mut state));
         state.failing_services.inspect(&compiled.report, &mut runtime);

@@ -11,7 +11,7 @@ const CORE_KINDS: &str = "\
     authenticator_failing backup_failing ca_unavailable certificate_expiring certificate_missing clock_wrong \
     election_timeout_short maintenance names_stale no_leader no_quorum no_server not_member object_advice \
     object_error object_over_budget object_unreadable object_unusable orders_blocked peer_behind peer_failed peer_not_ready \
-    peer_unreachable plan_stale provider_error provider_silent records_full routes_retained server_failing \
+    peer_unreachable plan_stale provider_error provider_silent records_full root_expiring routes_retained server_failing \
     servers_unhealthy site_failing state_volatile tls_error weak_protection \
     certificate_overdue own_sources provider_unusable site_tls_failing site_unreachable store_repaired";
 

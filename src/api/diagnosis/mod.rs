@@ -18,6 +18,7 @@ mod process;
 mod providers;
 mod requests;
 mod resolvers;
+mod roots;
 mod servers;
 mod sets;
 mod sites;

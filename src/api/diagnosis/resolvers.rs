@@ -24,8 +24,8 @@ pub(super) fn inspect(plane: &ControlPlane, findings: &mut Findings) {
             let hosts = hosts.clone();
             findings.push(Finding { hosts, ..unavailable(resolver, incident, has_fallback) });
         }
-        let options = startup.certificates_resolvers.get(resolver).and_then(|it| it.acme.as_ref());
-        let is_on_demand = options.is_none_or(|it| it.on_demand.is_some());
+        let options = startup.certificates_resolvers.get(resolver);
+        let is_on_demand = options.is_none_or(|it| it.on_demand().is_some());
         let which = if is_on_demand { "on-demand" } else { "or renew" };
         let blocked =
             |severity, detail: String, hint: &str| {

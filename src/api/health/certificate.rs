@@ -95,13 +95,13 @@ impl Health<'_> {
         // Another router, or the default store, may request the certificate.
         let resolver = if has_resolver && !tls.has_domains && !HostPattern::parse(host).is_nested()
         {
-            Some(tls.resolver)
+            Some(self.compiled.resolver_for(tls.resolver, host))
         } else {
             with_wildcard(host).find_map(|name| self.wanted().get(&name)).map(String::as_str)
         };
         let resolvers = &self.startup.certificates_resolvers;
         if let Some(name) = resolver {
-            if resolvers.get(name).is_some_and(|it| it.acme.is_some()) {
+            if resolvers.get(name).is_some_and(|it| it.directory().is_some()) {
                 return Some(self.order_fault(name, None));
             }
             let detail =
@@ -111,7 +111,7 @@ impl Health<'_> {
                 "Correct `tls.certResolver`, or add the resolver to `certificatesResolvers`.",
             ));
         }
-        if resolvers.values().filter_map(|it| it.acme.as_ref()).any(|it| it.on_demand.is_some()) {
+        if resolvers.values().any(|it| it.on_demand().is_some()) {
             let detail = "It has no certificate until a visitor's handshake orders one.";
             return Some(Fault::new(State::Note, detail, "Check that `onDemand` allows the name."));
         }

@@ -53,10 +53,11 @@ pub(super) fn log_formats(startup: &Startup) -> Vec<String> {
 pub(super) fn resolvers(startup: &Startup) -> Vec<String> {
     let resolvers = startup.certificates_resolvers.iter();
     let wrong = resolvers.filter_map(|(name, resolver)| {
-        let error = match &resolver.acme {
-            Some(acme) => Resolver::check(acme).err()?,
-            None if resolver.tailscale.is_some() => return None,
-            None => "it needs `acme`".to_owned(),
+        let error = match (&resolver.acme, &resolver.local_ca) {
+            (Some(acme), _) => Resolver::check(acme).err()?,
+            (None, Some(local)) => local.provided()?.err()?.to_string(),
+            (None, None) if resolver.tailscale.is_some() => return None,
+            (None, None) => "it needs `acme` or `localCA`".to_owned(),
         };
         Some(format!("certificatesResolvers.{name}: {error}: it gets no certificates"))
     });

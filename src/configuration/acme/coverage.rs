@@ -68,6 +68,7 @@ impl Held<'_> {
 
     fn is_accepted_by(&self, policy: &Policy) -> bool {
         policy.accepts(&self.record.directory, self.certificate.is_staging())
+            && policy.accepts_issuer(self.certificate)
     }
 }
 

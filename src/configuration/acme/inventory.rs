@@ -21,13 +21,14 @@ use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, key_of, pl
 use super::wanted::wildcard_for;
 
 /// A write of another kind leaves the inventory valid, and with it all that is derived from it.
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::Chains,
     Kind::Certificates,
     Kind::Orders,
     Kind::AllowedNames,
     Kind::RequestedNames,
     Kind::AcmeOperations,
+    Kind::Authorities,
 ];
 
 type Issuers = Arc<[CertificateDer<'static>]>;
@@ -441,7 +442,8 @@ mod tests {
             inventory.update(&documents, &records, true);
             records.load(kind, "le/a.test", record.clone());
             let is_current = inventory.is_current(&documents, &records, true);
-            assert_eq!(is_current, kind > Kind::AcmeOperations, "{kind:?}");
+            let is_own = kind <= Kind::AcmeOperations || kind == Kind::Authorities;
+            assert_eq!(is_current, !is_own, "{kind:?}");
         }
     }
 

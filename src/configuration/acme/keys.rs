@@ -12,7 +12,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use super::options::Acme;
 
 /// Longest common name (RFC 5280, `ub-common-name`).
-const COMMON_NAME_MAX: usize = 64;
+pub(crate) const COMMON_NAME_MAX: usize = 64;
 
 /// Why a key cannot be generated or used. It contains no key material.
 #[derive(Debug, thiserror::Error)]

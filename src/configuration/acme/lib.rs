@@ -6,6 +6,7 @@
 //! - [`worker`] does their I/O: `order` carries an order out, and `session` talks to the CA.
 //! - `circuit` tracks the outages and limits of each CA, and [`status`] shows them to all peers.
 //! - [`on_demand`] runs on every peer, and requests certificates during handshakes.
+//! - [`local`] signs certificates with the cluster's own CA, in place of an order.
 //! - [`storage`] reads and writes Traefik's `acme.json`.
 //! - [`addresses`] uses the providers of DNS-01 for A and AAAA records.
 
@@ -26,6 +27,7 @@ mod keys;
 mod lanes;
 mod leaf;
 mod list;
+pub mod local;
 pub mod migration;
 mod nonces;
 pub mod on_demand;

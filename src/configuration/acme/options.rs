@@ -8,7 +8,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An entry of `certificatesResolvers`: `acme` or `tailscale`.
+/// An entry of `certificatesResolvers`: `acme`, `localCA` or `tailscale`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -18,8 +18,56 @@ pub struct Resolver {
     pub acme: Option<Acme>,
     /// Traefik Hub's spelling of `acme`, whose certificates are always shared by the cluster.
     pub distributed_acme: Option<DistributedAcme>,
+    /// Signs certificates with a CA of its own, whose root all peers share and clients must trust.
+    /// Pontoon extension.
+    #[serde(rename = "localCA")]
+    pub local_ca: Option<LocalCa>,
     /// Certificates for `*.ts.net` from the local Tailscale daemon. Not supported.
     pub tailscale: Option<Tailscale>,
+}
+
+impl Resolver {
+    /// The `onDemand` of either kind.
+    pub fn on_demand(&self) -> Option<&OnDemand> {
+        let acme = self.acme.as_ref().and_then(|it| it.on_demand.as_ref());
+        acme.or_else(|| self.local_ca.as_ref()?.on_demand.as_ref())
+    }
+
+    /// The directory URL of its first CA; `None` if the resolver cannot issue.
+    pub fn directory(&self) -> Option<&str> {
+        let acme = self.acme.as_ref().map(|it| it.ca_server.as_str());
+        acme.or_else(|| self.local_ca.as_ref().map(|_| crate::local::SCHEME))
+    }
+}
+
+/// `localCA` of a resolver.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LocalCa {
+    /// Also issues for the local names of TLS routers that name an ACME resolver or none: those in
+    /// `localhost`, `internal`, `home.arpa`, `local` and `lan`, those with one label, and private
+    /// addresses. Default: true.
+    #[default(true)]
+    pub automatic: bool,
+    /// Limits the CA to these domains with their subdomains, and to these networks in CIDR notation.
+    /// A generated root has them as name constraints, which clients enforce. Default: any name.
+    pub domains: Vec<String>,
+    /// Certificate of an existing CA, followed by its issuers up to the root: a path or PEM. Every
+    /// peer needs it, and reads it at its start and on a reload. Default: a generated root.
+    pub cert_file: FileOrContent,
+    /// Private key of `certFile`: a path or PEM. It is not replicated. Default: none.
+    #[schemars(transform = Mark::PrivateFile)]
+    pub key_file: FileOrContent,
+    /// Lifetime of each certificate, in hours, from 1 to 19800 (825 days). Default: 2160.
+    #[default(2160)]
+    pub certificates_duration: i64,
+    /// Issues a certificate during the first handshake for a name that is allowed.
+    pub on_demand: Option<OnDemand>,
+    /// File that stores the generated root and its key if no cluster is configured. In a cluster,
+    /// the leader imports it if there is no root yet. Default: `NAME-ca.key`, after the resolver.
+    #[schemars(extend("x-machine-specific" = true))]
+    pub storage: String,
 }
 
 /// `tailscale`: presence is all there is.
@@ -152,7 +200,7 @@ pub struct Fallback {
     pub(crate) profile: String,
 }
 
-/// `acme.onDemand`. It needs `ask` or `allowList`; with both, either can allow a name.
+/// `onDemand` of a resolver. It needs `ask` or `allowList`; with both, either can allow a name.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

@@ -63,6 +63,8 @@ pub(crate) enum Failure {
     Unusable(String),
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error(transparent)]
+    Local(#[from] crate::local::Error),
     #[error("`onDemand` no longer allows the name")]
     NotAllowed,
     #[error(transparent)]
@@ -89,6 +91,7 @@ impl Failure {
             | Self::Ask(_)
             | Self::NoAccount
             | Self::Key(_)
+            | Self::Local(_)
             | Self::Book(_) => None,
         }
     }
@@ -135,6 +138,7 @@ impl Failure {
             | Self::NotAllowed
             | Self::Ask(_)
             | Self::NoAccount
+            | Self::Local(_)
             | Self::Key(_) => false,
         }
     }
@@ -283,8 +287,12 @@ impl JobContext {
             }
             job.record = std::mem::take(&mut job.record).with_names(names);
         }
-        let _keys = self.account_keys.read().await;
         let resolver = job.resolver.clone();
+        if let Some((signer, options)) = &resolver.local {
+            let issued = signer.issue(&job.record.names, options, clock::now().as_secs())?;
+            return self.store(job, issued).await;
+        }
+        let _keys = self.account_keys.read().await;
         let wildcard = job.record.names.iter().find(|name| is_wildcard(name));
         if let Some(name) = wildcard.filter(|_| !resolver.proves_wildcards()) {
             return Err(Failure::Wildcard(name.clone()));
@@ -315,6 +323,10 @@ impl JobContext {
             return Ok(Outcome::Rehearsed);
         }
         let issued = issued(&session, job, &mut order).await?;
+        self.store(job, issued).await
+    }
+
+    async fn store(&self, job: &mut Job, issued: Issued) -> Result<Outcome, Failure> {
         let packed = Packed::new(&issued).map_err(|error| Failure::Unusable(error.to_string()))?;
         self.book.commit(job.issued(issued, packed)).await?;
         Ok(Outcome::Issued)

@@ -1,5 +1,7 @@
 //! The options of a resolver that scheduling depends on, and the CAs whose certificates it accepts.
 
+use super::inventory::Certificate;
+
 /// Times are in seconds.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Policy {
@@ -12,6 +14,8 @@ pub(crate) struct Policy {
     pub proves_wildcards: bool,
     pub is_on_demand: bool,
     pub has_allow_list: bool,
+    /// Of a local CA: the identifier of its key.
+    pub local_key: Option<String>,
 }
 
 impl Policy {
@@ -39,6 +43,13 @@ impl Policy {
             return !is_staging || self.is_staging();
         }
         self.directory(directory).is_some() || (self.is_staging() && !is_staging)
+    }
+
+    /// A local CA accepts only what its key has signed. An import or a restore may bring certificates of another root.
+    pub(crate) fn accepts_issuer(&self, certificate: &Certificate) -> bool {
+        self.local_key
+            .as_deref()
+            .is_none_or(|key| certificate.leaf().identifier.split('.').next() == Some(key))
     }
 
     /// Whether the certificates that `other` orders will do.

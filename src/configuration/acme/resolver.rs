@@ -8,7 +8,8 @@ use instant_acme::{Challenge, ChallengeType};
 use super::book::Book;
 use super::challenge::Solver;
 use super::dns::{self, Dns};
-use super::options::Acme;
+use super::local::Signer;
+use super::options::{Acme, LocalCa};
 use super::permission::Permission;
 use super::policy::{self, Policy};
 use super::shared::{DNS_01, HTTP_01, Shared, TLS_ALPN_01};
@@ -26,6 +27,8 @@ pub struct Resolver {
     solvers: Vec<Way>,
     /// Present with `onDemand`.
     pub(crate) permission: Option<Permission>,
+    /// Present with `localCA`, which signs instead of ordering.
+    pub(crate) local: Option<(Arc<Signer>, LocalCa)>,
 }
 
 /// A way to prove a name.
@@ -67,9 +70,25 @@ impl Resolver {
         if solvers.is_empty() {
             return Err(NO_CHALLENGE.to_owned());
         }
+        Self::with_solvers(name, options.clone(), solvers)
+    }
+
+    /// A local CA is scheduled like an ACME CA that needs no challenge.
+    pub fn local(name: &str, options: &LocalCa, signer: Arc<Signer>) -> Result<Self, String> {
+        let schedule = Acme {
+            ca_server: signer.chain.directory(),
+            on_demand: options.on_demand.clone(),
+            certificates_duration: options.certificates_duration,
+            ..Acme::default()
+        };
+        let local = Some((signer, options.clone()));
+        Ok(Self { local, ..Self::with_solvers(name, schedule, Vec::new())? })
+    }
+
+    fn with_solvers(name: &str, options: Acme, solvers: Vec<Way>) -> Result<Self, String> {
         let permission = options.on_demand.as_ref().map(|options| Permission::new(name, options));
         let permission = permission.transpose().map_err(|error| error.to_string())?;
-        Ok(Self { name: name.to_owned(), options: options.clone(), solvers, permission })
+        Ok(Self { name: name.to_owned(), options, solvers, permission, local: None })
     }
 
     pub(crate) fn policy(&self) -> Policy {
@@ -83,6 +102,7 @@ impl Resolver {
             lifetime_max: hours.saturating_mul(3600),
             proves_wildcards: self.proves_wildcards(),
             is_on_demand: self.permission.is_some(),
+            local_key: self.local.as_ref().map(|(signer, _)| signer.chain.key_identifier()),
         }
     }
 
@@ -115,9 +135,9 @@ impl Resolver {
         }
     }
 
-    /// Whether a wildcard can be proved: authorities offer nothing but DNS-01 for it.
+    /// Whether a wildcard can be proved: ACME CAs offer nothing but DNS-01 for it.
     pub(crate) fn proves_wildcards(&self) -> bool {
-        self.solvers.iter().any(|way| way.solver.kind() == DNS_01)
+        self.local.is_some() || self.solvers.iter().any(|way| way.solver.kind() == DNS_01)
     }
 
     /// Picks one of the offered challenge types: the first, and the next after each failure.

@@ -202,6 +202,7 @@ fn plan_renewal(
         && (record.directory.is_empty() || policy.directory(&record.directory).is_some());
     // RFC 9773, 4.3: never about an expired certificate.
     let can_query = !leaf.identifier.is_empty()
+        && policy.local_key.is_none()
         && leaf.not_after > now
         && is_renewed
         && is_issuer_configured

@@ -230,6 +230,7 @@ pub(crate) fn conclude(inventory: &Inventory, place: &Place, record: &mut Record
 fn failed_names(failure: &Failure, names: &[String]) -> Vec<String> {
     let is_at_fault = |own: &&String| match failure {
         Failure::Unproved { name, .. } | Failure::Wildcard(name) => own.eq_ignore_ascii_case(name),
+        Failure::Local(error) => error.is_about(own),
         // A wildcard is validated at its parent.
         Failure::NoWay { name, .. } | Failure::Solve { name, .. } => {
             own.trim_start_matches("*.") == name.as_str()

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use pontoon_config::local_names::LocalResolvers;
 use pontoon_middleware::maintenance;
 use pontoon_plan::Plan;
 use pontoon_service::health::Checker;
@@ -37,6 +38,7 @@ pub(super) struct Memory {
     /// The input, including the provider `internal` and excluding objects that exceed the budget.
     pub(super) sources: Sources,
     basis: Option<Basis>,
+    pub(super) local_resolvers: LocalResolvers,
     ledger: budget::Ledger,
     /// The generation of the registry of plugins.
     plugins: u64,
@@ -180,6 +182,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         memory: Arc::new(Memory {
             sources,
             basis: Some(Basis::of(settings)),
+            local_resolvers: settings.local_resolvers.clone(),
             ledger,
             plugins,
             maintenance,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use pontoon_config::decode::nearest_of;
+use pontoon_config::local_names::LocalResolvers;
 use pontoon_entrypoint::ports;
 use pontoon_http::SharedHandler;
 use pontoon_http::client_address::Proxies;
@@ -60,6 +61,8 @@ pub struct Settings {
     pub model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.
     pub resolvers: BTreeSet<String>,
+    /// Those of them that are local CAs.
+    pub local_resolvers: LocalResolvers,
     /// The certificates of resolvers; none where a configuration is only checked.
     pub issued: Option<Arc<dyn pontoon_tls::issued::Issued>>,
     /// Learned sessions, which outlive plans.

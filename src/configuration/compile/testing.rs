@@ -42,6 +42,7 @@ pub fn settings() -> Settings {
         plugins: Arc::default(),
         maintenance: Default::default(),
         ai: None,
+        local_resolvers: Default::default(),
         model_reader: router::ModelReader::default(),
         default_transport: Transport::build(&pontoon_upstream::Options::default()).unwrap(),
         identity: None,

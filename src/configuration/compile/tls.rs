@@ -75,7 +75,7 @@ pub(crate) struct Tls {
     pub problems: Vec<Problem>,
     certificates: Option<Arc<Certificates>>,
     pairs: BTreeMap<String, Read>,
-    default_pair: Option<Arc<Pair>>,
+    pub(crate) default_pair: Option<Arc<Pair>>,
     /// The names of `defaultGeneratedCert`, the main one first.
     default_names: Vec<String>,
     built: HashMap<Arc<str>, BuiltOptions>,

@@ -3,7 +3,8 @@
 //! Traefik: certificate resolvers, "Domain definition": `tls.domains` of a router, else the names of `Host`
 //! and `HostSNI` in its rule; and `defaultGeneratedCert` of the store `default`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use pontoon_config::value::Domain;
 
@@ -26,15 +27,14 @@ impl Compiled {
         let mut wanted = BTreeSet::new();
         for router in self.memory.routers.iter() {
             let Some(tls) = &router.report.options.tls else { continue };
-            if !tls.cert_resolver.is_empty() {
-                let hosts = || router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
-                add(&mut wanted, &tls.cert_resolver, &tls.domains, hosts);
-            }
+            let hosts = || router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
+            self.add_wanted(&mut wanted, &tls.cert_resolver, &tls.domains, hosts);
         }
         for router in self.memory.streams.tcp.routers.values() {
             let Some(tls) = &router.report.options.tls else { continue };
-            if !tls.cert_resolver.is_empty() {
-                add(&mut wanted, &tls.cert_resolver, &tls.domains, || router.server_names());
+            if !tls.cert_resolver.is_empty() || !tls.passthrough {
+                let hosts = || router.server_names();
+                self.add_wanted(&mut wanted, &tls.cert_resolver, &tls.domains, hosts);
             }
         }
         for source in self.memory.sources.values() {
@@ -46,37 +46,69 @@ impl Compiled {
                 generated.and_then(|generated| Some((generated, generated.domain.as_ref()?)))
             {
                 let domains = std::slice::from_ref(domain);
-                add(&mut wanted, &generated.resolver, domains, Vec::new);
+                self.add_wanted(&mut wanted, &generated.resolver, domains, Vec::new);
             }
         }
         wanted
     }
-}
 
-fn add(
-    wanted: &mut BTreeSet<Wanted>,
-    resolver: &str,
-    domains: &[Domain],
-    names: impl FnOnce() -> Vec<String>,
-) {
-    let mut add = |names: Vec<String>| {
-        let mut unique: Vec<String> = Vec::with_capacity(names.len());
+    /// The resolver that issues for `host` if its router names the resolver `named`.
+    pub fn resolver_for<'a>(&'a self, named: &'a str, host: &str) -> &'a str {
+        self.memory.local_resolvers.resolver_for(named, host)
+    }
+
+    /// `resolver` is empty if the router names none.
+    fn add_wanted(
+        &self,
+        wanted: &mut BTreeSet<Wanted>,
+        resolver: &str,
+        domains: &[Domain],
+        hosts: impl FnOnce() -> Vec<String>,
+    ) {
+        let local = &self.memory.local_resolvers;
+        if resolver.is_empty() && !local.has_automatic() {
+            return;
+        }
+        for domain in domains {
+            let names = std::iter::once(&domain.main).chain(&domain.sans).cloned().collect();
+            wanted.extend(self.by_resolver(resolver, names));
+        }
+        if domains.is_empty() {
+            wanted.extend(self.by_resolver(resolver, hosts()));
+        } else if local.has_automatic() && !local.contains(resolver) {
+            // An entry point's public wildcard does not cover the local names of its routers.
+            wanted.extend(self.by_resolver("", hosts()));
+        }
+    }
+
+    /// Splits the names of one certificate, so that a local CA gets those that no public CA can validate.
+    fn by_resolver(&self, named: &str, names: Vec<String>) -> Vec<Wanted> {
+        // No CA signs such a name, so it would fail the whole order.
+        if names.iter().any(|name| name.trim().starts_with("**.")) {
+            return Vec::new();
+        }
+        let (local, default) = (&self.memory.local_resolvers, &self.memory.tls.default_pair);
+        let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for name in names {
-            let name = ascii(&name);
+            let mut name = ascii(&name);
+            let resolver = local.resolver_for(named, &name);
+            if let Some(address) = name.parse::<IpAddr>().ok().filter(|_| local.contains(resolver))
+            {
+                // A certificate is found by the canonical form of its address.
+                name = address.to_string();
+            }
+            let has_default =
+                named.is_empty() && default.as_ref().is_some_and(|it| it.covers(&name));
             // Any name at all is no name of a certificate.
-            if !name.is_empty() && name != "*" && !unique.contains(&name) {
-                unique.push(name);
+            if resolver.is_empty() || has_default || name.is_empty() || name == "*" {
+                continue;
+            }
+            let group = groups.entry(resolver).or_default();
+            if !group.contains(&name) {
+                group.push(name);
             }
         }
-        // No CA signs such a name, so it would fail the whole order.
-        if !unique.is_empty() && !unique.iter().any(|name| name.starts_with("**.")) {
-            wanted.insert(Wanted { resolver: resolver.to_owned(), names: unique });
-        }
-    };
-    if domains.is_empty() {
-        add(names());
-    }
-    for domain in domains {
-        add(std::iter::once(&domain.main).chain(&domain.sans).cloned().collect());
+        let wanted = |(resolver, names): (&str, _)| Wanted { resolver: resolver.to_owned(), names };
+        groups.into_iter().map(wanted).collect()
     }
 }

@@ -329,6 +329,14 @@ fn resolvers(startup: &Startup, problems: &mut Vec<String>) {
         if resolver.acme.as_ref().is_some_and(|acme| acme.storage.is_empty()) {
             problems.push(format!("{path}.acme.storage: cannot be empty"));
         }
+        if let Some(local) = &resolver.local_ca {
+            let others = [resolver.acme.is_some(), resolver.distributed_acme.is_some()];
+            if others.contains(&true) || resolver.tailscale.is_some() {
+                problems.push(format!("{path}: `localCA` needs a resolver of its own"));
+            }
+            problems.extend(local.check().err().map(|error| format!("{path}.localCA: {error}")));
+            on_demand(startup, &format!("{path}.localCA"), local.on_demand.as_ref(), problems);
+        }
         let Some(acme) = &resolver.acme else { continue };
         if resolver.distributed_acme.is_some() {
             problems.push(format!("{path}: `acme` and `distributedAcme` are mutually exclusive"));
@@ -341,14 +349,24 @@ fn resolvers(startup: &Startup, problems: &mut Vec<String>) {
         if acme.has_empty_fallback() {
             problems.push(format!("{path}.acme.fallbacks: each entry needs `caServer`"));
         }
-        if let Some(Err(error)) = acme.on_demand.as_ref().map(pontoon_acme::on_demand::check) {
-            problems.push(format!("{path}.acme: {error}"));
-        }
-        if acme.on_demand.as_ref().is_some_and(|it| it.allow_list) && startup.cluster.is_none() {
-            problems.push(format!(
-                "{path}.acme.onDemand.allowList: needs `cluster.dataDir`, where the list is stored"
-            ));
-        }
+        on_demand(startup, &format!("{path}.acme"), acme.on_demand.as_ref(), problems);
+    }
+}
+
+fn on_demand(
+    startup: &Startup,
+    path: &str,
+    options: Option<&pontoon_acme::options::OnDemand>,
+    problems: &mut Vec<String>,
+) {
+    let Some(options) = options else { return };
+    if let Err(error) = pontoon_acme::on_demand::check(options) {
+        problems.push(format!("{path}: {error}"));
+    }
+    if options.allow_list && startup.cluster.is_none() {
+        problems.push(format!(
+            "{path}.onDemand.allowList: needs `cluster.dataDir`, where the list is stored"
+        ));
     }
 }
 

@@ -8,6 +8,7 @@ pub mod encoding;
 pub mod entry_key;
 pub mod host_pattern;
 pub mod invisible;
+pub mod local_names;
 pub mod machine;
 pub mod name;
 pub mod node;

@@ -102,7 +102,7 @@ impl World {
             lifetime_max: 90 * DAY,
             proves_wildcards: name == "le",
             is_on_demand: self.is_on_demand && name == "le",
-            has_allow_list: false,
+            ..Policy::default()
         };
         let resolvers = [("le", CA), ("other", CA), ("private", OTHER_CA), ("staging", STAGING_CA)];
         let mut agenda =

@@ -147,7 +147,7 @@ impl Source for MetricsSource {
                 )
             });
         }
-        if !self.resolvers.options().is_empty() {
+        if !self.resolvers.options().is_empty() || self.resolvers.has_local_ca() {
             of_orders(&self.resolvers, &mut numbers);
         }
         of_records(&self.store.replica().records(), &mut numbers);

@@ -2,6 +2,7 @@
 
 mod answers;
 pub(crate) mod index;
+mod local;
 mod shelf;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 pub use self::answers::{ChallengeResponses, txt_records};
+use self::local::{LocalCas, Signers};
 use self::shelf::Shelf;
 pub use self::shelf::propose;
 use crate::documents::Store;
@@ -47,12 +49,15 @@ type Configured = BTreeMap<String, Acme>;
 /// Options that are checked, and not in use yet.
 pub struct Prepared {
     options: Configured,
+    local_cas: LocalCas,
     gate: Option<Gate>,
 }
 
 /// All certificate resolvers.
 pub struct Resolvers {
     options: watch::Sender<Arc<Configured>>,
+    /// Each change of these is announced through `options`.
+    local_cas: Mutex<Arc<LocalCas>>,
     store: Store,
     view: View,
     pub(crate) counts: Arc<Counts>,
@@ -69,6 +74,7 @@ impl Resolvers {
     pub fn new(store: Store, view: View) -> Self {
         Self {
             options: watch::Sender::default(),
+            local_cas: Mutex::default(),
             store,
             view,
             counts: Arc::default(),
@@ -99,17 +105,16 @@ impl Resolvers {
         let acme = |(name, options): (&String, &Options)| {
             options.acme.clone().map(|acme| (name.clone(), acme))
         };
-        let options: BTreeMap<_, _> = options.iter().filter_map(acme).collect();
-        let on_demand =
-            options.iter().filter_map(|(name, it)| Some((name, it.on_demand.as_ref()?)));
+        let on_demand = options.iter().filter_map(|(name, it)| Some((name, it.on_demand()?)));
         let gate = Gate::new(on_demand, self.shelf(), tasks.clone())?;
-        Ok(Prepared { options, gate })
+        let local_cas = local::prepare(options);
+        Ok(Prepared { options: options.iter().filter_map(acme).collect(), local_cas, gate })
     }
 
     /// Why changed resolvers could not order. Blocks.
     pub fn check(&self, prepared: &Prepared) -> Vec<String> {
         let (active, book) = (self.options(), self.shelf() as Arc<dyn Book>);
-        let mut errors = Vec::new();
+        let mut errors = self.check_local(&prepared.local_cas);
         for (name, options) in
             prepared.options.iter().filter(|(name, it)| active.get(*name) != Some(*it))
         {
@@ -127,7 +132,7 @@ impl Resolvers {
     }
 
     /// Orders by the prepared options from now on. Without a cluster, it first imports the files that are new to a resolver.
-    pub async fn commit(&self, Prepared { options, mut gate }: Prepared) {
+    pub async fn commit(&self, Prepared { options, local_cas, mut gate }: Prepared) {
         let active = self.options();
         if self.store.cluster().is_none() {
             let unreadable = self.unreadable().clone();
@@ -140,9 +145,10 @@ impl Resolvers {
                 self.options.send_modify(|_| {});
             }
         }
-        if *active == options {
+        if *active == options && *self.local_cas() == local_cas {
             return;
         }
+        *self.local_cas.lock() = Arc::new(local_cas);
         if let (Some(new), Some(old)) = (&mut gate, self.gate.load_full()) {
             new.counts = old.counts.clone();
         }
@@ -338,7 +344,8 @@ impl Duty for Resolvers {
         let mut reloads = self.options.subscribe();
         while !stop.is_cancelled() {
             let options = reloads.borrow_and_update().clone();
-            if options.is_empty() && self.store.inventory().entry(&Key::Status).is_some() {
+            let is_idle = options.is_empty() && !self.has_local_ca();
+            if is_idle && self.store.inventory().entry(&Key::Status).is_some() {
                 let shelf = Shelf::new(&self.store, &self.view, Some(term));
                 // If this fails, the status expires.
                 drop(
@@ -346,9 +353,14 @@ impl Duty for Resolvers {
                         .await,
                 );
             }
+            let Some(signers) = stop.run_until_cancelled(Box::pin(self.load_signers(term))).await
+            else {
+                return;
+            };
             // Orders in progress are repeated, as by a new leader.
             tokio::select! {
-                () = Box::pin(self.order(&options, term, stop.clone())), if !options.is_empty() => return,
+                () = Box::pin(self.order(&options, &signers, term, stop.clone())), if !is_idle => return,
+                () = Box::pin(self.signers_changed(&signers, term)) => {}
                 _ = stop.run_until_cancelled(reloads.changed()) => {}
             }
         }
@@ -356,7 +368,13 @@ impl Duty for Resolvers {
 }
 
 impl Resolvers {
-    async fn order(&self, configured: &Configured, term: u64, stop: CancellationToken) {
+    async fn order(
+        &self,
+        configured: &Configured,
+        signers: &Signers,
+        term: u64,
+        stop: CancellationToken,
+    ) {
         let shelf = Arc::new(Shelf::new(&self.store, &self.view, Some(term)));
         if self.store.cluster().is_some() {
             let ready = async {
@@ -368,7 +386,7 @@ impl Resolvers {
             }
         }
         let book: Arc<dyn Book> = shelf;
-        let (mut resolvers, mut broken) = (Vec::new(), BTreeMap::new());
+        let (mut resolvers, mut broken) = signers.resolvers();
         let alone = self.store.cluster().is_none();
         for (name, options) in configured {
             if alone && let Some(error) = self.unreadable().get(name) {
@@ -401,10 +419,15 @@ impl Dependencies for Resolvers {
     }
 
     fn failing(&self) -> BTreeMap<String, bool> {
-        self.options().keys().map(|name| (name.clone(), self.outages.contains(name))).collect()
+        let options = self.options();
+        let acme = options.keys().map(|name| (name.clone(), self.outages.contains(name)));
+        acme.chain(self.failing_local_cas()).collect()
     }
 
     async fn probe(&self, name: &str) -> Ability {
+        if let Some(ability) = self.probe_local_ca(name) {
+            return ability;
+        }
         let book: Arc<dyn Book> = self.shelf();
         let built = self.options().get(name).map(|options| Resolver::new(name, options, &book));
         let Some(Ok(resolver)) = built else { return Ability::None };

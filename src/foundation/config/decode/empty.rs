@@ -23,6 +23,8 @@ const MAY_BE_EMPTY: &[&str] = &[
     "certificatesResolvers.distributedAcme.dnsChallenge.propagation",
     "certificatesResolvers.distributedAcme.httpChallenge",
     "certificatesResolvers.distributedAcme.tlsChallenge",
+    "certificatesResolvers.localCA",
+    "certificatesResolvers.localCA.onDemand",
     "certificatesResolvers.tailscale",
     "cluster",
     "cluster.initialPeers",

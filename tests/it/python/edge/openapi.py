@@ -152,9 +152,13 @@ def call_newer_endpoints(peer):
     for method, body in [("PUT", {"team": "b"}), ("PATCH", {"models": ["m"]}), ("GET", None), ("DELETE", None)]:
         peer.call(method, "/api/ai/keys/changed", body)
     startup = json.loads(Path("alone.yml").read_text())
+    startup["certificatesResolvers"]["local"] = {"localCA": {}}
     peer.program.write("alone.yml", {**startup, "notifications": {"webhooks": {"a": {"url": "http://$ORIGIN"}}}})
     peer.call("POST", "/api/reload")
     peer.call("POST", "/api/webhooks/test")
+    eventually(lambda: peer.call("GET", "/api/resolvers/local/root")[0].status == 200)
+    peer.call("POST", "/api/resolvers/local/root")
+    peer.get("/api/resolvers")
 
 
 def call_cluster_endpoints(peer):

@@ -49,7 +49,12 @@ SECTIONS = {
     r"providers\.(consulCatalog|nomad)": {"endpoint.address": origin.url},
     r"providers\.(consul|etcd|redis|zooKeeper)\b": {"endpoints[0]": origin.host},
     r"providers\.ecs": {"region": "eu-west-1", "accessKeyID": "a"},
-    r"certificatesResolvers\.NAME\.\w+": {"caServer": origin.url, "httpChallenge.entryPoint": "web", "eab.kid": "a"},
+    r"certificatesResolvers\.NAME\.localCA": {"automatic": True},
+    r"certificatesResolvers\.NAME\.\w*[aA]cme": {
+        "caServer": origin.url,
+        "httpChallenge.entryPoint": "web",
+        "eab.kid": "a",
+    },
     r".*\.otlp\.http": {"endpoint": origin.url},
     r".*\.otlp\.grpc": {"endpoint": origin.host},
     r"metrics\.influxDB2": {"address": origin.url, "org": "a", "bucket": "a"},
@@ -269,7 +274,8 @@ class Marks(WithRoles):
             section = required(SECTIONS, path)
             self.assertTrue(section, f"SECTIONS lacks {path}")
             # A URL may be rejected, and then the other secrets would never be used. Some sections exclude others.
-            group = (mark == "url", bool(re.search(r"\b(grpc|distributedAcme|localPlugins|cluster)\.", path)))
+            is_exclusive = bool(re.search(r"\b(grpc|distributedAcme|localPlugins|cluster)\.", path))
+            group = (mark == "url", is_exclusive, ".localCA." in path)
             runs[group] = {**section, **required(NEEDS, path), **runs.get(group, {}), path: marker(path, mark)}
         common = {
             "entryPoints": ENTRY_POINTS,

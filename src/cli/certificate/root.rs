@@ -1,0 +1,55 @@
+//! `pontoon certificate root`: the certificate that clients of a local CA have to trust.
+
+use anyhow::bail;
+use clap::Args;
+
+use super::text;
+use crate::cli::call::Call;
+use crate::cli::client::{Api, escape, print};
+use crate::cli::output;
+
+#[derive(Args)]
+pub(super) struct Root {
+    /// A resolver with `localCA`; only needed if there are several
+    resolver: Option<String>,
+    /// Generate a new root and issue all certificates again; clients reject them until they trust it
+    #[arg(long)]
+    replace: bool,
+    /// Print the API response as JSON, with the fingerprint and the expiry date
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Root {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let resolver = self.resolver.clone().map_or_else(|| self.only_local_ca(), Ok)?;
+        let method = if self.replace { "POST" } else { "GET" };
+        let path = format!("/api/resolvers/{}/root", escape(&resolver));
+        let root = self.api.json(&Call::new(method, path))?;
+        if self.json {
+            print(&root);
+        } else {
+            text(&root, "certificate").lines().for_each(output::line);
+        }
+        if self.replace {
+            output::note(
+                "the root is replaced: have all clients trust this one instead of the old one, and take a new backup",
+            );
+        }
+        Ok(())
+    }
+
+    fn only_local_ca(&self) -> anyhow::Result<String> {
+        let all = self.api.json(&Call::new("GET", "/api/resolvers"))?;
+        let local = all.as_array().into_iter().flatten().filter(|it| it["localCA"] == true);
+        match local.map(|it| text(it, "name")).collect::<Vec<_>>().as_slice() {
+            [] => bail!(
+                "there is no local CA: add `local: {{localCA: {{}}}}` to `certificatesResolvers`, and run `pontoon reload`"
+            ),
+            [only] => Ok((*only).to_owned()),
+            several => bail!("there are several local CAs: name one of {}", several.join(", ")),
+        }
+    }
+}

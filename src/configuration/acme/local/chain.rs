@@ -1,0 +1,181 @@
+//! The public part of a local CA: its certificates, how long they are valid, and for which names.
+
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ipnet::IpNet;
+use pontoon_base::hex;
+use pontoon_config::local_names::Subtree;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use sha2::{Digest as _, Sha256};
+use x509_parser::extensions::GeneralSubtree;
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate};
+
+use super::{Error, SCHEME};
+use crate::packed::pem;
+
+/// The certificate that signs, and its issuers as far as they are known.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    pub(super) signing: Link,
+    issuers: Vec<Link>,
+}
+
+/// One certificate of a CA. Times are in seconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Link {
+    der: Vec<u8>,
+    /// The subject, for messages.
+    name: String,
+    /// In DER.
+    pub(super) subject: Vec<u8>,
+    issuer: Vec<u8>,
+    /// Empty if the certificate has none.
+    pub(super) key_identifier: Vec<u8>,
+    not_before: u64,
+    not_after: u64,
+    permitted: Vec<Subtree>,
+    excluded: Vec<Subtree>,
+}
+
+impl Chain {
+    /// Reads the certificates of a PEM text, and ignores its keys.
+    pub(super) fn read(text: &str) -> Result<Self, Error> {
+        let mut links = CertificateDer::pem_slice_iter(text.as_bytes())
+            .map(|der| Link::read(&der.map_err(|_quotes_the_text| Error::Malformed)?));
+        let signing = links.next().ok_or(Error::Malformed)??;
+        let chain = Self { signing, issuers: links.collect::<Result<_, _>>()? };
+        let misplaced =
+            chain.links().zip(&chain.issuers).find(|(link, next)| link.issuer != next.subject);
+        if let Some((link, _)) = misplaced {
+            return Err(Error::Order(link.name.clone()));
+        }
+        Ok(chain)
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        std::iter::once(&self.signing).chain(&self.issuers)
+    }
+
+    fn root(&self) -> &Link {
+        self.issuers.last().unwrap_or(&self.signing)
+    }
+
+    /// The certificate that clients have to trust.
+    pub fn root_pem(&self) -> String {
+        self.root().pem()
+    }
+
+    pub fn root_subject(&self) -> &str {
+        &self.root().name
+    }
+
+    /// The SHA-256 of the root, in hex.
+    pub fn root_fingerprint(&self) -> String {
+        hex::lower(&Sha256::digest(&self.root().der))
+    }
+
+    pub(super) fn pem(&self) -> String {
+        self.links().map(Link::pem).collect()
+    }
+
+    /// The certificates that a handshake sends after the leaf.
+    pub(super) fn intermediates_pem(&self) -> String {
+        self.links().filter(|link| link.subject != link.issuer).map(Link::pem).collect()
+    }
+
+    /// From when all certificates are valid, in seconds since 1970.
+    pub fn not_before(&self) -> u64 {
+        self.links().map(|link| link.not_before).max().unwrap_or_default()
+    }
+
+    /// When the first certificate expires, in seconds since 1970.
+    pub fn not_after(&self) -> u64 {
+        self.links().map(|link| link.not_after).min().unwrap_or_default()
+    }
+
+    /// What records hold in place of a directory's URL.
+    pub(crate) fn directory(&self) -> String {
+        let digest = Sha256::digest(self.pem());
+        format!("{SCHEME}{}", hex::lower(digest.get(..8).unwrap_or_default()))
+    }
+
+    /// As it begins the identifier of each issued certificate (RFC 9773, 4.1).
+    pub(crate) fn key_identifier(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(&self.signing.key_identifier)
+    }
+
+    /// Whether a root that is generated for `domains` would have the name constraints of this one.
+    pub fn is_constrained_to(&self, domains: &[Subtree]) -> bool {
+        self.signing.permitted == super::signer::permitted(domains)
+    }
+
+    /// The subject of a certificate whose name constraints rule out `name`.
+    pub(super) fn forbidding(&self, name: &str) -> Option<&str> {
+        self.links().find(|link| !link.permits(name)).map(|link| link.name.as_str())
+    }
+}
+
+impl Link {
+    fn read(der: &[u8]) -> Result<Self, Error> {
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|_details| Error::Malformed)?;
+        let time = |seconds: i64| u64::try_from(seconds).unwrap_or_default();
+        let mut link = Self {
+            der: der.to_vec(),
+            name: parsed.subject().to_string(),
+            subject: parsed.subject().as_raw().to_vec(),
+            issuer: parsed.issuer().as_raw().to_vec(),
+            not_before: time(parsed.validity().not_before.timestamp()),
+            not_after: time(parsed.validity().not_after.timestamp()),
+            ..Self::default()
+        };
+        let mut may_sign = parsed.is_ca();
+        for extension in parsed.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::KeyUsage(usage) => may_sign &= usage.key_cert_sign(),
+                ParsedExtension::SubjectKeyIdentifier(key) => link.key_identifier = key.0.to_vec(),
+                ParsedExtension::NameConstraints(constraints) => {
+                    link.permitted = subtrees(constraints.permitted_subtrees.as_deref());
+                    link.excluded = subtrees(constraints.excluded_subtrees.as_deref());
+                }
+                _ => {}
+            }
+        }
+        if may_sign { Ok(link) } else { Err(Error::NoCa(link.name)) }
+    }
+
+    fn pem(&self) -> String {
+        pem("CERTIFICATE", &self.der)
+    }
+
+    /// Permitted domains do not restrict addresses, nor do permitted networks restrict names.
+    fn permits(&self, name: &str) -> bool {
+        let is_address = name.parse::<IpAddr>().is_ok();
+        let is_restricted =
+            self.permitted.iter().any(|it| matches!(it, Subtree::Network(_)) == is_address);
+        (!is_restricted || self.permitted.iter().any(|it| it.contains(name)))
+            && !self.excluded.iter().any(|it| it.contains(name))
+    }
+}
+
+/// The domains and networks among name constraints, sorted.
+fn subtrees(all: Option<&[GeneralSubtree<'_>]>) -> Vec<Subtree> {
+    let known = all.unwrap_or_default().iter().filter_map(|subtree| match subtree.base {
+        GeneralName::DNSName(domain) => Some(Subtree::Domain(domain.to_ascii_lowercase())),
+        GeneralName::IPAddress(bytes) => {
+            let (address, mask) = bytes.split_at(bytes.len() / 2);
+            IpNet::with_netmask(address_of(address)?, address_of(mask)?).ok().map(Subtree::Network)
+        }
+        _ => None,
+    });
+    let mut known: Vec<_> = known.collect();
+    known.sort();
+    known
+}
+
+fn address_of(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}

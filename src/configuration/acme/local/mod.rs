@@ -1,0 +1,152 @@
+//! The local CA: a resolver that signs certificates itself, with a root that all peers share.
+//!
+//! `chain` reads the certificates of a CA, `signer` signs with its key, and [`root`] stores a generated root. The scheduler treats
+//! the CA like an ACME CA whose directory is a digest of its certificates, so a new root replaces all that the old one has issued.
+
+mod chain;
+pub mod root;
+mod signer;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use pontoon_config::local_names::{LocalResolver, LocalResolvers, Subtree, SubtreeError};
+use pontoon_config::value::FileOrContent;
+
+pub use self::chain::Chain;
+pub use self::signer::Signer;
+use crate::options::{LocalCa, Resolver};
+
+/// Stands for the URL of a directory, and is followed by a digest of the CA's certificates.
+pub const SCHEME: &str = "local:";
+/// Apple's systems reject a server certificate that is valid for more than 825 days, whoever has issued it.
+const HOURS_MAX: i64 = 825 * 24;
+
+/// Why a local CA cannot issue. It contains no key material.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("`domains`: {0}")]
+    Domains(#[from] SubtreeError),
+    #[error(
+        "`certificatesDuration` must be 1 to {HOURS_MAX} hours: Apple's systems reject more than 825 days"
+    )]
+    Duration,
+    #[error("`certFile` and `keyFile` must be set together")]
+    Incomplete,
+    #[error("cannot read `{option}`: {source}")]
+    Unreadable { option: &'static str, source: io::Error },
+    #[error(transparent)]
+    Pair(#[from] pontoon_tls::certificate::CertificateError),
+    #[error("the certificates of the CA cannot be read")]
+    Malformed,
+    #[error(
+        "`{0}` may not sign certificates: it needs `basicConstraints` with `CA:TRUE`, and the key usage `keyCertSign`"
+    )]
+    NoCa(String),
+    #[error(
+        "`{0}` is not followed by its issuer: list the signing certificate first and the root last"
+    )]
+    Order(String),
+    #[error("cannot use `{path}`: {source}; set `storage` to a file in a writable directory", path = path.display())]
+    Storage { path: PathBuf, source: io::Error },
+    #[error("others can access the root's key: run `chmod 600 {}`", .0.display())]
+    TooOpen(PathBuf),
+    #[error(
+        "`{}` holds no root with its key: restore the file, or delete it to get a new root",
+        .0.display()
+    )]
+    Damaged(PathBuf),
+    #[error(
+        "a local CA needs feature level {}: upgrade all peers, and remove `cluster.holdLevel`",
+        pontoon_state::level::LOCAL_CA
+    )]
+    Level,
+    #[error(
+        "this machine's clock is years behind, so a new root would expire early: set the clock"
+    )]
+    Clock,
+    #[error("the root was not stored: {0}")]
+    Book(#[from] crate::book::BookError),
+    #[error("the certificate of the local CA expired at {0}")]
+    Expired(String),
+    /// `reason` is that of the first name.
+    #[error("the local CA does not issue for `{}`: {reason}", names.first().map_or("", String::as_str))]
+    Names { names: Vec<String>, reason: String },
+    #[error("cannot sign: {0}")]
+    Sign(#[from] rcgen::Error),
+    #[error("cannot encode a certificate: {0}")]
+    Encode(der::Error),
+}
+
+impl From<der::Error> for Error {
+    fn from(error: der::Error) -> Self {
+        Self::Encode(error)
+    }
+}
+
+impl Error {
+    /// Whether this name of an order is among those that are at fault.
+    pub(crate) fn is_about(&self, name: &str) -> bool {
+        matches!(self, Self::Names { names, .. } if names.iter().any(|it| it == name))
+    }
+}
+
+impl LocalCa {
+    /// Validates the options without reading a file.
+    pub fn check(&self) -> Result<(), Error> {
+        if !(1..=HOURS_MAX).contains(&self.certificates_duration) {
+            return Err(Error::Duration);
+        }
+        if self.cert_file.is_empty() != self.key_file.is_empty() {
+            return Err(Error::Incomplete);
+        }
+        self.subtrees().map(drop)
+    }
+
+    /// Whether the operator provides the CA.
+    pub fn is_provided(&self) -> bool {
+        !self.cert_file.is_empty()
+    }
+
+    /// Reads the operator's CA; `None` if the root is generated. Blocks.
+    pub fn provided(&self) -> Option<Result<Arc<Signer>, Error>> {
+        let read = |option, file: &FileOrContent| {
+            file.read().map_err(|source| Error::Unreadable { option, source })
+        };
+        self.is_provided().then(|| {
+            let certificates = read("certFile", &self.cert_file)?;
+            let key = read("keyFile", &self.key_file)?;
+            Signer::new(certificates.as_str(), key.as_str()).map(Arc::new)
+        })
+    }
+
+    /// `domains`, sorted and without duplicates.
+    pub fn subtrees(&self) -> Result<Vec<Subtree>, Error> {
+        let mut all = self.domains.iter().map(|it| it.parse()).collect::<Result<Vec<_>, _>>()?;
+        all.sort();
+        all.dedup();
+        Ok(all)
+    }
+
+    /// The file that holds the generated root without a cluster.
+    pub fn file(&self, resolver: &str) -> PathBuf {
+        if self.storage.is_empty() {
+            format!("{}-ca.key", resolver.replace('/', "_")).into()
+        } else {
+            self.storage.clone().into()
+        }
+    }
+}
+
+/// What the compiler needs to know about the resolvers with `localCA`.
+pub fn resolvers<'a>(all: impl IntoIterator<Item = (&'a String, &'a Resolver)>) -> LocalResolvers {
+    let local = all.into_iter().filter_map(|(name, resolver)| {
+        let options = resolver.local_ca.as_ref()?;
+        let domains = options.subtrees().ok()?;
+        Some(LocalResolver { name: name.clone(), is_automatic: options.automatic, domains })
+    });
+    LocalResolvers(local.collect())
+}

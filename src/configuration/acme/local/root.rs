@@ -1,0 +1,204 @@
+//! Stores the root of a local CA, so that it is generated only once.
+//!
+//! A cluster has it in records of [`Kind::Authorities`], which need feature level 7:
+//!
+//! | key | value |
+//! |---|---|
+//! | `RESOLVER/generated` | nothing; it is written with the first root and only if it is absent, so a second one conflicts |
+//! | `RESOLVER/root-TIME` | a generated root with its key, in PEM; `TIME` is that of the first root, which its replacements keep |
+//! | `RESOLVER/provided` | the certificates of the operator's CA, without its key, as the leader has read them |
+//!
+//! The root with the earliest `TIME` is in use. A restore only adds records, so the backup's root takes precedence over the one that
+//! a new cluster has generated before the restore, and a root that was replaced does not return.
+//!
+//! Without a cluster, a file has the root, and the records are only a copy.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use pontoon_base::{clock, state_file};
+use pontoon_state::command::Expected;
+use pontoon_state::records::{Kind, Record, Write};
+use tracing::{info, warn};
+
+use super::{Chain, Error, Signer};
+use crate::book::{Batch, Book, BookError};
+use crate::inventory::Inventory;
+use crate::options::LocalCa;
+use crate::state::key_of;
+
+const GENERATED: &str = "generated";
+const ROOT: &str = "root-";
+const PROVIDED: &str = "provided";
+/// A root with its key takes about a kilobyte.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The certificates of the CA that is in use; `None` until the leader has stored them.
+pub fn chain(inventory: &Inventory, resolver: &str, options: &LocalCa) -> Option<Chain> {
+    let record = if options.is_provided() {
+        inventory.records().of(Kind::Authorities).get(&key_of(resolver, PROVIDED))?
+    } else {
+        stored(inventory, resolver)?.1
+    };
+    Chain::read(str::from_utf8(&record.value).ok()?).ok()
+}
+
+/// Stores the certificates of the operator's CA, so that all peers show those that sign.
+pub async fn publish(book: &dyn Book, resolver: &str, chain: &Chain) -> Result<(), Error> {
+    let key = key_of(resolver, PROVIDED);
+    let text = chain.pem();
+    let inventory = book.inventory();
+    if let Some(record) = inventory.records().of(Kind::Authorities).get(&key) {
+        if *record.value == *text.as_bytes() {
+            return Ok(());
+        }
+        warn!(resolver, "`certFile` has changed: all certificates of the local CA are replaced");
+    }
+    book.commit(Batch::of_record(Write::put(Kind::Authorities, key, text))).await?;
+    Ok(())
+}
+
+/// The cluster's root. If it has none yet, the leader takes the one from its time without a cluster, or generates one.
+pub async fn of_cluster(
+    book: &dyn Book,
+    resolver: &str,
+    options: &LocalCa,
+) -> Result<Signer, Error> {
+    if stored(&book.inventory(), resolver).is_none() {
+        let (file, options) = (options.file(resolver), options.clone());
+        let is_imported = file.exists();
+        let signer =
+            blocking(move || if is_imported { read(&file) } else { generate(&options) }).await?;
+        let marker = Write::put(Kind::Authorities, key_of(resolver, GENERATED), "");
+        let mut batch = Batch::of_record(Write { expected: Expected::Absent, ..marker });
+        batch.record(write(&Inventory::default(), resolver, &signer));
+        match book.commit(batch).await {
+            Ok(_) => {
+                let fingerprint = signer.chain.root_fingerprint();
+                info!(resolver, fingerprint, is_imported, "root of the local CA stored");
+            }
+            // An earlier attempt has succeeded after all.
+            Err(_) if stored(&book.inventory(), resolver).is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let inventory = book.inventory();
+    let (_, record) = stored(&inventory, resolver)
+        .ok_or_else(|| BookError("this peer has not applied it yet".to_owned()))?;
+    parse(&record.value)
+}
+
+/// The root of a process without a cluster. It is on disk before it signs anything.
+pub async fn of_file(book: &dyn Book, resolver: &str, options: &LocalCa) -> Result<Signer, Error> {
+    let inventory = book.inventory();
+    let known = stored(&inventory, resolver).map(|(_, record)| record.value.clone());
+    let (file, options, in_use) = (options.file(resolver), options.clone(), known.clone());
+    // The root survives a reload that names a new file.
+    let first = move || in_use.map_or_else(|| generate(&options), |text| parse(&text));
+    let signer = blocking(move || read_or_create(&file, first)).await?;
+    if known.is_none_or(|text| *text != *signer.stored().expose().as_bytes()) {
+        book.commit(Batch::of_record(write(&inventory, resolver, &signer))).await?;
+    }
+    Ok(signer)
+}
+
+/// The root that [`of_file`] will use, for a command that runs before the proxy. Blocks.
+pub fn prepare_file(resolver: &str, options: &LocalCa) -> Result<Chain, Error> {
+    Ok(read_or_create(&options.file(resolver), || generate(options))?.chain)
+}
+
+/// Generates the successor of a stored root, and returns it with the write that activates it. Without a cluster, it first
+/// replaces the file. Blocks.
+pub fn replace(
+    inventory: &Inventory,
+    resolver: &str,
+    options: &LocalCa,
+    has_cluster: bool,
+) -> Result<(Chain, Batch), Error> {
+    let signer = generate(options)?;
+    let mut write = write(inventory, resolver, &signer);
+    if has_cluster {
+        let revision = stored(inventory, resolver).map(|(_, record)| record.revision);
+        write.expected = Expected::still(revision.unwrap_or_default());
+    } else {
+        let path = options.file(resolver);
+        state_file::replace(&path, signer.stored().expose().as_bytes())
+            .map_err(|source| Error::Storage { path, source })?;
+    }
+    Ok((signer.chain, Batch::of_record(write)))
+}
+
+/// The key and the record of the generated root that is in use.
+fn stored<'a>(inventory: &'a Inventory, resolver: &str) -> Option<(&'a Arc<str>, &'a Record)> {
+    let prefix = key_of(resolver, ROOT);
+    let mut records = inventory.records().of(Kind::Authorities).records().iter();
+    records.find(|(key, _)| key.starts_with(&prefix))
+}
+
+/// Takes the place of the root that is in use, if there is one.
+fn write(inventory: &Inventory, resolver: &str, signer: &Signer) -> Write {
+    let key = stored(inventory, resolver).map_or_else(
+        || key_of(resolver, &format!("{ROOT}{:020}", signer.chain.not_before())),
+        |(key, _)| key.to_string(),
+    );
+    Write::put(Kind::Authorities, key, signer.stored().expose().to_owned())
+}
+
+fn generate(options: &LocalCa) -> Result<Signer, Error> {
+    Signer::generate(&options.subtrees()?, clock::now().as_secs())
+}
+
+fn parse(bytes: &[u8]) -> Result<Signer, Error> {
+    let text = String::from_utf8_lossy(bytes);
+    Signer::new(&text, &text)
+}
+
+async fn blocking(
+    job: impl FnOnce() -> Result<Signer, Error> + Send + 'static,
+) -> Result<Signer, Error> {
+    tokio::task::spawn_blocking(job).await.map_err(|error| BookError(error.to_string()))?
+}
+
+/// A file that exists is never replaced, even if it is damaged. Of several processes that start together, the first one's root wins.
+fn read_or_create(
+    path: &Path,
+    first: impl FnOnce() -> Result<Signer, Error>,
+) -> Result<Signer, Error> {
+    if !path.exists() {
+        match create(path, first()?.stored().expose().as_bytes()) {
+            Ok(()) => info!(file = %path.display(), "root of the local CA stored"),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(source) => return Err(Error::Storage { path: path.to_owned(), source }),
+        }
+    }
+    read(path)
+}
+
+/// The file appears complete or not at all, and only its owner has access.
+fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = directory.unwrap_or(Path::new("."));
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let mut file = tempfile::Builder::new().prefix(".pontoon").tempfile_in(directory)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Reads the file of a generated root. Blocks.
+pub fn read(path: &Path) -> Result<Signer, Error> {
+    let failed = |source| Error::Storage { path: path.to_owned(), source };
+    let file = File::open(path).map_err(failed)?;
+    let mode = file.metadata().map_err(failed)?.permissions().mode();
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed)?;
+    let signer = parse(&bytes).map_err(|_names_other_options| Error::Damaged(path.to_owned()))?;
+    if mode & 0o077 != 0 {
+        return Err(Error::TooOpen(path.to_owned()));
+    }
+    Ok(signer)
+}
