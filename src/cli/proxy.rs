@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pontoon_base::date;
 use pontoon_entrypoint as entrypoint;
 use pontoon_provider::file::entries_of;
 use pontoon_startup::{Inputs, load};
@@ -19,6 +20,7 @@ use super::output::{self, quoted};
 use super::setup::starter::{self, LOCAL_ENTRY_POINT, Standalone};
 use crate::app::{self, Start, Started};
 use addresses::Site;
+use certificate::RESOLVER;
 
 const EXAMPLES: &str = "Examples:
   pontoon proxy shop.localhost localhost:3000
@@ -48,7 +50,7 @@ pub(super) struct Arguments {
     /// The host to serve, then its upstream servers; with only a server, any host is served
     #[arg(required = true, value_name = "HOST SERVER")]
     places: Vec<String>,
-    /// Serve HTTPS with a locally generated certificate; browsers warn until it is trusted
+    /// Serve HTTPS with a certificate from a local CA; browsers warn until its root is trusted
     #[arg(long, conflicts_with = "email")]
     https: bool,
     /// Obtain a Let's Encrypt certificate with this contact address; the host must resolve to this machine
@@ -167,13 +169,16 @@ impl Proxy {
             Some(IpAddr::V6(address)) => format!("[{address}]"),
         };
         let address = format!("{host}:{}", self.port);
-        let name = match &self.tls {
-            Tls::None => "web",
-            Tls::Local(_) => "websecure",
+        let (name, resolvers) = match &self.tls {
+            Tls::None => ("web", String::new()),
+            Tls::Local(files) => {
+                let options = format!("    localCA:\n      storage: {}\n", scalar(&files.storage));
+                ("websecure", format!("certificatesResolvers:\n  {RESOLVER}:\n{options}\n"))
+            }
             Tls::LetsEncrypt { starter, .. } => return starter.clone(),
         };
         format!(
-            "entryPoints:\n  {name}:\n    address: \"{address}\"\n\nproviders:\n  file:\n    filename: {FILE}\n"
+            "entryPoints:\n  {name}:\n    address: \"{address}\"\n\n{resolvers}providers:\n  file:\n    filename: {FILE}\n"
         )
     }
 
@@ -183,11 +188,15 @@ impl Proxy {
             None => "PathPrefix(`/`)".to_owned(),
         };
         let (of_router, certificates) = match &self.tls {
-            Tls::None | Tls::LetsEncrypt { .. } => ("", String::new()),
+            Tls::None | Tls::LetsEncrypt { .. } => (String::new(), String::new()),
             Tls::Local(files) => {
-                let [certificate, key] = [&files.certificate, &files.key].map(|path| scalar(path));
-                let pair = format!("    - certFile: {certificate}\n      keyFile: {key}\n");
-                ("      tls: {}\n", format!("\ntls:\n  certificates:\n{pair}"))
+                let earlier = files.earlier.as_ref().map(|it| {
+                    let [certificate, key] = [&it.certificate, &it.key].map(|path| scalar(path));
+                    format!("\ntls:\n  certificates:\n    - certFile: {certificate}\n      keyFile: {key}\n")
+                });
+                let tls =
+                    format!("      tls:\n        certResolver: {RESOLVER}\n{}", self.domains());
+                (tls, earlier.unwrap_or_default())
             }
         };
         let servers = self.servers.join("\n          - url: ");
@@ -204,6 +213,18 @@ impl Proxy {
           - url: {servers}
 {certificates}"
         )
+    }
+
+    /// The names of the certificate, if the rule has none.
+    fn domains(&self) -> String {
+        if self.site.host.is_some() {
+            return String::new();
+        }
+        let shown = self.site.shown();
+        let main = shown.trim_matches(['[', ']']);
+        let others =
+            if main == "localhost" { "            sans: [\"127.0.0.1\", \"::1\"]\n" } else { "" };
+        format!("        domains:\n          - main: \"{main}\"\n{others}")
     }
 
     /// What is served, and what to know of it.
@@ -234,12 +255,20 @@ impl Proxy {
             output::line(&format!("  the dashboard is at http://{address}/dashboard/"));
         }
         if let Tls::Local(files) = &self.tls {
-            let authority = quoted(&files.authority.display().to_string());
+            let shown = |path: &Path| quoted(&path.display().to_string());
+            let authority = shown(files.earlier.as_ref().map_or(&files.root, |it| &it.root));
             output::line(&format!(
                 "  its certificate is generated locally: browsers warn until you add an exception or trust
     {authority}
   with curl:  curl --cacert {authority} {link}"
             ));
+            if let Some(earlier) = &files.earlier {
+                output::line(&format!(
+                    "  that root expires at {}; then trust the one that all hosts share: {}",
+                    date::rfc3339(earlier.not_after),
+                    shown(&files.root)
+                ));
+            }
         }
         output::line(&format!(
             "Ctrl-C stops it. To continue with a file:  {} > {FILE}",
