@@ -24,7 +24,9 @@ entryPoints:
     http:
       aliasHeadersStrategy: keep
 
-#https certificatesResolvers:
+certificatesResolvers:
+  local:
+    localCA: {}  # for LAN names and private addresses; clients must trust `pontoon certificate root`
 #https   letsencrypt:
 #https     acme:
 #https       email: "you@example.com"

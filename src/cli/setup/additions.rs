@@ -25,7 +25,7 @@ pub(super) fn https(draft: &mut Draft, email: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     ensure!(
-        draft.startup.certificates_resolvers.is_empty(),
+        draft.startup.certificates_resolvers.values().all(|it| it.local_ca.is_some()),
         "it has a certificate resolver with another email address: omit --email, or change the address there"
     );
     match Draft::new(&starter::with_https(&draft.text, email), draft.format) {
