@@ -229,7 +229,7 @@ impl ApiState {
     }
 
     /// As [`Self::commit`], for the only batch of a request, which a repetition must not store again.
-    async fn commit_once(
+    pub(super) async fn commit_once(
         &self,
         batch: Batch,
         inventory: &Inventory,

@@ -45,6 +45,9 @@ impl ApiState {
         resolver: &str,
     ) -> Result<Response, Problem> {
         self.newest().await?;
+        if head.key.earlier(self.replica()).await?.is_some() {
+            return self.root(resolver);
+        }
         let inventory = self.parts.store.inventory();
         let (options, _) = self.stored_root(&inventory, resolver)?;
         if options.is_provided() {
@@ -58,7 +61,7 @@ impl ApiState {
             tokio::task::spawn_blocking(replace).await.map_err(|_error| interrupted())?;
         let (chain, batch) = replaced
             .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        self.commit(batch, &inventory, head).await?;
+        self.commit_once(batch, &inventory, head).await?;
         let fingerprint = chain.root_fingerprint();
         warn!(resolver, fingerprint, author = head.author, "root of the local CA replaced");
         Ok(response(resolver, &chain))

@@ -504,8 +504,9 @@ fn unknown() -> Problem {
 impl Row {
     /// Whether only `cluster.dataDir` keeps its effect across a restart. Certificates have the storage of their resolver.
     pub(super) fn needs_data_dir(&self) -> bool {
-        let is_acme =
-            self.path.starts_with("/api/certificates/") || self.path.ends_with("/rollover");
+        let is_acme = self.path.starts_with("/api/certificates/")
+            || self.path.ends_with("/rollover")
+            || self.path.ends_with("/root");
         self.callers.write() && !self.is_for_owner && !self.is_purge && !is_acme
     }
 
