@@ -12,6 +12,7 @@ mod guards;
 mod locations;
 mod middlewares;
 mod place;
+mod rewritten;
 mod routers;
 mod routes;
 mod servers;

@@ -5,6 +5,8 @@
 //! Differs: adjacent slashes between a replacement and the rest of the path are merged, so that child routers, authenticators
 //! and the server all see the same segments.
 
+mod nginx;
+
 use std::borrow::Cow;
 
 use ::http::{HeaderName, HeaderValue};
@@ -34,6 +36,10 @@ pub struct ReplacePathRegex {
     /// path is not forwarded. Only the provider of ingress-nginx's annotations sets it.
     #[schemars(skip)]
     pub(crate) forwarded_prefix: Option<String>,
+    /// Makes this nginx's `rewrite` with that flag: `break`, `redirect` or `permanent`. Only the provider of ingress-nginx's
+    /// annotations sets it.
+    #[schemars(skip)]
+    pub(crate) nginx_flag: Option<String>,
 }
 
 impl Build for ReplacePathRegex {
@@ -45,12 +51,15 @@ impl Build for ReplacePathRegex {
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         context.hint(doubled_dollar(&self.replacement));
-        let rewrite = Rewrite::new(&self.regex, self.replacement.trim())?;
         let rewrite_header = match self.forwarded_prefix.as_deref() {
             None => RewriteHeader::OldPath,
             Some("") => RewriteHeader::Nothing,
             Some(prefix) => RewriteHeader::Prefix(Rewrite::new(&self.regex, prefix)?),
         };
+        if let Some(flag) = &self.nginx_flag {
+            return nginx::build(self, flag, rewrite_header);
+        }
+        let rewrite = Rewrite::new(&self.regex, self.replacement.trim())?;
         let replacer = Replacer { rewrite, rewrite_header };
         Ok(context.declare_mapping(Effect::RewritesPath, replacer, |it, old| it.rewrite.apply(old)))
     }
@@ -88,26 +97,31 @@ impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let old = path::current(&request);
         let Some(new) = self.rewrite.apply(old) else { return next.run(request).await };
-        let rewrite_header = self.rewrite_header.header(old)?;
-        if path::decode(&new).is_none() {
-            return Err(ProxyError::Internal(format!("broken percent-encoding in `{new}`")));
-        }
-        let new = path::with_leading_slash(new);
-        let new = with_single_slashes(&new);
-        // A client may have sent the rest of a name that ends in dots.
-        if !path::is_clean(&new) {
-            return Err(ProxyError::BadRequest("the rewritten path is not clean"));
-        }
-        path::replace(&mut request, &new)?;
-        if let Some((name, value)) = rewrite_header {
-            if name == FORWARDED_PREFIX {
-                request.headers_mut().remove(&name);
-            }
-            request.headers_mut().append(name, value);
-            note(&request);
-        }
+        replace(&mut request, new, &self.rewrite_header)?;
         next.run(request).await
     }
+}
+
+fn replace(request: &mut Request, new: String, header: &RewriteHeader) -> Result<(), ProxyError> {
+    let rewrite_header = header.header(path::current(request))?;
+    if path::decode(&new).is_none() {
+        return Err(ProxyError::Internal(format!("broken percent-encoding in `{new}`")));
+    }
+    let new = path::with_leading_slash(new);
+    let new = with_single_slashes(&new);
+    // A client may have sent the rest of a name that ends in dots.
+    if !path::is_clean(&new) {
+        return Err(ProxyError::BadRequest("the rewritten path is not clean"));
+    }
+    path::replace(request, &new)?;
+    if let Some((name, value)) = rewrite_header {
+        if name == FORWARDED_PREFIX {
+            request.headers_mut().remove(&name);
+        }
+        request.headers_mut().append(name, value);
+        note(request);
+    }
+    Ok(())
 }
 
 fn with_single_slashes(path: &str) -> Cow<'_, str> {
@@ -130,7 +144,7 @@ mod tests {
 
     fn replacing(regex: &str, replacement: &str) -> ReplacePathRegex {
         let (regex, replacement) = (regex.to_owned(), replacement.to_owned());
-        ReplacePathRegex { regex, replacement, forwarded_prefix: None }
+        ReplacePathRegex { regex, replacement, ..ReplacePathRegex::default() }
     }
 
     #[tokio::test]

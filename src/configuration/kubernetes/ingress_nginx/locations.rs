@@ -8,7 +8,7 @@ use pontoon_http::pattern::Pattern;
 
 use super::annotations::Annotations;
 use super::servers::Server;
-use super::snippets::{Block, Modifier, Reply};
+use super::snippets::{Block, Modifier, Reply, Rewrite, Step};
 use crate::draft::Draft;
 use crate::ingress::resources::{Backend, HttpPath, Ingress};
 use crate::objects::Object;
@@ -90,14 +90,17 @@ pub(super) enum Rank {
     Prefix(Reverse<usize>),
 }
 
+#[derive(Clone)]
 pub(super) enum Action {
     Proxy,
     Reply(Reply),
+    Rewrite(Rewrite),
     /// Returns 503, for this reason.
     Reject(String),
 }
 
 /// Some requests of a server, and what happens to them.
+#[derive(Clone)]
 pub(super) struct Entry<'a> {
     pub(super) location: Location<'a>,
     /// Distinguishes its routers from those of the location itself.
@@ -108,22 +111,44 @@ pub(super) struct Entry<'a> {
     /// The common prefix of all matching paths, in lower case.
     pub(super) stem: String,
     pub(super) action: Action,
+    /// See [`Step::reads_request_uri`].
+    pub(super) reads_request_uri: bool,
 }
 
 impl<'a> Entry<'a> {
     fn new(location: Location<'a>, rank: Rank, matcher: String, stem: &str) -> Self {
         let (suffix, stem) = (String::new(), stem.to_lowercase());
-        Self { location, suffix, rank, matcher, stem, action: Action::Proxy }
+        Self {
+            location,
+            suffix,
+            rank,
+            matcher,
+            stem,
+            action: Action::Proxy,
+            reads_request_uri: false,
+        }
     }
 
     pub(super) fn of_server(
         ingress: &'a Object<Ingress>,
         suffix: String,
         matcher: String,
-        reply: Reply,
+        action: Action,
     ) -> Self {
         let entry = Self::new(Location::root(ingress), Rank::Server, matcher, "");
-        Self { suffix, action: Action::Reply(reply), ..entry }
+        Self { suffix, action, ..entry }
+    }
+
+    /// The part of a snippet's `location` that takes one of its steps.
+    fn for_step(&self, index: usize, step: &Step) -> Self {
+        let is_last = step.condition.is_empty();
+        Self {
+            suffix: if is_last { self.suffix.clone() } else { format!("{}-{index}", self.suffix) },
+            matcher: all_of([self.matcher.as_str(), step.condition.as_str()]),
+            action: step.action.clone(),
+            reads_request_uri: step.reads_request_uri,
+            ..self.clone()
+        }
     }
 
     pub(super) fn matches_all_paths(&self) -> bool {
@@ -268,7 +293,7 @@ impl<'a> Locations<'a> {
         let location = Location::root(source);
         let prefixes = || self.all.iter().filter(|it| !self.are_regexes && !it.is_exact());
         let mut entries = Vec::new();
-        for (number, Block { modifier, path, reply }) in blocks.iter().enumerate() {
+        for (number, Block { modifier, path, steps }) in blocks.iter().enumerate() {
             let new = |rank, name| Entry::new(location, rank, matcher(name, path), path);
             let mut entry = match modifier {
                 Modifier::Exact => new(Rank::Exact, "Path"),
@@ -298,11 +323,13 @@ impl<'a> Locations<'a> {
             if !excluded.is_empty() {
                 entry.matcher = format!("{} && !({})", entry.matcher, excluded.join(" || "));
             }
-            if matches!(entry.action, Action::Proxy) {
-                entry.action = reply.clone().map_or_else(Action::Reject, Action::Reply);
-            }
             entry.suffix = format!("-location-{number}");
-            entries.push(entry);
+            if matches!(entry.action, Action::Proxy) {
+                entries
+                    .extend(steps.iter().enumerate().map(|(index, it)| entry.for_step(index, it)));
+            } else {
+                entries.push(entry);
+            }
         }
         entries
     }
@@ -312,7 +339,13 @@ pub(super) fn matcher(name: &str, argument: &str) -> String {
     format!("{name}({})", quoted(argument))
 }
 
-fn is_plain(path: &str) -> bool {
+/// The matcher of the requests that all `matchers` match. An empty one matches all requests.
+pub(super) fn all_of<'m>(matchers: impl IntoIterator<Item = &'m str>) -> String {
+    let given = matchers.into_iter().filter(|it| !it.is_empty()).map(str::to_owned);
+    given.reduce(|all, next| format!("({all}) && ({next})")).unwrap_or_default()
+}
+
+pub(super) fn is_plain(path: &str) -> bool {
     path.chars().all(|letter| letter.is_ascii_alphanumeric() || "/-_.".contains(letter))
 }
 
@@ -330,7 +363,7 @@ fn regex_entry<'a>(location: Location<'a>, flags: &str, regex: &str) -> Entry<'a
 }
 
 /// Text that every match of `regex` has at the beginning of the path.
-fn stem(regex: &str) -> &str {
+pub(super) fn stem(regex: &str) -> &str {
     let Some(regex) = regex.strip_prefix('^') else { return "" };
     let (mut depth, mut in_class, mut letters) = (0_usize, false, regex.chars());
     while let Some(letter) = letters.next() {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::catalog::is_line;
 use super::place::{Place, about, substitute};
-use super::snippets::{Headers, Snippet, is_header};
+use super::snippets::{Headers, Rewrite, Snippet, is_header};
 use super::{bodies, external_auth};
 use crate::draft::object;
 
@@ -25,11 +25,12 @@ pub(super) fn before_guards(place: &Place<'_>, server: &Snippet, own: &Snippet) 
     parts.into_iter().flatten().collect()
 }
 
-/// Guards see the request as the client has sent it.
+/// Guards see the request as the client has sent it. `own_rewrite` has the flag `break`, so it replaces `rewrite-target`.
 pub(super) fn after_guards(
     place: &Place<'_>,
     server: &Snippet,
     own: &Snippet,
+    own_rewrite: Option<&Rewrite>,
 ) -> Result<Vec<Named>, String> {
     let mut headers = merged(&server.request, &own.request);
     // Removing such a header is meant for the client's value, which authentication has replaced already.
@@ -39,7 +40,8 @@ pub(super) fn after_guards(
     });
     let mut made: Vec<Named> = bodies::buffering(place).into_iter().collect();
     made.extend(with_variables("snippet-request", "customRequestHeaders", &headers));
-    made.extend(rewrite(place).into_iter().chain(host(place)?).chain(retry(place)));
+    made.extend(own_rewrite.map_or_else(|| rewrite(place), |it| vec![it.middleware()]));
+    made.extend(host(place)?.into_iter().chain(retry(place)));
     Ok(made)
 }
 
@@ -205,7 +207,7 @@ pub(super) fn certificate(place: &Place<'_>, authorities: &str) -> Vec<Named> {
 }
 
 /// `$1` is followed by text in nginx, and by the rest of a name here.
-fn groups(target: &str) -> String {
+pub(super) fn groups(target: &str) -> String {
     let mut text = String::with_capacity(target.len());
     let mut letters = target.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -233,12 +235,17 @@ fn rewrite(place: &Place<'_>) -> Vec<Named> {
         return vec![("rewrite-target", json!({"redirectRegex": options}))];
     }
     let prefix = place.annotations.text("x-forwarded-prefix").map(groups);
-    let options = json!({
+    let mut options = json!({
         // The target is the whole path then, whatever part of the old one has been matched.
         "regex": format!("(?i)^.*?(?:{path}).*$"),
         "replacement": target,
         "forwardedPrefix": prefix.unwrap_or_default(),
     });
+    if target.contains('?') {
+        let is_group = |name: &str| matches!(name.as_bytes(), [b'0'..=b'9']);
+        options["replacement"] = substitute(&target, |it| (!is_group(it)).then(String::new)).into();
+        options["nginxFlag"] = "break".into();
+    }
     vec![("rewrite-target", json!({"replacePathRegex": options}))]
 }
 

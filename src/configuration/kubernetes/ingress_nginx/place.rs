@@ -12,6 +12,7 @@ use super::KubernetesIngressNginx;
 use super::annotations::Annotations;
 use super::servers::Site;
 use crate::core::ConfigMap;
+use crate::draft::Draft;
 use crate::ingress::resources::{Backend, Ingress};
 use crate::objects::{Object, Objects};
 
@@ -55,6 +56,12 @@ impl<'a> Place<'a> {
         let Self { namespace, name, .. } = self;
         let message = format!("Ingress `{namespace}/{name}`: annotation `{annotation}`: {problem}");
         self.warnings.borrow_mut().insert(message);
+    }
+
+    /// Reports that requests of the path get 503.
+    pub(super) fn report_closed(&self, problem: &str, draft: &mut Draft) {
+        let problem = format!("`{}{}` returns 503: {problem}", self.site.server.host, self.path);
+        draft.problem("Ingress", self.namespace, self.name, problem);
     }
 
     /// ingress-nginx exempts such paths, so that cert-manager can solve challenges.

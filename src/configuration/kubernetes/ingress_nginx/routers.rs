@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::locations::{Action, Entry, Location, Locations, matcher};
+use super::locations::{Action, Entry, Location, Locations, Rank, all_of, matcher};
 use super::place::Place;
+use super::rewritten::{Child, Rewritten, Written};
 use super::routes::{Route, Target};
 use super::servers::{Claims, Site};
 use super::snippets::{Modifier, Reply, Snippet};
@@ -30,6 +31,7 @@ impl Context<'_> {
         let entries = self.entries(site, snippet.as_ref().ok(), draft);
         let mut later: Vec<(&str, i64)> = Vec::new();
         let mut root_priority = None;
+        let mut rewritten = Rewritten::default();
         for entry in entries.iter().rev() {
             let place = self.place(site, &entry.location);
             let target = self.target(site, entry);
@@ -39,12 +41,11 @@ impl Context<'_> {
                     Err(problem.clone())
                 }
                 (Action::Reply(reply), _, _) => Ok(vec![Route::reply(reply, &target, draft)]),
+                (Action::Rewrite(rewrite), _, _) => Ok(vec![Route::rewrite(rewrite, &place)]),
                 (Action::Proxy, Ok(snippet), _) => self.routes(&place, &target, snippet, draft),
             };
             let routes = routes.unwrap_or_else(|problem| {
-                let problem =
-                    format!("`{}{}` returns 503: {problem}", site.server.host, place.path);
-                draft.problem("Ingress", place.namespace, place.name, problem);
+                place.report_closed(&problem, draft);
                 vec![Route::unavailable(&target, draft)]
             });
             let (tls, rule) = (tls.unwrap_or_else(|_| json!({})), site.rule(&entry.matcher));
@@ -52,15 +53,34 @@ impl Context<'_> {
             if entry.matches_all_paths() {
                 root_priority = Some(first);
             }
+            let reads_request_uri =
+                entry.reads_request_uri || routes.iter().any(|it| it.reads_request_uri);
             for (priority, route) in (first..).zip(&routes) {
-                let conditions = route.conditions.iter().filter(|it| !it.is_empty());
-                let rule = conditions.fold(rule.clone(), |rule, it| format!("({rule}) && ({it})"));
-                let rule = rule + &claims.exclusions(site, priority);
+                let with_conditions = |rule: &str| {
+                    all_of([rule].into_iter().chain(route.conditions.iter().map(String::as_str)))
+                };
+                let rule = with_conditions(&rule) + &claims.exclusions(site, priority);
                 let name = format!("{}{}", target.router, route.suffix);
-                self.add_routers(&place, route, &Router { name, rule, priority, tls: &tls }, draft);
+                let router = Router { name, rule, priority, tls: &tls };
+                let written = self.add_routers(&place, route, &router, draft);
+                if route.service.is_empty() {
+                    rewritten.add_parents(&written);
+                }
+                if entry.rank != Rank::Server {
+                    // A condition on `$request_uri` would see the new path here.
+                    let rule = if reads_request_uri {
+                        entry.matcher.clone()
+                    } else {
+                        with_conditions(&entry.matcher)
+                    };
+                    let is_closed = reads_request_uri || route.service.is_empty();
+                    let service = (!is_closed).then(|| route.service.clone());
+                    rewritten.add_child(Child { rule, priority, service, written });
+                }
                 later.push((&entry.stem, priority));
             }
         }
+        rewritten.write(draft);
         self.add_www_redirect(site, draft);
         claims.add(site, root_priority);
     }
@@ -90,13 +110,9 @@ impl Context<'_> {
         let locations = Locations::new(site.server, draft);
         let mut entries = Vec::new();
         if let Some((source, snippet)) = site.server.source("server-snippet").zip(snippet) {
-            for (number, (condition, reply)) in snippet.replies.iter().cloned().enumerate() {
-                entries.push(Entry::of_server(
-                    source,
-                    format!("-return-{number}"),
-                    condition,
-                    reply,
-                ));
+            for (number, step) in snippet.steps.iter().cloned().enumerate() {
+                let suffix = format!("-return-{number}");
+                entries.push(Entry::of_server(source, suffix, step.condition, step.action));
             }
             entries.extend(locations.of_snippet(source, &snippet.blocks));
             let has_prefix = snippet.blocks.iter().any(|it| it.modifier == Modifier::Prefix);
@@ -111,7 +127,12 @@ impl Context<'_> {
                 Some(Ok(root)) => {
                     let reply = Reply::redirect(302, format!("$scheme://${{http_host}}{root}"));
                     let root = matcher("Path", "/");
-                    entries.push(Entry::of_server(source, "-app-root".to_owned(), root, reply));
+                    entries.push(Entry::of_server(
+                        source,
+                        "-app-root".to_owned(),
+                        root,
+                        Action::Reply(reply),
+                    ));
                 }
                 Some(Err(error)) => place.warn("app-root", format!("it is ignored: {error}")),
                 None => {}
@@ -169,7 +190,7 @@ impl Context<'_> {
         route: &Route,
         router: &Router<'_>,
         draft: &mut Draft,
-    ) {
+    ) -> Vec<Written> {
         let annotations = place.annotations;
         let observability = object([
             ("accessLogs", annotations.flag("enable-access-log").into()),
@@ -179,6 +200,7 @@ impl Context<'_> {
         // A client behind a proxy that has terminated TLS is not redirected, so the other middlewares must follow.
         let options = json!({"redirectScheme": {"scheme": "https", "statusCode": 308}});
         let to_tls = ("redirect-scheme", options);
+        let mut written = Vec::new();
         for (suffix, entry_points, tls) in self.sides(router.tls) {
             if !tls.is_null() && annotations.is_true("ssl-passthrough") {
                 continue;
@@ -195,13 +217,15 @@ impl Context<'_> {
                 ("entryPoints", entry_points),
                 ("rule", router.rule.as_str().into()),
                 ("priority", router.priority.into()),
-                ("middlewares", names.into()),
+                ("middlewares", names.clone().into()),
                 ("service", route.service.as_str().into()),
                 ("observability", observability.clone()),
-                ("tls", tls),
+                ("tls", tls.clone()),
             ]);
-            draft.put(ROUTERS, name, options);
+            draft.put(ROUTERS, name.clone(), options);
+            written.push(Written { name, middlewares: names, tls });
         }
+        written
     }
 
     fn add_www_redirect(&self, site: &Site<'_>, draft: &mut Draft) {

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::guards::Guards;
-use super::locations::Location;
+use super::locations::{Action, Location};
 use super::middlewares::{self, Named};
 use super::place::Place;
-use super::snippets::{Reply, Snippet};
+use super::snippets::{Flag, Reply, Rewrite, Snippet, Step};
 use super::translate::Context;
 use super::{bodies, transports};
 use crate::core::Secret;
@@ -21,8 +21,11 @@ pub(super) struct Route {
     /// Matchers in addition to the location's. Empty ones are skipped.
     pub(super) conditions: Vec<String>,
     pub(super) middlewares: Vec<Named>,
+    /// Empty after a `rewrite` whose result selects the location.
     pub(super) service: String,
     pub(super) redirects_to_tls: bool,
+    /// See [`Step::reads_request_uri`].
+    pub(super) reads_request_uri: bool,
 }
 
 /// A location, with the names of its router and service.
@@ -34,11 +37,18 @@ pub(super) struct Target<'a> {
 
 impl Route {
     pub(super) fn reply(reply: &Reply, target: &Target<'_>, draft: &mut Draft) -> Self {
-        let Reply { status, body, headers } = reply;
+        let Reply { status, body, headers, rewrite } = reply;
         let respond = json!({"respond": {"status": status, "body": body}});
         let service = draft.share(SERVICES, format!("{}-{status}", target.router), respond);
         let headers = middlewares::with_variables("headers", "customResponseHeaders", headers);
-        Self { service, middlewares: headers.into_iter().collect(), ..Self::default() }
+        let middlewares = headers.into_iter().chain(rewrite.as_ref().map(Rewrite::middleware));
+        Self { service, middlewares: middlewares.collect(), ..Self::default() }
+    }
+
+    /// As in nginx, the guards are those of the location that the new path selects.
+    pub(super) fn rewrite(rewrite: &Rewrite, place: &Place<'_>) -> Self {
+        let middlewares = vec![rewrite.middleware()];
+        Self { middlewares, redirects_to_tls: redirects_to_tls(place), ..Self::default() }
     }
 
     /// Returns 503, so that no broader location takes the requests.
@@ -65,33 +75,50 @@ impl Context<'_> {
             self.error_pages(place, &target.router, draft).into_iter().collect();
         before.extend(middlewares::before_guards(place, server, &own));
         before.extend(self.client_tls(place, draft)?.1);
-        let after = middlewares::after_guards(place, server, &own)?;
         let upstreams = if let Some(backend) = target.location.backend {
-            let main = self.service(place, backend, target.service.clone(), draft)?;
+            let name = target.service.clone() + &transports::service_suffix(place);
+            let main = self.service(place, backend, name, draft)?;
             self.add_passthrough(place, draft);
             self.upstreams(place, &target.location, main, draft)
         } else {
             vec![Route::reply(&Reply::new(404), target, draft)]
         };
         let exempt = guards.exempt.map(|(clients, guards)| ("-allowed", clients, guards));
-        let mut routes = Vec::new();
-        for (suffix, clients, guards) in
-            [("", String::new(), guards.middlewares)].into_iter().chain(exempt)
-        {
-            routes.extend(upstreams.iter().map(|upstream| Route {
-                suffix: format!("{}{suffix}", upstream.suffix),
-                conditions: upstream.conditions.iter().chain([&clients]).cloned().collect(),
-                middlewares: before.iter().chain(&guards).chain(&after).cloned().collect(),
-                service: upstream.service.clone(),
-                redirects_to_tls: redirects_to_tls(place),
+        let ways: Vec<_> =
+            [("", String::new(), guards.middlewares)].into_iter().chain(exempt).collect();
+        let proxied = |rewrite: Option<&Rewrite>| -> Result<Vec<Route>, String> {
+            let after = middlewares::after_guards(place, server, &own, rewrite)?;
+            let mut routes = Vec::new();
+            for (suffix, clients, guards) in &ways {
+                routes.extend(upstreams.iter().map(|upstream| Route {
+                    suffix: format!("{}{suffix}", upstream.suffix),
+                    conditions: upstream.conditions.iter().chain([clients]).cloned().collect(),
+                    middlewares: before.iter().chain(guards).chain(&after).cloned().collect(),
+                    service: upstream.service.clone(),
+                    redirects_to_tls: redirects_to_tls(place),
+                    reads_request_uri: false,
+                }));
+            }
+            Ok(routes)
+        };
+        let mut routes = proxied(None)?;
+        let too_large = bodies::too_large(place).map(|it| Step::reply(it, Reply::new(413)));
+        for (number, step) in own.steps.iter().rev().chain(&too_large).enumerate() {
+            let made = match &step.action {
+                Action::Proxy => proxied(None)?,
+                Action::Reply(reply) => vec![Route::reply(reply, target, draft)],
+                Action::Rewrite(rewrite) if rewrite.flag == Flag::Break => proxied(Some(rewrite))?,
+                Action::Rewrite(rewrite) => vec![Route::rewrite(rewrite, place)],
+                Action::Reject(problem) => {
+                    place.report_closed(problem, draft);
+                    vec![Route::reply(&Reply::new(503), target, draft)]
+                }
+            };
+            routes.extend(made.into_iter().map(|mut route| {
+                route.suffix = format!("-return-{number}{}", route.suffix);
+                route.conditions.push(step.condition.clone());
+                Route { reads_request_uri: step.reads_request_uri, ..route }
             }));
-        }
-        let too_large = bodies::too_large(place).map(|condition| (condition, Reply::new(413)));
-        for (number, (condition, reply)) in
-            own.replies.into_iter().rev().chain(too_large).enumerate()
-        {
-            let (suffix, conditions) = (format!("-return-{number}"), vec![condition]);
-            routes.push(Route { suffix, conditions, ..Route::reply(&reply, target, draft) });
         }
         Ok(routes)
     }

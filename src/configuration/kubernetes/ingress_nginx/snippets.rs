@@ -1,19 +1,23 @@
 //! `configuration-snippet`, `server-snippet` and `auth-snippet`.
 //!
-//! A directive works, or is known to be harmless and reported, or fails the snippet because it might restrict access.
+//! A directive works, or is known to be harmless and reported, or closes the requests that it could affect, because it might
+//! restrict access. Those are the requests of its `if`, its `location` or its expression, and otherwise all.
 //!
 //! Differs: `add_header` also applies to errors, as with `always`.
 
 mod conditions;
+mod rewrites;
 pub(crate) mod syntax;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::HeaderName;
 
+pub(super) use self::rewrites::{Flag, Rewrite};
 use self::syntax::Directive;
 use super::catalog::is_network;
 use super::external_auth;
+use super::locations::{Action, all_of};
 use super::place::{Place, about, substitute};
 
 /// Directives that only tune nginx or decorate responses, by the beginning of their names.
@@ -50,10 +54,22 @@ pub(super) struct Snippet {
     /// Headers of the authentication response that `request` refers to.
     pub(super) auth_headers: Vec<String>,
     pub(super) access: Access,
-    /// Each with its matcher, which is empty for all requests. The first that matches applies.
-    pub(super) replies: Vec<(String, Reply)>,
+    /// The first that matches applies.
+    pub(super) steps: Vec<Step>,
     pub(super) blocks: Vec<Block>,
     content_type: Option<String>,
+}
+
+/// What `return`, `rewrite` or an unsupported directive does with some requests, before any guard.
+#[derive(Clone)]
+pub(super) struct Step {
+    /// A matcher; empty for all requests.
+    pub(super) condition: String,
+    pub(super) action: Action,
+    /// Its condition is about the path before any `rewrite`.
+    pub(super) reads_request_uri: bool,
+    /// An expression that all its paths match, if one is known.
+    regex: Option<String>,
 }
 
 /// `allow` and `deny`.
@@ -71,13 +87,16 @@ pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) body: String,
     pub(super) headers: Headers,
+    /// Makes the `Location` of a redirect.
+    pub(super) rewrite: Option<Rewrite>,
 }
 
 /// A `location` of a `server-snippet`.
 pub(super) struct Block {
     pub(super) modifier: Modifier,
     pub(super) path: String,
-    pub(super) reply: Result<Reply, String>,
+    /// The last one takes all remaining requests.
+    pub(super) steps: Vec<Step>,
 }
 
 #[derive(PartialEq)]
@@ -88,6 +107,27 @@ pub(super) enum Modifier {
     Preferred,
     /// With its flags.
     Regex(&'static str),
+}
+
+impl Step {
+    pub(super) fn reply(condition: String, reply: Reply) -> Self {
+        Self { condition, ..Self::always(Action::Reply(reply)) }
+    }
+
+    fn always(action: Action) -> Self {
+        Self { condition: String::new(), action, reads_request_uri: false, regex: None }
+    }
+
+    /// Tells where a rejection comes from, and which requests it concerns.
+    fn explain(&mut self, annotation: &str, location: Option<&str>) {
+        let Action::Reject(problem) = &mut self.action else { return };
+        let location = location.map(|path| format!("location `{path}`: ")).unwrap_or_default();
+        let requests = match self.condition.as_str() {
+            "" => String::new(),
+            condition => format!("only for {condition}: "),
+        };
+        *problem = about(annotation)(format!("{location}{requests}{problem}"));
+    }
 }
 
 impl Reply {
@@ -131,29 +171,40 @@ impl Snippet {
             return Err(format!("it has more than {PARTS_MAX} variables and blocks"));
         }
         let directives = syntax::parse(text)?;
-        let mut reader =
-            Reader { place, annotation, variables: Headers::new(), auth_variables: Headers::new() };
+        let mut varying = BTreeSet::new();
+        for block in directives.iter().filter_map(|it| it.block.as_ref()) {
+            add_variables(block, &mut varying);
+        }
+        let (variables, auth_variables) = Default::default();
+        let mut reader = Reader { place, annotation, variables, varying, auth_variables };
         // nginx evaluates headers last, so they may precede the variables that they use.
         let rest: Vec<&Directive> = directives.iter().filter(|it| !reader.define(it)).collect();
         let mut snippet = reader.read(rest)?;
+        snippet.steps.iter_mut().for_each(|step| step.explain(annotation, None));
         snippet.auth_headers =
             reader.auth_variables.values().map(|it| it.replace('_', "-")).collect();
         Ok(snippet)
     }
 
     pub(super) fn only_sets_headers(&self) -> bool {
-        self.access == Access::default() && self.replies.is_empty() && self.blocks.is_empty()
+        self.access == Access::default() && self.steps.is_empty() && self.blocks.is_empty()
     }
 
-    /// The response of a block that gives the same one to all requests.
-    fn into_reply(self) -> Option<Reply> {
-        let denies_all = self.access.admits_others == Some(false);
-        match self.replies.into_iter().next() {
-            _ if !self.blocks.is_empty() => None,
-            Some((condition, reply)) => condition.is_empty().then_some(reply),
-            // Without `proxy_pass`, a location has nothing for allowed clients either.
-            None => denies_all.then(|| Reply::new(403)),
+    /// The steps of a block, which can neither change request headers nor admit only some clients.
+    fn into_steps(mut self, directive: &str) -> Result<Vec<Step>, String> {
+        if !self.blocks.is_empty() {
+            return Err(unsupported(directive));
         }
+        if takes_all(&self.steps) {
+            return Ok(self.steps);
+        }
+        // Without `proxy_pass`, a location has nothing for allowed clients either.
+        if self.access.admits_others == Some(false) {
+            self.steps.push(Step::always(Action::Reply(Reply::new(403))));
+        } else if self.access != Access::default() || !self.request.is_empty() {
+            self.steps.push(Step::always(Action::Reject(unsupported(directive))));
+        }
+        Ok(self.steps)
     }
 }
 
@@ -161,6 +212,8 @@ struct Reader<'a> {
     place: &'a Place<'a>,
     annotation: &'static str,
     variables: BTreeMap<String, String>,
+    /// Variables that are set within a block. Their values are unknown, so nothing can use them.
+    varying: BTreeSet<&'a str>,
     /// Variables of `auth_request_set`, and the headers that they stand for.
     auth_variables: BTreeMap<String, String>,
 }
@@ -169,8 +222,10 @@ impl Reader<'_> {
     /// False unless the directive defines a variable.
     fn define(&mut self, directive: &Directive) -> bool {
         let [kind, variable, value] = directive.words.as_slice() else { return false };
-        let is_reserved = RESERVED.iter().any(|start| variable.starts_with(start));
-        let Some(name) = variable.strip_prefix('$').filter(|_| !is_reserved) else { return false };
+        let Some(name) = own_variable(variable) else { return false };
+        if self.varying.contains(name) {
+            return kind == "set" || kind == "auth_request_set";
+        }
         if kind == "set" {
             let value = substitute(value, |name| self.variables.get(name).cloned());
             if value.len() > VARIABLE_BYTES_MAX {
@@ -198,7 +253,7 @@ impl Reader<'_> {
             match (words.as_slice(), block) {
                 (words, None) => self.directive(words, &mut snippet)?,
                 (["if", condition @ ..], Some(block)) => {
-                    snippet.replies.extend(self.conditional(condition, block)?);
+                    snippet.steps.extend(self.conditional(condition, block));
                 }
                 (["location", words @ ..], Some(block)) if self.annotation == "server-snippet" => {
                     snippet.blocks.extend(self.location(words, block)?);
@@ -206,11 +261,13 @@ impl Reader<'_> {
                 (words, Some(_)) => return Err(unsupported(words.first().unwrap_or(&"{"))),
             }
         }
-        if let Some(last) = snippet.replies.iter().position(|(matcher, _)| matcher.is_empty()) {
-            snippet.replies.truncate(last + 1);
+        rewrites::reject_chains(&mut snippet.steps);
+        if let Some(last) = snippet.steps.iter().position(|step| step.condition.is_empty()) {
+            snippet.steps.truncate(last + 1);
         }
         let content_type = snippet.content_type.take().map(|it| ("Content-Type".to_owned(), it));
-        for (_, reply) in &mut snippet.replies {
+        for step in &mut snippet.steps {
+            let Action::Reply(reply) = &mut step.action else { continue };
             let mut headers: Headers = content_type.clone().into_iter().collect();
             headers.extend(snippet.added.clone().into_iter().chain(snippet.response.clone()));
             headers.append(&mut reply.headers);
@@ -219,18 +276,28 @@ impl Reader<'_> {
         Ok(snippet)
     }
 
-    fn conditional(
-        &self,
-        condition: &[&str],
-        block: &[Directive],
-    ) -> Result<Option<(String, Reply)>, String> {
-        let inner = self.read(block.iter().collect())?;
-        if inner.only_sets_headers() && inner.request.is_empty() {
-            self.place.warn(self.annotation, "`if` without `return` is ignored");
-            return Ok(None);
+    /// The steps of the block of `directive`. If it cannot be followed, one step rejects all its requests.
+    fn steps(&self, directive: &str, block: &[Directive]) -> Vec<Step> {
+        let rest = block.iter().filter(|it| set_variable(it).is_none()).collect();
+        let steps = self.read(rest).and_then(|inner| inner.into_steps(directive));
+        steps.unwrap_or_else(|problem| vec![Step::always(Action::Reject(problem))])
+    }
+
+    fn conditional(&self, words: &[&str], block: &[Directive]) -> Vec<Step> {
+        let mut steps = self.steps("if", block);
+        if steps.is_empty() {
+            self.place.warn(self.annotation, "`if` without `return` or `rewrite` is ignored");
         }
-        let conditional = conditions::translate(condition).zip(inner.into_reply());
-        conditional.map(Some).ok_or_else(|| unsupported("if"))
+        let exact = conditions::translate(words);
+        let condition = exact.clone().unwrap_or_else(|| conditions::reach(words));
+        for step in &mut steps {
+            if exact.is_none() {
+                step.action = Action::Reject(unsupported("if"));
+            }
+            step.condition = all_of([condition.as_str(), step.condition.as_str()]);
+            step.reads_request_uri |= words.iter().any(|word| word.ends_with("$request_uri"));
+        }
+        steps
     }
 
     fn location(&self, words: &[&str], block: &[Directive]) -> Result<Option<Block>, String> {
@@ -251,11 +318,18 @@ impl Reader<'_> {
         if path.is_empty() || !(path.starts_with('/') || matches!(modifier, Modifier::Regex(_))) {
             return Err(unsupported("location"));
         }
-        let reply = self.read(block.iter().collect()).and_then(|inner| {
-            inner.into_reply().ok_or_else(|| "it needs `return` or `deny all`".to_owned())
-        });
-        let reply = reply.map_err(|it| about(self.annotation)(format!("location `{path}`: {it}")));
-        Ok(Some(Block { modifier, path: path.to_owned(), reply }))
+        const NO_UPSTREAM: &str = "it needs `return`, `deny all`, or a `rewrite` without `break`";
+        let mut steps = self.steps("location", block);
+        if !takes_all(&steps) {
+            steps.push(Step::always(Action::Reject(NO_UPSTREAM.to_owned())));
+        }
+        for step in &mut steps {
+            if matches!(&step.action, Action::Rewrite(rewrite) if rewrite.flag == Flag::Break) {
+                step.action = Action::Reject(NO_UPSTREAM.to_owned());
+            }
+            step.explain(self.annotation, Some(path));
+        }
+        Ok(Some(Block { modifier, path: path.to_owned(), steps }))
     }
 
     fn directive(&self, words: &[&str], snippet: &mut Snippet) -> Result<(), String> {
@@ -297,9 +371,13 @@ impl Reader<'_> {
                 snippet.content_type = self.response_value("Content-Type", value);
             }
             [kind @ ("allow" | "deny"), clients] => snippet.access.add(kind, clients)?,
-            ["internal"] => snippet.replies.insert(0, (String::new(), Reply::new(404))),
+            ["internal"] => snippet.steps.insert(0, Step::always(Action::Reply(Reply::new(404)))),
             ["return", ref arguments @ ..] => {
-                snippet.replies.push((String::new(), self.reply(arguments)?));
+                let action = self.reply(arguments).map_or_else(Action::Reject, Action::Reply);
+                snippet.steps.push(Step::always(action));
+            }
+            ["rewrite", regex, ref arguments @ ..] => {
+                snippet.steps.push(self.rewrite(regex, arguments));
             }
             [name, ..] if HARMLESS.split(' ').any(|start| name.starts_with(start)) => {
                 self.place.warn(self.annotation, format!("`{}` is ignored", name.escape_debug()));
@@ -400,6 +478,28 @@ impl Access {
 /// False also for the options and wildcards of the `more_` directives.
 pub(super) fn is_header(name: &str) -> bool {
     !name.starts_with('-') && !name.contains('*') && HeaderName::try_from(name).is_ok()
+}
+
+fn takes_all(steps: &[Step]) -> bool {
+    steps.last().is_some_and(|step| step.condition.is_empty())
+}
+
+/// The name of a variable that a snippet may define.
+fn own_variable(variable: &str) -> Option<&str> {
+    variable.strip_prefix('$').filter(|_| !RESERVED.iter().any(|it| variable.starts_with(it)))
+}
+
+/// The variable that a `set` defines.
+fn set_variable(directive: &Directive) -> Option<&str> {
+    let [kind, variable, _] = directive.words.as_slice() else { return None };
+    own_variable(variable).filter(|_| kind == "set")
+}
+
+fn add_variables<'a>(block: &'a [Directive], names: &mut BTreeSet<&'a str>) {
+    for directive in block {
+        names.extend(set_variable(directive));
+        add_variables(directive.block.as_deref().unwrap_or_default(), names);
+    }
 }
 
 fn split_line(line: &str) -> (&str, &str) {

@@ -1,7 +1,9 @@
 //! Upstream settings: protocol, TLS, timeouts and session affinity.
 
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
+use super::locations::{is_plain, stem};
 use super::place::{Place, about};
 use crate::draft::object;
 use crate::secrets;
@@ -76,6 +78,8 @@ pub(super) fn sticky(place: &Place<'_>, suffix: &str) -> Value {
     let same_site = annotations.text("session-cookie-samesite").unwrap_or_default().to_lowercase();
     let expires = annotations.number("session-cookie-expires");
     let age = annotations.number("session-cookie-max-age").or(expires);
+    let path = annotations.text("session-cookie-path");
+    let path = path.map_or_else(|| cookie_scope(place), str::to_owned);
     let cookie = object([
         ("name", format!("{name}{suffix}").into()),
         ("httpOnly", true.into()),
@@ -83,10 +87,59 @@ pub(super) fn sticky(place: &Place<'_>, suffix: &str) -> Value {
         ("sameSite", same_site.into()),
         ("maxAge", age.unwrap_or_default().into()),
         ("expires", expires.unwrap_or_default().into()),
-        ("path", annotations.text("session-cookie-path").unwrap_or("/").into()),
+        ("path", path.into()),
         ("domain", annotations.text("session-cookie-domain").unwrap_or_default().into()),
     ]);
     json!({"cookie": cookie})
+}
+
+/// Tells apart the services of an Ingress that differ only in the path of their cookie. The one with the shortest has none.
+pub(super) fn service_suffix(place: &Place<'_>) -> String {
+    let annotations = place.annotations;
+    if annotations.text("affinity") != Some("cookie")
+        || annotations.text("session-cookie-path").is_some()
+    {
+        return String::new();
+    }
+    let own = cookie_scope(place);
+    let is_first = cookie_paths(place).all(|(_, other)| (own.len(), &own) <= (other.len(), &other));
+    if is_first { String::new() } else { format!("-{}", normalized(&own)) }
+}
+
+/// The cookie's default path. A path below another one with the same backend shares its session.
+fn cookie_scope(place: &Place<'_>) -> String {
+    let own = cookie_path(place.path);
+    let covers = |other: &str| {
+        own.strip_prefix(other).is_some_and(|rest| other.ends_with('/') || rest.starts_with('/'))
+    };
+    let above =
+        cookie_paths(place).filter(|(host, it)| *host == place.site.server.host && covers(it));
+    let widest = above.map(|(_, path)| path).min_by_key(String::len);
+    widest.unwrap_or(own)
+}
+
+/// The host and the [`cookie_path`] of each path of the Ingress that has this backend.
+fn cookie_paths<'a>(place: &Place<'a>) -> impl Iterator<Item = (&'a str, String)> {
+    let backend = place.backend;
+    place.ingress.spec.rules.iter().flat_map(move |rule| {
+        let paths = rule.http.paths.iter().filter(move |it| it.backend == *backend);
+        paths.map(move |it| (rule.host.as_str(), cookie_path(&it.path)))
+    })
+}
+
+/// The longest path whose cookies browsers send with all requests that `path` matches. The services of a host have cookies of
+/// one name, so only their paths keep them apart.
+fn cookie_path(path: &str) -> String {
+    if is_plain(path) && path.starts_with('/') {
+        return path.to_owned();
+    }
+    let regex = format!("^{}", path.trim_start_matches('^'));
+    let start = stem(&regex);
+    let rest = regex.get(1 + start.len()..).unwrap_or_default();
+    // By convention, these continue with a new segment.
+    let ends_segment = ["$", "(/", "($|/", "(?:/", "/?"].iter().any(|it| rest.starts_with(it));
+    let directory = if ends_segment { start } else { start.rsplit_once('/').map_or("", |it| it.0) };
+    if directory.starts_with('/') { directory.to_owned() } else { "/".to_owned() }
 }
 
 /// Client authentication: the secret with the CAs, the mode, and the resulting TLS options.
@@ -115,4 +168,24 @@ pub(super) fn client_auth<'a>(place: &Place<'a>) -> Result<Option<ClientAuth<'a>
         options["clientAuth"]["crlFiles"] = json!([list]);
     }
     Ok(Some(((namespace, name), kind, options)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_covers_the_literal_segments_of_its_path() {
+        for (path, expected) in [
+            ("/", "/"),
+            ("/v1.0/api", "/v1.0/api"),
+            ("/api(/|$)(.*)", "/api"),
+            ("/api/?(.*)", "/api"),
+            ("/shop/v[0-9]+/cart", "/shop"),
+            ("/users?/", "/"),
+            ("/a|/b", "/"),
+        ] {
+            assert_eq!(cookie_path(path), expected, "{path}");
+        }
+    }
 }

@@ -31,7 +31,7 @@ class Application(Mock):
             self.finish.wait()
         else:
             headers = {name.lower(): value for name, value in request.headers.items()}
-            connection.respond(200, {"port": self.port, **headers})
+            connection.respond(200, {"port": self.port, "path": request.path, "query": request.query, **headers})
 
 
 def backend(service: str = "web") -> Json:

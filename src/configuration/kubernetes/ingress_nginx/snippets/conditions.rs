@@ -3,19 +3,11 @@
 use pontoon_config::quote::{literal, quoted};
 use pontoon_http::pattern::Pattern;
 
-use crate::ingress_nginx::locations::matcher;
+use crate::ingress_nginx::locations::{matcher, stem};
 
 /// `words` are those between `if` and its block. `None` if no matcher means the same.
 pub(super) fn translate(words: &[&str]) -> Option<String> {
-    let mut words = words.to_vec();
-    let first = words.first_mut()?;
-    *first = first.strip_prefix('(')?;
-    let last = words.last_mut()?;
-    *last = last.strip_suffix(')')?;
-    let words = words.strip_prefix(&[""]).unwrap_or(&words);
-    let &[variable, operator, operand] = words.strip_suffix(&[""]).unwrap_or(words) else {
-        return None;
-    };
+    let [variable, operator, operand] = comparison(words)?;
     let (negation, operator) = operator.strip_prefix('!').map_or(("", operator), |it| ("!", it));
     let regex = match operator {
         "=" if !operand.contains('$') => format!("^{}$", literal(operand)),
@@ -52,6 +44,30 @@ pub(super) fn translate(words: &[&str]) -> Option<String> {
         }
     };
     Some(format!("{negation}({positive})"))
+}
+
+/// A matcher for at least the requests that meet a condition which [`translate`] cannot express; empty for all.
+pub(super) fn reach(words: &[&str]) -> String {
+    let regex = match comparison(words) {
+        Some(["$uri" | "$request_uri", "~" | "~*", operand]) => operand.to_owned(),
+        Some(["$uri" | "$request_uri", "=", operand]) => format!("^{}", literal(operand)),
+        _ => return String::new(),
+    };
+    match stem(&regex) {
+        "" | "/" => String::new(),
+        stem => matcher("PathRegexp", &format!("(?i)^{stem}")),
+    }
+}
+
+/// The variable, the operator and the operand.
+fn comparison<'a>(words: &[&'a str]) -> Option<[&'a str; 3]> {
+    let mut words = words.to_vec();
+    let first = words.first_mut()?;
+    *first = first.strip_prefix('(')?;
+    let last = words.last_mut()?;
+    *last = last.strip_suffix(')')?;
+    let words = words.strip_prefix(&[""]).unwrap_or(&words);
+    words.strip_suffix(&[""]).unwrap_or(words).try_into().ok()
 }
 
 /// Whether the query cannot affect a match.
