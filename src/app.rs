@@ -12,6 +12,7 @@ mod leader_work;
 mod limits;
 pub(crate) mod liveness;
 mod local_ca;
+mod noop;
 mod ports;
 mod presence;
 mod quic_forwarding;

@@ -17,12 +17,13 @@ use pontoon_api::{Api, ControlPlane, StartupInfo, TraefikApi, support};
 use pontoon_base::date;
 use pontoon_control::documents::Store;
 use pontoon_control::plan::follow;
-use pontoon_http::{Handler, SharedHandler};
+use pontoon_http::SharedHandler;
 use pontoon_observe as observe;
 use pontoon_startup::Startup;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::noop::Noop;
 use super::socket::MakeApi;
 use super::{CONTROL_GRACE, api_base_path, base_path, http_challenges};
 
@@ -39,7 +40,7 @@ pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, S
     names.extend(prometheus.map(|_| "prometheus"));
     names.extend((!http_challenges(startup).is_empty()).then_some("acme-http"));
     names.extend(startup.providers.rest.as_ref().map(|_| "rest"));
-    let handler: SharedHandler = Arc::new(Noop);
+    let handler: SharedHandler = Arc::new(Noop::default());
     names.into_iter().map(|name| (format!("{name}@internal"), handler.clone())).collect()
 }
 
@@ -53,7 +54,7 @@ pub(super) fn internal_services(
     let mut add = |name: &str, handler: SharedHandler| {
         services.insert(format!("{name}@internal"), handler);
     };
-    add("noop", Arc::new(Noop));
+    add("noop", Arc::new(Noop::new(readiness.view.clone())));
     add("ready", Arc::new(readiness.clone()));
     if let Some(ping) = &startup.ping {
         let terminating = StatusCode::from_u16(ping.terminating_status_code)
@@ -120,21 +121,6 @@ pub(super) fn api_of_commands(
         let more = calls(&startup, &plane, settings, leave, CancellationToken::new()).ok()?;
         internal_services(&startup, &plane, more).remove("api@internal")
     })
-}
-
-/// `noop@internal`
-struct Noop;
-
-#[pontoon_async_methods::async_methods]
-impl Handler for Noop {
-    async fn handle(
-        &self,
-        _: pontoon_http::Request,
-    ) -> Result<pontoon_http::Response, pontoon_http::ProxyError> {
-        let mut response = pontoon_http::Response::default();
-        *response.status_mut() = StatusCode::IM_A_TEAPOT;
-        Ok(response)
-    }
 }
 
 /// Where entry points listen, as it is configured.

@@ -200,10 +200,12 @@ pub struct Summary<'a> {
 
 impl Summary<'_> {
     /// The request was for the proxy itself: its API, a probe. A user's router to `noop@internal`, such as a redirect, is a site.
+    /// So is an entry point's redirection that has failed.
     pub(crate) fn is_built_in(&self) -> bool {
         let is_site = || {
             self.routed_to.is_some_and(|service| &**service == "noop@internal")
-                && self.router.is_some_and(|router| !router.ends_with("@internal"))
+                && (self.status >= 500
+                    || self.router.is_some_and(|router| !router.ends_with("@internal")))
         };
         self.internal && !is_site()
     }
