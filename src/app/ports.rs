@@ -129,6 +129,11 @@ impl<'a> Ports<'a> {
         self.all().map(Serving::grace).max().unwrap_or_default()
     }
 
+    /// The longest `requestAcceptGraceTimeout`.
+    pub(super) fn accept_grace(&self) -> Duration {
+        self.all().map(Serving::accept_grace).max().unwrap_or_default()
+    }
+
     /// Ends all connections, each in the time that its entry point gives it.
     pub(super) async fn drain(&self) {
         if join_all(self.all().map(Serving::drain)).await.contains(&false) {

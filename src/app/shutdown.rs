@@ -11,7 +11,7 @@ use pontoon_presence::Presence;
 use pontoon_relay::Relay;
 use pontoon_startup::{self as startup, Startup};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -68,8 +68,11 @@ pub(super) async fn serve_until(
             presence.withdraw().await;
         }
         let grace = serving.ports.grace();
+        let accept_grace = serving.ports.accept_grace();
         let relayed = async {
             if let Some(relay) = Relay::current() {
+                relay.announce_stop();
+                sleep(accept_grace).await;
                 drop(timeout(grace, relay.drain()).await);
             }
         };

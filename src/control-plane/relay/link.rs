@@ -26,9 +26,9 @@ use crate::wire::{self, Refusal, Request, Response};
 
 /// The interval of heartbeats. Silence is counted in ticks, so that a pause of this process is not held against others.
 const TICK: Duration = Duration::from_millis(250);
-/// Silent ticks until the peer is lost, and requests that wait for it go elsewhere.
+/// Silent ticks until the peer is lost. Load balancers then repeat elsewhere those requests that allow it.
 const LOST_TICKS: u32 = 8;
-/// Silent ticks until idle connections, which would survive a brief outage, are aborted too.
+/// Silent ticks until its connections are aborted. TCP lets them survive a shorter outage.
 const ABANDONED_TICKS: u32 = 40;
 /// Ticks for which a link outlives its last path.
 const UNUSED_TICKS: u32 = 40;
@@ -86,7 +86,7 @@ pub(crate) struct Link {
     connector: RelayConnector,
     silent_ticks: AtomicU32,
     /// Ends the pending connection attempts.
-    went_silent: Notify,
+    abandoned: Notify,
     handshakes: Semaphore,
     spares: Mutex<Vec<Spare>>,
     spare_slots: Arc<Semaphore>,
@@ -106,7 +106,7 @@ impl Link {
             relay: relay.clone(),
             connector: relay.0.port.connector(),
             silent_ticks: 0.into(),
-            went_silent: Notify::new(),
+            abandoned: Notify::new(),
             handshakes: Semaphore::new(HANDSHAKES_MAX),
             spares: Mutex::default(),
             spare_slots: Arc::new(Semaphore::new(SPARES)),
@@ -125,7 +125,8 @@ impl Link {
         self: Arc<Self>,
         destination: Destination,
     ) -> Result<PeerStream, Error> {
-        let (went_silent, request) = (self.went_silent.notified(), self.request(Some(destination)));
+        let abandoned = self.abandoned.notified();
+        let request = self.request(Some(destination));
         if self.peer.is_lost() {
             return Err(io::Error::other(self.reason.lock().clone()).into());
         }
@@ -138,13 +139,14 @@ impl Link {
         };
         tokio::select! {
             result = connecting => result,
-            () = went_silent => Err(Error::Silent),
+            () = abandoned => Err(Error::Silent),
         }
     }
 
     fn request(&self, destination: Option<Destination>) -> Request {
         let (from, to) = (self.relay.0.name.clone(), self.peer.name().to_string());
-        Request { from, to, verdicts: destination.is_none(), destination }
+        let is_heartbeat = destination.is_none();
+        Request { from, to, verdicts: is_heartbeat, last_resort: is_heartbeat, destination }
     }
 
     async fn open(
@@ -233,8 +235,14 @@ impl Link {
                 break;
             }
             wire::signal(stream, wire::HEARTBEAT).await?;
-            if self.read_signal(stream, &inbox, TIMEOUT).await? != Some(wire::HEARTBEAT) {
-                break;
+            let is_stopping = match self.read_signal(stream, &inbox, TIMEOUT).await? {
+                Some(wire::HEARTBEAT) => false,
+                Some(wire::STOPPING) => true,
+                _ => break,
+            };
+            if self.peer.set_stopping(is_stopping) && is_stopping {
+                info!(peer = %self.peer.name(), "a peer is stopping: its servers are the last resort");
+                self.retire_connections();
             }
         }
         Ok(())
@@ -270,10 +278,12 @@ impl Link {
                 }
                 LOST_TICKS => {
                     self.mark_lost(&Error::Silent);
-                    self.went_silent.notify_waiters();
-                    self.peer.abort_waiting_connections();
+                    self.peer.set_silent(true);
                 }
-                ABANDONED_TICKS => self.peer.abort_connections(),
+                ABANDONED_TICKS => {
+                    self.abandoned.notify_waiters();
+                    self.peer.abort_connections();
+                }
                 _ => {}
             }
             let mut links = self.relay.0.links.lock();
@@ -287,6 +297,7 @@ impl Link {
 
     fn mark_alive(&self) {
         self.silent_ticks.store(0, Relaxed);
+        self.peer.set_silent(false);
         if self.peer.set_lost(false) {
             info!(peer = %self.peer.name(), "a peer relays again");
             for service in self.relay.plan().watched() {

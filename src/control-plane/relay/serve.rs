@@ -49,6 +49,7 @@ pub(crate) struct Inbound {
     next_core: AtomicUsize,
     unassigned: Arc<Semaphore>,
     open: TaskTracker,
+    stopping: CancellationToken,
     draining: CancellationToken,
     pub(crate) accepted: AtomicU64,
     pub(crate) failed: AtomicU64,
@@ -67,11 +68,17 @@ impl Inbound {
             next_core: 0.into(),
             unassigned: Arc::new(Semaphore::new(UNASSIGNED_MAX)),
             open: TaskTracker::new(),
+            stopping: CancellationToken::new(),
             draining: CancellationToken::new(),
             accepted: 0.into(),
             failed: 0.into(),
             rejected: 0.into(),
         }
+    }
+
+    /// Canceled when this caller has to stop using this process.
+    fn end_for(&self, request: &Request) -> &CancellationToken {
+        if request.last_resort { &self.draining } else { &self.stopping }
     }
 }
 
@@ -102,9 +109,15 @@ impl Relay {
         self.0.inbound.open.len()
     }
 
+    /// Makes the other peers use this process only for servers that have no alternative.
+    pub fn announce_stop(&self) {
+        self.0.inbound.stopping.cancel();
+    }
+
     /// Makes the other peers stop using this process. The result completes when they have closed their connections.
     pub fn drain(&self) -> BoxFuture<'static, ()> {
         let open = self.0.inbound.open.clone();
+        self.announce_stop();
         self.0.inbound.draining.cancel();
         open.close();
         Box::pin(async move { open.wait().await })
@@ -139,7 +152,7 @@ impl Relay {
         self.find_in_plan(FIRST_PLAN_WAIT, |_| Some(())).await.ok_or(Refusal::NotServing)?;
         let member = self.0.members.get(&request.from).ok_or(Refusal::NotMember)?;
         // A connection that was already on its way is still served.
-        if request.destination.is_none() && self.0.inbound.draining.is_cancelled() {
+        if request.destination.is_none() && self.0.inbound.end_for(request).is_cancelled() {
             return Err(Refusal::NotServing);
         }
         // Polling a token takes its lock, so connections do not share one.
@@ -192,7 +205,7 @@ impl Relay {
 
     async fn echo(&self, stream: &mut Stream, request: &Request) -> io::Result<()> {
         wire::write(stream, &Response::default()).await?;
-        let draining = &self.0.inbound.draining;
+        let draining = self.0.inbound.end_for(request);
         let (mut feed, mut deadline) = (Feed::default(), Instant::now() + wire::IDLE_TIMEOUT);
         loop {
             tokio::select! {
@@ -201,7 +214,8 @@ impl Relay {
                 read = timeout_at(deadline, stream.read_u8()) => {
                     read??;
                     deadline = Instant::now() + wire::IDLE_TIMEOUT;
-                    wire::signal(stream, wire::HEARTBEAT).await?;
+                    let is_stopping = self.0.inbound.stopping.is_cancelled();
+                    wire::signal(stream, if is_stopping { wire::STOPPING } else { wire::HEARTBEAT }).await?;
                 }
                 updates = feed.updates(), if request.verdicts => {
                     timeout_at(deadline, wire::write_verdicts(stream, &updates)).await??;

@@ -19,6 +19,8 @@ pub(crate) const HEARTBEAT: u8 = 0;
 pub(crate) const DRAINING: u8 = 1;
 /// A frame with a list of [`Update`]s follows.
 pub(crate) const VERDICTS: u8 = 2;
+/// As an echo: this process will close its ports soon, and relays only what no other peer can.
+pub(crate) const STOPPING: u8 = 3;
 /// JSON takes up to six bytes for each one of a reason, and the rest of an update takes less than that reason.
 const UPDATES_PER_FRAME: usize = u16::MAX as usize / (7 * REASON_BYTES_MAX);
 /// How long a connection may stay open without a request or a heartbeat.
@@ -34,6 +36,9 @@ pub(crate) struct Request {
     /// The caller understands [`VERDICTS`]. Release 0.3.0 neither sends nor reads this.
     #[serde(default)]
     pub(crate) verdicts: bool,
+    /// The caller understands [`STOPPING`]. Those of release 0.4.0 get [`DRAINING`] instead.
+    #[serde(default)]
+    pub(crate) last_resort: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

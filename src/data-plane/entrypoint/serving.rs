@@ -174,6 +174,12 @@ impl Serving {
         self.slot.load().options.transport.life_cycle.grace_time_out.into()
     }
 
+    /// `requestAcceptGraceTimeout`
+    pub fn accept_grace(&self) -> Duration {
+        let timeout = self.slot.load().options.transport.life_cycle.request_accept_grace_timeout;
+        timeout.map_or(Duration::ZERO, Into::into)
+    }
+
     /// Tells clients that their connections end, and goes on accepting others for `requestAcceptGraceTimeout` (`ping` must
     /// say that we end before this is called). Then it stops and gives requests in flight `graceTimeOut`. False if some
     /// connections were still open then: they end with their cores.
@@ -181,9 +187,7 @@ impl Serving {
     /// Differs: what is open after an entry point's `graceTimeOut` ends together with the process, once all entry points
     /// are through.
     pub async fn drain(&self) -> bool {
-        let accept_grace =
-            self.slot.load().options.transport.life_cycle.request_accept_grace_timeout;
-        self.end(accept_grace.map_or(Duration::ZERO, Into::into), self.grace()).await
+        self.end(self.accept_grace(), self.grace()).await
     }
 
     /// As [`Self::drain`], where another process accepts on the same sockets. It may be dropped and called again.

@@ -5,7 +5,7 @@
 //! Differs: `HTTP_PROXY` and its like are ignored. An HTTP/2 server that resets a stream, or closes the connection, before
 //! it has answered is 502, not 500, so that circuit breakers count it as a network error.
 
-mod round_trip;
+pub(crate) mod round_trip;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -43,6 +43,7 @@ use std::future::Future;
 pub use connector::Stream as ServerStream;
 
 pub use exchange::Server;
+pub use exchange::round_trip::is_idempotent;
 
 pub use fetch::{FetchError, OUR_NAME, Trailers, redirected_to, resolve_location};
 

@@ -11,7 +11,7 @@ pub mod sockets;
 use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -122,12 +122,20 @@ pub struct Peer {
     name: Arc<str>,
     /// Seconds since 1970; 0 while it responds.
     lost_since: AtomicU64,
+    is_silent: AtomicBool,
+    is_stopping: AtomicBool,
     connections: Mutex<Listing>,
 }
 
 impl Peer {
     pub fn new(name: &str) -> Self {
-        Self { name: name.into(), lost_since: 0.into(), connections: Mutex::default() }
+        Self {
+            name: name.into(),
+            lost_since: 0.into(),
+            is_silent: false.into(),
+            is_stopping: false.into(),
+            connections: Mutex::default(),
+        }
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -152,6 +160,26 @@ impl Peer {
         let since = if is_lost { pontoon_base::clock::now().as_secs().max(1) } else { 0 };
         self.lost_since.store(since, Relaxed);
         true
+    }
+
+    /// Whether it is lost without having said so. Responses that it still owes may never arrive.
+    pub fn is_silent(&self) -> bool {
+        self.is_silent.load(Relaxed)
+    }
+
+    pub fn set_silent(&self, is_silent: bool) {
+        self.is_silent.store(is_silent, Relaxed);
+    }
+
+    /// Whether it is about to close its ports. Until then, it relays as a last resort.
+    #[inline]
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Relaxed)
+    }
+
+    /// True if this changes its state.
+    pub fn set_stopping(&self, is_stopping: bool) -> bool {
+        self.is_stopping.swap(is_stopping, Relaxed) != is_stopping
     }
 
     /// Lets the present connections through it finish their requests, and gives them no more.

@@ -401,6 +401,9 @@ impl LocalPool {
 
     /// Takes back an HTTP/1 connection that is ready for another request.
     pub(super) fn put_back(self: &Arc<Self>, connection: Connection<Stream>) {
+        if connection.stream().validity().has_ended() {
+            return;
+        }
         let mut state = self.lock();
         let refused = state.http1.push(connection, timer::coarse_now());
         let (watched, trimmed) = (state.watched, state.trimmed || !state.http1.exceeds_limit());

@@ -20,6 +20,7 @@ mod mirroring;
 mod options;
 mod respond;
 mod retry_budget;
+mod silent_owner;
 pub mod state;
 mod sticky;
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub(crate) struct LoadBalancer {
     pub(super) name: Arc<str>,
     pub(super) endpoints: EndpointSet<upstream::Server>,
     pub(super) retries: AutomaticRetries,
+    /// Other peers own some of its servers, and a request may be repeated without them.
+    pub(super) watches_owners: bool,
     /// What `hrw` hashes instead of the client's address.
     hash_by: Option<Template>,
     sticky: Option<Box<(options::ServerSticky, Sessions)>>,
@@ -80,6 +82,7 @@ impl LoadBalancer {
         let hash_by = options.nginx_upstream_hash_by.as_str();
         Ok(Self {
             name: name.into(),
+            watches_owners: super::silent_owner::has_alternative(&servers),
             warnings: skipped
                 .chain(check.and_then(HealthCheck::warning))
                 .chain(ignored.into_iter().map(String::from))
@@ -180,6 +183,9 @@ fn policy(options: &options::LoadBalancer, service: &str) -> Result<Policy, Buil
 
 impl Handler for LoadBalancer {
     fn handle(&self, request: Request) -> ResponseFuture<'_> {
+        if self.watches_owners {
+            return Box::pin(self.forward_watching_owner(request));
+        }
         pinned(move || self.forward(request))
     }
 

@@ -265,7 +265,7 @@ pub(super) fn is_repeatable(parts: &Parts, body: &Body) -> bool {
 }
 
 /// Go's rule. RFC 9110 also lists PUT and DELETE, but many applications do not implement them that way.
-fn is_idempotent(parts: &Parts) -> bool {
+pub fn is_idempotent(parts: &Parts) -> bool {
     matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE)
         || parts.headers.contains_key("idempotency-key")
         || parts.headers.contains_key("x-idempotency-key")

@@ -32,6 +32,8 @@ const DETOUR_POLL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// No container starts this quickly, so after a shorter attempt the address cannot have changed hands.
 const REVERIFY_AFTER: Duration = Duration::from_millis(50);
+/// How often a slow attempt checks its container. One that has been removed neither accepts nor refuses.
+const REVERIFY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The server, its owners, and whether it may have a detour.
 type Identity = (ServerKey, Vec<String>, bool);
@@ -201,7 +203,7 @@ impl Path {
             return self.0.state.lock().detours.iter().find(|peer| !peer.is_lost()).map(read);
         }
         let owners = self.remote_owners();
-        owners.iter().find(|peer| !peer.is_lost()).or(owners.first()).map(read)
+        owners.iter().min_by_key(|peer| (peer.is_lost(), peer.is_stopping())).map(read)
     }
 
     pub fn is_failing(&self) -> bool {
@@ -293,11 +295,24 @@ impl Path {
     async fn connect_verified(&self, target: &Target, permit: &Permit) -> io::Result<Stream> {
         self.verify().await?;
         let started = Instant::now();
-        let (tcp, claim) = target.open(permit).await?;
+        let (tcp, claim) = tokio::select! {
+            biased;
+            opened = target.open(permit) => opened?,
+            error = self.until_unverified() => return Err(error),
+        };
         if started.elapsed() > REVERIFY_AFTER {
             self.verify().await?;
         }
         Ok(Stream::Plain(Watched::new(tcp, None), claim))
+    }
+
+    async fn until_unverified(&self) -> io::Error {
+        loop {
+            sleep(REVERIFY_INTERVAL).await;
+            if let Err(error) = self.verify().await {
+                return error;
+            }
+        }
     }
 
     async fn connect_or_detour(
@@ -368,6 +383,10 @@ impl Path {
                 path: Some(self.0.state.lock().connections.clone()),
                 ports: reach.listing(),
             };
+            // An idle connection would delay the end of a stopping peer, so this one is used only once.
+            if peer.is_stopping() {
+                peer.retire_connections();
+            }
             // The attempt may be abandoned before it fails.
             self.set_failing(true);
             let destination = Destination {

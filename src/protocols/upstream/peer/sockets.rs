@@ -152,15 +152,6 @@ impl Peer {
         has_sent
     }
 
-    /// Aborts the connections through it on which this peer was the last to send.
-    pub fn abort_waiting_connections(&self) {
-        self.each_socket(|socket, info| {
-            if is_stalled(info) || info.tcpi_last_data_sent <= info.tcpi_last_data_recv {
-                abort(socket);
-            }
-        });
-    }
-
     pub fn abort_connections(&self) {
         self.each_socket(|socket, _| abort(socket));
     }
@@ -225,8 +216,7 @@ mod tests {
         let (mut aborted, mut spared) =
             (connect(&lost).await, connect(&Arc::new(Peer::new("other"))).await);
         aborted.write_u8(1).await.unwrap();
-        let (read, ()) =
-            tokio::join!(aborted.read_u8(), async { lost.abort_waiting_connections() });
+        let (read, ()) = tokio::join!(aborted.read_u8(), async { lost.abort_connections() });
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         spared.write_u8(1).await.unwrap();
     }

@@ -56,6 +56,8 @@ pub(super) enum Tier {
     Healthy,
     Standby,
     Unverified,
+    /// Its owner is about to close its ports.
+    Stopping,
     CoolingDown,
     Ejected,
     Withdrawn,
@@ -99,6 +101,13 @@ impl<U> Endpoint<U> {
         self.remote
             .as_ref()
             .is_some_and(|path| path.remote_owners().iter().all(|peer| peer.is_lost()))
+    }
+
+    #[inline]
+    fn has_stopping_owner(&self) -> bool {
+        self.remote.as_ref().is_some_and(|path| {
+            path.remote_owners().iter().all(|peer| peer.is_stopping() || peer.is_lost())
+        })
     }
 
     #[inline]
@@ -155,6 +164,8 @@ impl<U: Upstream> Endpoint<U> {
             && (U::TEST.is_some() || self.cooldown.failing_for(BRIEF, Instant::now()).is_some())
         {
             Tier::CoolingDown
+        } else if self.has_stopping_owner() {
+            Tier::Stopping
         } else if self.health.is_unverified() {
             Tier::Unverified
         } else if self.is_standby {
