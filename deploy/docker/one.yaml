@@ -19,6 +19,7 @@ services:
       TRAEFIK_API_INSECURE: "true"  # the dashboard, without a password: for this machine, and for containers of this network
       TRAEFIK_PING: "true"
       TRAEFIK_PROVIDERS_DOCKER_EXPOSEDBYDEFAULT: "false"
+      TRAEFIK_PROVIDERS_DOCKER_SUCCESSORTIMEOUT: 15s  # requests wait while a container is recreated
 
   sample:
     image: ${SAMPLE_IMAGE:-traefik/whoami}

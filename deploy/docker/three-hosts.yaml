@@ -34,6 +34,7 @@ services:
       - --providers.docker.runsOn=eachPeer
       - --providers.docker.exposedByDefault=false
       - --providers.docker.network=proxy
+      - --providers.docker.successorTimeout=15s  # requests wait while a site's only container is recreated
       - --cluster.name=${PEER:?set it in .env to edge-1, edge-2 or edge-3}
       - --cluster.address=:7300
       - --cluster.dataDir=/data

@@ -23,6 +23,7 @@ x-options: &options
   TRAEFIK_API_INSECURE: "true"  # the dashboard, without a password: for this machine, and for containers of this network
   TRAEFIK_PING: "true"
   TRAEFIK_PROVIDERS_DOCKER_EXPOSEDBYDEFAULT: "false"
+  TRAEFIK_PROVIDERS_DOCKER_SUCCESSORTIMEOUT: 15s  # requests wait while a container is recreated
   TRAEFIK_CLUSTER_DATADIR: /data
   TRAEFIK_CLUSTER_SECRETFILE: /run/secrets/cluster
   TRAEFIK_CLUSTER_INITIALPEERS_EDGE1: edge1:7300

@@ -9,6 +9,7 @@ use pontoon_compile::budget::Budget;
 use pontoon_config::value::FileOrContent;
 use pontoon_control::providers::internal::{self, InternalRoutes};
 use pontoon_http::SharedHandler;
+use pontoon_plan::successors;
 use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;
 use pontoon_router::Syntax;
@@ -80,6 +81,7 @@ pub(super) fn settings_with(
         budget: budget(&plan)?,
         startup_timeout: plan.startup_timeout.into(),
         deletion_grace_period: startup.providers.deletion_grace_period.into(),
+        successors: successor_limits(startup),
         entry_points: startup
             .entry_points
             .iter()
@@ -120,6 +122,12 @@ pub(super) fn settings_with(
         default_tcp_transport: transports.tcp.1.clone(),
         identity: transports.identity.clone(),
     })
+}
+
+fn successor_limits(startup: &Startup) -> Option<successors::Limits> {
+    let docker = startup.providers.docker.as_ref()?;
+    let timeout = docker.successor_timeout.positive()?;
+    Some(successors::Limits { timeout, requests_max: docker.waiting_requests_max() })
 }
 
 fn body_limit(startup: &Startup) -> Option<u64> {

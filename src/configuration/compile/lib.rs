@@ -18,6 +18,7 @@ mod client_addresses;
 mod combinations;
 mod compilation;
 mod conflicts;
+mod containers;
 mod digest;
 pub mod explain;
 mod hint;

@@ -72,6 +72,8 @@ pub struct Settings {
     pub startup_timeout: Duration,
     /// How long the routers of a lost Docker host stay.
     pub deletion_grace_period: Duration,
+    /// Set if requests may wait for recreated containers.
+    pub successors: Option<plan::successors::Limits>,
 }
 
 impl Settings {

@@ -59,6 +59,7 @@ pub fn settings() -> Settings {
         budget: Budget { memory: ByteSize(2 << 30), depth: 64, fan_out: 10_000 },
         startup_timeout: Duration::from_secs(10),
         deletion_grace_period: Duration::ZERO,
+        successors: None,
     }
 }
 

@@ -18,6 +18,7 @@ use pontoon_plan::{self as plan, Observed, Streams};
 use pontoon_router::ModelReader;
 use pontoon_tls as tls;
 use pontoon_tls::proof::Proofs;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -183,8 +184,10 @@ impl Entry {
     /// What handshakes of connections to `local` go by, in the active plan.
     pub(super) fn tls(&self, local: IpAddr) -> Arc<tls::Tables> {
         let plan = self.plan.load();
-        let found = plan.near(&self.name, local).or_else(|| plan.entry_points.get(&self.name));
-        found.map(|entry| entry.tls.clone()).unwrap_or_default()
+        let near = plan.near(&self.name, local).map(|entry| &entry.tls);
+        let kept = || plan.successors.get()?.tls(&self.name, Instant::now());
+        let whole = || plan.entry_points.get(&self.name).map(|entry| &entry.tls);
+        near.or_else(kept).or_else(whole).cloned().unwrap_or_default()
     }
 
     /// What TCP routers want of a new connection to `local`; `None` where there are none.

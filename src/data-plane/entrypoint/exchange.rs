@@ -1,6 +1,8 @@
 //! Handles one request: normalization, routing, middlewares, service and response (docs/ARCHITECTURE.md, "A request", steps
 //! 5 to 9).
 
+mod waiting;
+
 use std::future::{Future, poll_fn};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
@@ -22,13 +24,14 @@ use pontoon_http::{
 };
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Incoming, Recorded};
-use pontoon_plan::{EntryPoint, Route, Routed};
+use pontoon_plan::{EntryPoint, Plan, Route, Routed};
 use pontoon_router::{Late, Target, canonical_host};
 use pontoon_tls as tls;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
+use self::waiting::Arrival;
 use super::Entry;
 use super::host_resolver::CanonicalName;
 use super::observation::Observation;
@@ -52,6 +55,8 @@ enum Routing {
     Now(TracedMatch),
     /// Its host is being looked up for `hostResolver`, or its body read for the matcher `Model`.
     Later(Pin<Box<dyn Future<Output = TracedMatch> + Send>>),
+    /// It may have to wait for a container's successor, and be routed again.
+    Repeatedly(Box<Arrival>),
     /// No router is asked.
     Never(StatusCode),
 }
@@ -151,7 +156,7 @@ impl RequestHandler {
     /// What needs no waiting is done at once, so that the future holds no more than the chain's.
     pub(super) fn exchange(
         &self,
-        mut parts: Box<Parts>,
+        parts: Box<Parts>,
         body: Body,
         interim: Option<Informational>,
         refusal: Option<StatusCode>,
@@ -168,52 +173,42 @@ impl RequestHandler {
         let body = self.request_body(observation.count_request(body), &parts, &exchange);
         // The gate opens after the complete plan is stored, so it is read before the plan.
         let is_partial = self.entry.gate.is_partial();
-        let routing = if let Some(status) = ours {
-            Routing::Never(status)
-        } else {
-            let discarded = &exchange.discarded_client;
-            let prepared =
-                self.entry.pipeline.prepare(&mut parts, &self.connection, self.trusted, discarded);
-            match prepared {
-                Ok(Prepared { host, defers_forwarded }) => {
-                    observation.prepared(&parts, host);
-                    let mut request = Request::new(parts, body, exchange);
-                    request.defers_forwarded = defers_forwarded;
-                    self.routing(request)
-                }
-                Err(error) => {
-                    observation.prepared(&parts, parts.headers.get(HOST).cloned());
-                    Routing::Now((Err(error), None))
-                }
-            }
+        let routing = match ours {
+            Some(status) => Routing::Never(status),
+            None => self.prepare(parts, body, exchange, &mut observation),
         };
         let alt_svc = self.alt_svc;
         async move {
-            let (routed, recorded) = match routing {
-                Routing::Now(routed) => routed,
-                Routing::Later(routed) => routed.await,
-                Routing::Never(status) => return local_response(status),
-            };
-            observation.record(recorded);
-            let (route, request) = match routed {
-                Ok((route, request)) => (Some(route), request),
-                Err(error) => (None, Err(error)),
-            };
-            if let Some(route) = &route {
-                observation.routed(route);
-            }
-            let result = match (&route, request) {
-                // A panic in the chain is an error of this request alone.
-                (Some(route), Ok(request)) => {
-                    AssertUnwindSafe(handle(&route.value, request, observation.region()))
-                        .catch_unwind()
-                        .await
-                        .unwrap_or_else(|_panic| Err(panicked(route)))
+            let (route, mut response) = 'handled: {
+                let (routed, recorded) = match routing {
+                    Routing::Now(routed) => routed,
+                    Routing::Later(routed) => routed.await,
+                    Routing::Repeatedly(arrival) => {
+                        break 'handled arrival.respond(&mut observation, is_partial).await;
+                    }
+                    Routing::Never(status) => return local_response(status),
+                };
+                observation.record(recorded);
+                let (route, request) = match routed {
+                    Ok((route, request)) => (Some(route), request),
+                    Err(error) => (None, Err(error)),
+                };
+                if let Some(route) = &route {
+                    observation.routed(route);
                 }
-                (_, Err(error)) => Err(error),
-                (None, Ok(_)) => Err(ProxyError::NotFound),
+                let result = match (&route, request) {
+                    // A panic in the chain is an error of this request alone.
+                    (Some(route), Ok(request)) => {
+                        AssertUnwindSafe(handle(&route.value, request, observation.region()))
+                            .catch_unwind()
+                            .await
+                            .unwrap_or_else(|_panic| Err(panicked(route)))
+                    }
+                    (_, Err(error)) => Err(error),
+                    (None, Ok(_)) => Err(ProxyError::NotFound),
+                };
+                (route, result.unwrap_or_else(|error| error_response(error, is_partial)))
             };
-            let mut response = result.unwrap_or_else(|error| error_response(error, is_partial));
             if has_failed(&response) {
                 failed(&mut observation, route.as_deref(), &response);
             } else if let Some(route) = &route {
@@ -237,10 +232,37 @@ impl RequestHandler {
         Arc::new(exchange)
     }
 
+    /// Normalizes the head of a request, and begins to route it.
+    #[inline]
+    fn prepare(
+        &self,
+        mut parts: Box<Parts>,
+        body: Body,
+        exchange: Arc<Exchange>,
+        observation: &mut Observation,
+    ) -> Routing {
+        let discarded = &exchange.discarded_client;
+        match self.entry.pipeline.prepare(&mut parts, &self.connection, self.trusted, discarded) {
+            Ok(Prepared { host, defers_forwarded }) => {
+                observation.prepared(&parts, host);
+                let mut request = Request::new(parts, body, exchange);
+                request.defers_forwarded = defers_forwarded;
+                self.routing(request)
+            }
+            Err(error) => {
+                observation.prepared(&parts, parts.headers.get(HOST).cloned());
+                Routing::Now((Err(error), None))
+            }
+        }
+    }
+
     fn routing(&self, mut request: Request) -> Routing {
+        if self.entry.plan.has_successors() {
+            return Routing::Repeatedly(Box::new(Arrival { handler: self.clone(), request }));
+        }
         let flat_host = self.resolve_host(&request);
         if flat_host.is_none()
-            && let Some(route) = self.find(&mut request, None)
+            && let Some(route) = self.find(&self.entry.plan.load(), &mut request, None)
         {
             return Routing::Now(self.enter(route, request));
         }
@@ -271,10 +293,12 @@ impl RequestHandler {
         {
             request.exchange().set_flat_host(flat);
         }
-        let route = match self.find(&mut request, None) {
+        let found = self.find(&self.entry.plan.load(), &mut request, None);
+        let route = match found {
             Some(route) => route,
             None => self.entry.model_reader.read(&mut request).await.and_then(|model| {
-                self.find(&mut request, Some(&model)).ok_or(ProxyError::NotFound)?
+                let plan = self.entry.plan.load();
+                self.find(&plan, &mut request, Some(&model)).ok_or(ProxyError::NotFound)?
             }),
         };
         self.enter(route, request)
@@ -283,12 +307,13 @@ impl RequestHandler {
     /// `None` where it depends on the `model`, and that is not given.
     fn find(
         &self,
+        plan: &Plan,
         request: &mut Request,
         model: Option<&str>,
     ) -> Option<Result<Local<Routed>, ProxyError>> {
         loop {
             let late = Late { model, exchange: Some(request.exchange()), ..Late::default() };
-            let route = self.route(request, &late);
+            let route = self.route(plan, request, &late);
             if !(request.defers_forwarded && late.wants_forwarded.get()) {
                 return (!late.wants_model.get()).then(|| late.check().and(route));
             }
@@ -298,11 +323,8 @@ impl RequestHandler {
 
     fn enter(&self, route: Result<Local<Routed>, ProxyError>, mut request: Request) -> TracedMatch {
         let value = route.as_deref().ok().map(|router| &router.value);
-        if value.is_some_and(|route| route.handler.reads_forwarded()) {
-            request.insert_forwarded();
-        }
-        if value.is_some_and(|route| route.needs.wants_original()) {
-            request.save_original();
+        if let Some(route) = value {
+            prepare_for(route, &mut request);
         }
         let recorded = self.trace(value, &mut request);
         // Behind the choice of a router, so that an unknown path stays unknown, and the log names who has refused.
@@ -328,10 +350,14 @@ impl RequestHandler {
         recorded
     }
 
-    /// The route in the plan that is in force now; the request keeps it to its end.
-    fn route(&self, request: &Request, late: &Late<'_>) -> Result<Local<Routed>, ProxyError> {
+    /// The route in `plan`; the request keeps it to its end.
+    fn route(
+        &self,
+        plan: &Plan,
+        request: &Request,
+        late: &Late<'_>,
+    ) -> Result<Local<Routed>, ProxyError> {
         let exchange = request.exchange();
-        let plan = self.entry.plan.load();
         let found = plan.entry_points.get(&self.entry.name);
         let whole = found.ok_or(ProxyError::NotFound)?;
         let near = plan.near(&self.entry.name, self.local);
@@ -364,6 +390,17 @@ impl RequestHandler {
             return Err(ProxyError::Misdirected);
         }
         Ok(Local::of(route))
+    }
+}
+
+/// Gives a request what the handlers of its route need.
+#[inline]
+fn prepare_for(route: &Route, request: &mut Request) {
+    if route.handler.reads_forwarded() {
+        request.insert_forwarded();
+    }
+    if route.needs.wants_original() {
+        request.save_original();
     }
 }
 

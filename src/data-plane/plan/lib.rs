@@ -1,8 +1,11 @@
 //! The plan: what the data plane follows. Compiled from all documents, immutable, swapped atomically.
 
+pub mod successors;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
 use pontoon_async_methods::async_methods;
@@ -17,6 +20,8 @@ use pontoon_tcp as tcp;
 use pontoon_tls as tls;
 use pontoon_udp as udp;
 
+use self::successors::Successors;
+
 /// The compiled result of all documents.
 #[derive(Default)]
 pub struct Plan {
@@ -26,6 +31,8 @@ pub struct Plan {
     pub entry_points: BTreeMap<Arc<str>, Arc<EntryPoint>>,
     /// What routers want of connections to one address of the machine, by address and entry point. Usually there is nothing.
     pub near: HashMap<IpAddr, HashMap<Arc<str>, Arc<EntryPoint>>>,
+    /// Set before the plan is activated, if requests may wait for recreated containers.
+    pub successors: OnceLock<Successors>,
 }
 
 impl Plan {
@@ -251,17 +258,30 @@ pub struct Observed {
 
 /// The plan in force. Clones share it.
 #[derive(Clone, Default)]
-pub struct Handle(Arc<ArcSwap<Plan>>);
+pub struct Handle(Arc<Active>);
+
+#[derive(Default)]
+struct Active {
+    plan: ArcSwap<Plan>,
+    has_successors: AtomicBool,
+}
 
 impl Handle {
     /// The plan in force. A request keeps the one that it started with.
     pub fn load(&self) -> Guard<Arc<Plan>> {
-        self.0.load()
+        self.0.plan.load()
+    }
+
+    /// Whether the plan has [`Plan::successors`]. This is cheaper than loading it.
+    #[inline]
+    pub fn has_successors(&self) -> bool {
+        self.0.has_successors.load(Relaxed)
     }
 
     /// Puts `plan` in force.
     pub fn store(&self, plan: Arc<Plan>) {
-        self.0.store(plan);
+        self.0.has_successors.store(plan.successors.get().is_some(), Relaxed);
+        self.0.plan.store(plan);
         core_local::release();
     }
 }

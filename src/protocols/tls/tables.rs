@@ -23,7 +23,7 @@ pub enum Choice {
 }
 
 /// What handshakes need, for one entry point.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Tables {
     exact: HashMap<String, Arc<Acceptance>>,
     /// By what stands behind `*.`.
@@ -56,6 +56,14 @@ impl Tables {
             }
         }
         tables
+    }
+
+    /// Gives those of `hosts` that have no options of their own the ones that they had in `earlier`.
+    pub fn keep_options(&mut self, earlier: &Self, hosts: &[String]) {
+        for (host, acceptance) in hosts.iter().filter_map(|host| earlier.exact.get_key_value(host))
+        {
+            self.exact.entry(host.clone()).or_insert_with(|| acceptance.clone());
+        }
     }
 
     /// Chooses by SNI (any case; `None` where the client sent none); `local` stands in for a missing name.

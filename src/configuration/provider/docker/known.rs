@@ -35,6 +35,8 @@ pub(crate) struct Known<'a> {
     holders: BTreeMap<String, String>,
     /// The address of containers on the host network.
     pub host: String,
+    /// HTTP servers name their containers even without a cluster.
+    pub(super) checks_http_servers: bool,
 }
 
 /// The form of the published entries.
@@ -75,6 +77,7 @@ impl<'a> Known<'a> {
             entries,
             holders: BTreeMap::new(),
             host: "127.0.0.1".to_owned(),
+            checks_http_servers: false,
         }
     }
 
@@ -232,6 +235,11 @@ impl<'a> Known<'a> {
                 .any(|it| it.ends_with(".server.url") || it.ends_with(".forwardauth.address"));
         if matches!(self.output, Output::Inventory(_)) {
             self.mark_local_servers(id, &mut replica);
+        } else if self.checks_http_servers {
+            self.mark_local_servers(id, &mut replica);
+            let others =
+                replica.objects.iter_mut().filter(|it| !it.0.starts_with("http/services/"));
+            others.flat_map(|(_, object)| &mut object.servers).for_each(|it| it.container = None);
         }
         self.put(id, Some(replica).filter(|it| !it.objects.is_empty()));
         self.parsed

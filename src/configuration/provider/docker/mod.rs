@@ -86,6 +86,8 @@ pub struct DockerProvider {
     client: Arc<Client>,
     rules: Rules,
     watch: bool,
+    /// Requests wait for recreated containers. A successor often gets the same address, so connections are checked.
+    awaits_successors: bool,
     /// Only in a cluster.
     engine: Option<Engine>,
 }
@@ -109,6 +111,7 @@ impl DockerProvider {
                 ..rules
             },
             watch: options.watch,
+            awaits_successors: options.successor_timeout.positive().is_some(),
             engine: here.map(|_| Engine { runs_on, ..Engine::default() }),
         })
     }
@@ -160,7 +163,7 @@ async fn inspect(client: &Client, id: &str) -> Result<Option<Container>, Error> 
 struct Following<'a> {
     provider: &'a DockerProvider,
     known: Known<'a>,
-    /// Only in a cluster.
+    /// Only in a cluster, or with `successorTimeout`.
     check: Option<Arc<Check>>,
     /// The names and IDs of the networks that containers had when the networks were last requested.
     attached: BTreeSet<(String, String)>,
@@ -356,12 +359,14 @@ impl Provider for DockerProvider {
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let check = self.engine.map(|_| Arc::new(Check::new(self.client.clone())));
+        let needs_check = self.engine.is_some() || self.awaits_successors;
+        let check = needs_check.then(|| Arc::new(Check::new(self.client.clone())));
         if let Some(check) = check.clone() {
             pontoon_upstream::peer::set_container_check(check);
         }
         let output = self.engine.map_or_else(|| Output::configuration("docker"), Output::Inventory);
         let mut known = Known::new(&self.rules, Extras::of_docker, output);
+        known.checks_http_servers = self.awaits_successors;
         if let Some(here) = &self.rules.here {
             known.host.clone_from(here);
         }

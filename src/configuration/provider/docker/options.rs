@@ -55,6 +55,19 @@ pub struct Docker {
     pub runs_on: RunsOn,
     /// Timeout of an API request, except for the event stream. Default: 0, which means 30 s.
     pub(crate) http_client_timeout: Duration,
+    /// How long HTTP requests wait for the successor while a site's only container is recreated, instead of failing. They then
+    /// pass the successor's middlewares. Default: 0, they do not wait. Pontoon extension.
+    pub successor_timeout: Duration,
+    /// How many requests may wait for successors on each peer; further ones get 503. Default: 0, which means 1000. Pontoon
+    /// extension.
+    pub(crate) max_waiting_requests: usize,
+}
+
+impl Docker {
+    /// `maxWaitingRequests`, with its default.
+    pub fn waiting_requests_max(&self) -> usize {
+        if self.max_waiting_requests == 0 { 1000 } else { self.max_waiting_requests }
+    }
 }
 
 /// Which engines a cluster uses.

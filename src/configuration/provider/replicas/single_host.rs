@@ -95,7 +95,8 @@ impl SingleHost {
     ) -> (BTreeMap<String, Vec<u8>>, Conflicts, bool) {
         let context = Context {
             provider: self.provider,
-            peers: &BTreeSet::new(),
+            // The nameless host is the only peer, so its servers list no owners.
+            peers: &BTreeSet::from([String::new()]),
             only_host: None,
             previous: &self.conflicts,
             now_seconds,

@@ -19,6 +19,7 @@ use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status};
 use pontoon_config::reason::Reason;
 use pontoon_entrypoint::Gate;
 use pontoon_http::outcomes;
+use pontoon_plan::successors::Successors;
 use pontoon_plan::{self as plan, Plan};
 use pontoon_service::health::Checker;
 use tokio::sync::watch;
@@ -358,6 +359,12 @@ impl Follower {
         self.engines.remember(&hosts);
         // This comes first, because the new objects report under the same names once they get requests.
         outcomes::forget(|subject| before.compiled.is_replaced_in(&compiled, subject));
+        if let Some(limits) = self.settings.successors {
+            let (plan, sites) = (&compiled.plan, compiled.container_sites());
+            plan.successors.get_or_init(|| {
+                Successors::new(limits, sites, plan, &before.compiled.plan, Instant::now())
+            });
+        }
         self.plan.store(compiled.plan.clone());
         self.tasks.spawn(retire(before.compiled.plan.clone()));
         self.watch_health(&compiled.checkers);

@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use pontoon_upstream::peer::Path;
 
 use super::{Latest, Upstream};
@@ -21,6 +22,9 @@ pub trait Paths: Send + Sync {
 
     /// An extra health check for each endpoint, or else a connection to each one without a path. Neither affects its state.
     fn probes(&self) -> Vec<BoxFuture<'static, bool>>;
+
+    /// Whether any endpoint that may get requests accepts a connection now. This does not affect its state.
+    fn accepts_connection(&self) -> BoxFuture<'static, bool>;
 
     /// Whether it has servers, and each fails its health check, has lost its owner, or has just failed to connect.
     fn is_down(&self) -> bool;
@@ -74,6 +78,18 @@ impl<U: Upstream> Paths for Latest<U> {
         endpoints
             .map(|it| async move { it.probe.check(it.target.as_ref()).await.is_ok() }.boxed())
             .collect()
+    }
+
+    fn accepts_connection(&self) -> BoxFuture<'static, bool> {
+        let endpoints = self.snapshot.load();
+        let usable = endpoints.all().iter().filter(|it| it.accepts_new_sessions());
+        let test = |upstream: U| async move {
+            let Some(connect) = U::TEST else { return true };
+            connect(&upstream).await.is_ok()
+        };
+        let tests: FuturesUnordered<_> =
+            usable.map(|it| test(it.upstream.clone()).boxed()).collect();
+        tests.any(std::future::ready).boxed()
     }
 
     fn is_down(&self) -> bool {
