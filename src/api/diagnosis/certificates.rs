@@ -116,6 +116,9 @@ pub(crate) fn retry_hint(record: &Record) -> String {
     let next = next.map(|time| format!(" The next retry is at {}.", date::rfc3339(time)));
     let advice = if record.failures == 0 {
         CA_HINT
+    } else if record.has_failed_tls_challenge() {
+        "`tlsChallenge` cannot pass a CDN, tunnel or load balancer that ends TLS: there, the resolver needs `httpChallenge` or \
+         `dnsChallenge`, which the next retry uses. Check also that the names lead to this cluster on port 443."
     } else {
         "Check that its names resolve to this cluster, and that the CA is reachable."
     };

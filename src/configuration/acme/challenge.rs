@@ -45,8 +45,8 @@ pub(crate) trait Solver: Send + Sync {
     }
 
     /// Publishes the response, and returns once the CA can see it. A new leader may repeat the call for the same challenge, and
-    /// one name may have several challenges at a time.
-    async fn present(&self, challenge: &Challenge) -> Result<(), SolveError>;
+    /// one name may have several challenges at a time. `failures` counts the earlier attempts of the order.
+    async fn present(&self, challenge: &Challenge, failures: u32) -> Result<(), SolveError>;
 
     /// Removes the response. A missing one is not an error.
     async fn clean_up(&self, challenge: &Challenge) -> Result<(), SolveError>;

@@ -267,8 +267,13 @@ impl<'a> Coverage<'a> {
         let is_urgent =
             !self.is_valid(held) || held.has_wrong_ca() || held.urgency_time() <= self.now;
         // The retry omits unused names by itself.
-        let is_bystander = !failed.iter().any(|it| it == listed)
-            && failed.iter().any(|it| self.is_needed(held, it));
+        let is_bystander = if held.record.suspects_any_name() {
+            let mut others = held.record.names.iter().filter(|it| *it != name);
+            listed == name && others.any(|it| self.is_needed(held, it))
+        } else {
+            !failed.iter().any(|it| it == listed)
+                && failed.iter().any(|it| self.is_needed(held, it))
+        };
         if is_bystander && (is_urgent || failures > 1) {
             return true;
         }

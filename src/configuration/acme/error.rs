@@ -166,6 +166,22 @@ impl Error {
         }
     }
 
+    /// Whether an order with fewer names might not get this error.
+    pub(crate) fn may_be_about_names(&self) -> bool {
+        match self {
+            Self::Refused { why, .. } | Self::GivenUp(why) => !why.is_about_nonce(),
+            Self::Late(_) | Self::Client(_) => true,
+            Self::Before(error) => error.may_be_about_names(),
+            Self::Url { .. }
+            | Self::Fetch { .. }
+            | Self::Status { .. }
+            | Self::Unexpected { .. }
+            | Self::Profile { .. }
+            | Self::NoKeyChange
+            | Self::Key(_) => false,
+        }
+    }
+
     /// The stored key of the account is of no use.
     pub(crate) fn is_about_key(&self) -> bool {
         matches!(

@@ -51,6 +51,7 @@ pub mod shared;
 pub mod state;
 pub mod status;
 pub mod storage;
+mod suspects;
 mod wanted;
 pub mod worker;
 

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use instant_acme::{AuthorizationStatus, ChallengeStatus, Order as Placed, OrderStatus};
+use instant_acme::{
+    AuthorizationStatus, ChallengeStatus, ChallengeType, Order as Placed, OrderStatus,
+};
 use pontoon_base::clock;
 use pontoon_base::waits::capped;
 use pontoon_http::url::without_secrets;
@@ -28,7 +30,7 @@ use super::packed::Packed;
 use super::permission::AskError;
 use super::resolver::{self, Resolver, Way};
 use super::session::{Session, poll_policy, retry_bad_nonce};
-use super::state::{Issued, Order, Place, Record};
+use super::state::{Issued, Order, Place, Record, TLS_CHALLENGE_NOTE};
 use super::wanted::is_wildcard;
 
 /// The timeout for the CA's validation of the challenges.
@@ -39,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
 /// The timeout for a CA's responses before the order exists, if a fallback is available. A visitor may be waiting.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A step of an order, in [`Failure::Late`].
+const VALIDATION: &str = "validated the challenges";
 /// The last step of an order, in [`Failure::Late`].
 const ISSUANCE: &str = "issued the certificate";
 
@@ -47,8 +51,11 @@ const ISSUANCE: &str = "issued the certificate";
 pub(crate) enum Failure {
     #[error(transparent)]
     Authority(#[from] Error),
-    #[error("ACME challenge failed for `{name}`: {why}")]
-    Unproved { name: String, why: Refusal },
+    #[error(
+        "ACME challenge failed for `{name}`: {why}{}",
+        if *is_tls_challenge { TLS_CHALLENGE_NOTE } else { "" }
+    )]
+    Unproved { name: String, why: Refusal, is_tls_challenge: bool },
     #[error(
         "`{name}` cannot be validated: the CA offers {offered}, and the resolver is configured for none of them"
     )]
@@ -461,7 +468,7 @@ async fn solve_round(
 ) -> Result<(), Failure> {
     let open = || round.iter().filter(|proof| proof.open);
     let present = open().map(async |proof| {
-        let presented = proof.way.solver.present(&proof.challenge).await;
+        let presented = proof.way.solver.present(&proof.challenge, job.record.failures).await;
         presented.map_err(|source| Failure::Solve { name: proof.challenge.name.clone(), source })
     });
     try_join_all(present).await?;
@@ -472,10 +479,15 @@ async fn solve_round(
     sleep(delay).await;
     let validated = timeout(VALIDATION_MAX, validated(job, order, round, is_last)).await;
     match validated.unwrap_or(Err(Error::Late(None))) {
-        Ok(OrderStatus::Invalid) => Err(unproved(order, Refusal::default()).await),
-        Err(Error::GivenUp(why)) => Err(unproved(order, why).await),
+        Ok(OrderStatus::Invalid) => {
+            let unknown = || Error::GivenUp(Refusal::default()).into();
+            Err(unproved(order).await.unwrap_or_else(unknown))
+        }
+        Err(error @ (Error::GivenUp(_) | Error::Late(None))) => {
+            Err(unproved(order).await.unwrap_or_else(|| late(VALIDATION)(error)))
+        }
         Ok(_) => Ok(()),
-        Err(error) => Err(late("validated the challenges")(error)),
+        Err(error) => Err(late(VALIDATION)(error)),
     }
 }
 
@@ -545,20 +557,29 @@ async fn is_validating(order: &mut Placed, is_here: impl Fn(&str) -> bool) -> Re
     Ok(false)
 }
 
-/// Finds the name that failed validation, and the cause. `why` is the error of the whole order.
-async fn unproved(order: &mut Placed, why: Refusal) -> Failure {
+/// Finds the name that failed validation, and the cause. Only a challenge's error counts, because a CA may end the other
+/// authorizations too. Some CAs, such as step-ca, leave the failed one pending.
+async fn unproved(order: &mut Placed) -> Option<Failure> {
+    let mut pending = None;
     let mut all = order.authorizations();
     while let Some(Ok(mut found)) = all.next().await {
         let refreshed = retry_bad_nonce!(async { found.refresh().await.map(drop) });
-        let over =
-            !matches!(found.status, AuthorizationStatus::Pending | AuthorizationStatus::Valid);
-        if refreshed.is_ok() && over {
-            let reported = found.challenges.iter().find_map(|one| one.error.as_ref());
-            let name = found.identifier().to_string();
-            return Failure::Unproved { name, why: reported.map_or(why, Refusal::from) };
+        if refreshed.is_err() || found.status == AuthorizationStatus::Valid {
+            continue;
         }
+        let failure = found.challenges.iter().find_map(|challenge| {
+            Some(Failure::Unproved {
+                name: found.identifier().to_string(),
+                why: challenge.error.as_ref()?.into(),
+                is_tls_challenge: challenge.r#type == ChallengeType::TlsAlpn01,
+            })
+        });
+        if failure.is_some() && found.status != AuthorizationStatus::Pending {
+            return failure;
+        }
+        pending = pending.or(failure);
     }
-    Error::GivenUp(why).into()
+    pending
 }
 
 /// The timeout from finalization to issuance.

@@ -71,10 +71,10 @@ impl Decision {
 pub(crate) fn decide(facts: &Facts<'_>) -> Decision {
     let (coverage, mut decision) = (facts.coverage, Decision::default());
     let (inventory, now) = (coverage.inventory, coverage.now);
-    let pending =
-        inventory.unsettled().filter(|(key, _)| !inventory.certificates().contains_key(*key));
-    let pending: BTreeMap<_, _> = pending.map(|(key, record)| (place_of(key), record)).collect();
-    let mut orders = missing::orders(facts, &pending);
+    let unsettled = inventory.unsettled().map(|(key, record)| (place_of(key), record));
+    let (pending, failing_renewals): (BTreeMap<_, _>, _) =
+        unsettled.partition(|(place, _)| inventory.at(place).is_none());
+    let mut orders = missing::orders(facts, &pending, &failing_renewals);
     for (place, record) in pending {
         let is_planned = orders.contains_key(&place) || facts.running.contains_key(&place);
         if !is_planned && is_abandoned(coverage, &place, &record) {
@@ -255,13 +255,23 @@ fn names_to_renew(coverage: &Coverage<'_>, held: &Held<'_>, record: &Record) -> 
         // Only unused names were left to fail.
         names = held.names().to_vec();
         names.retain(|name| coverage.wanted.uses(&held.place.0, name));
-    } else if held.policy.is_some_and(|policy| policy.is_on_demand)
-        && names.iter().any(|name| !record.failed_names.contains(name))
-    {
-        // A customer may have moved away and still be allowed. If not, the next handshake orders the name by itself.
-        names.retain(|name| !record.failed_names.contains(name));
+    } else if held.policy.is_some_and(|policy| policy.is_on_demand) {
+        names = without_suspects(names, held.names(), record);
     }
     without_redundant(&names)
+}
+
+/// The names to retry of an on-demand certificate that lists `all`. A customer may have moved away and still be allowed. If not,
+/// the next handshake orders the omitted name by itself.
+fn without_suspects(mut names: Vec<String>, all: &[String], record: &Record) -> Vec<String> {
+    if record.suspects_any_name() {
+        names.truncate(names.len().div_ceil(2));
+        return names;
+    }
+    let others = |among: &[String]| -> Vec<String> {
+        among.iter().filter(|name| !record.failed_names.contains(name)).cloned().collect()
+    };
+    [others(&names), others(all)].into_iter().find(|others| !others.is_empty()).unwrap_or(names)
 }
 
 /// When a certificate is renewed: in the CA's window, else after two thirds of its lifetime, a little earlier for some.

@@ -22,6 +22,7 @@ use super::outcome::{self, Counts};
 use super::resolver::Resolver;
 use super::schedule::Decision;
 use super::state::{Key, Place, Record, key_of};
+use super::suspects;
 
 pub(crate) struct Scheduler {
     resolvers: BTreeMap<String, Arc<Resolver>>,
@@ -135,7 +136,7 @@ impl Scheduler {
     ) -> Option<Record> {
         let (resolver, failures, superseded) =
             (job.resolver.clone(), job.record.failures, job.record.superseded.clone());
-        let failed = result.as_ref().err().map(|failure| failed_names(failure, &job.record.names));
+        let failed = result.as_ref().err().map(|failure| suspects::of(&job, failure));
         let mut record = outcome::record(job, result, &mut self.lanes, counts, now)?;
         if self.lanes.pause(&resolver, false, now).is_some()
             && record.failures == failures
@@ -148,6 +149,8 @@ impl Scheduler {
         if record.failures > failures {
             record.failed_names = failed.unwrap_or_default();
             record.failed_ca_server.clone_from(&resolver.options.ca_server);
+        } else if record.failures == 0 && suspects::may_cause_outages(&record) {
+            record.failed_names = failed.unwrap_or_default();
         } else if record.failures == 0 {
             record.failed_names.clear();
         }
@@ -224,24 +227,4 @@ pub(crate) fn conclude(inventory: &Inventory, place: &Place, record: &mut Record
         batch.record(Write::delete(Kind::RequestedNames, key));
     }
     batch
-}
-
-/// The names of an order that a failure is about.
-fn failed_names(failure: &Failure, names: &[String]) -> Vec<String> {
-    let is_at_fault = |own: &&String| match failure {
-        Failure::Unproved { name, .. } | Failure::Wildcard(name) => own.eq_ignore_ascii_case(name),
-        Failure::Local(error) => error.is_about(own),
-        // A wildcard is validated at its parent.
-        Failure::NoWay { name, .. } | Failure::Solve { name, .. } => {
-            own.trim_start_matches("*.") == name.as_str()
-        }
-        // Most CAs name a rejected identifier only in the text.
-        Failure::Authority(error) => error.refusal().is_some_and(|refusal| {
-            let mut words =
-                refusal.text.split(|it: char| !it.is_alphanumeric() && !"*.-_".contains(it));
-            words.any(|word| own.eq_ignore_ascii_case(word.trim_end_matches('.')))
-        }),
-        _ => false,
-    };
-    names.iter().filter(is_at_fault).cloned().collect()
 }

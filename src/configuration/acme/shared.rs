@@ -41,7 +41,7 @@ impl Solver for Shared {
         self.kind
     }
 
-    async fn present(&self, challenge: &Challenge) -> Result<(), SolveError> {
+    async fn present(&self, challenge: &Challenge, _: u32) -> Result<(), SolveError> {
         let answer = Answer {
             name: challenge.name.clone(),
             key_authorization: challenge.key_authorization.clone(),

@@ -43,6 +43,10 @@ const SUFFIX: &str = ".acme";
 const CERTIFICATES: &str = "tls/certificates";
 /// Longest pause after a failure, in seconds: a date far away must not end a name for ever.
 pub(crate) const WAIT_MAX: u64 = 7 * 24 * 3600;
+/// In [`Record::failed_names`]: any of the names may be at fault. To older releases it is a name that no order has.
+pub(crate) const ANY_NAME: &str = "*";
+/// Ends [`Record::last_error`] if the CA could not validate a name with TLS-ALPN-01.
+pub(crate) const TLS_CHALLENGE_NOTE: &str = "; the challenge was `tlsChallenge`";
 
 /// The document with the certificates of a resolver. Its objects are `ID@RESOLVER.acme`.
 pub fn document_of(resolver: &str) -> String {
@@ -195,6 +199,16 @@ impl Record {
     /// Whether the last attempt failed, and no other CA has taken over.
     pub fn is_failing(&self) -> bool {
         !self.departed && (self.failures > 0 || (self.ca_failures > 0 && self.next_try > 0))
+    }
+
+    /// Whether the last attempt failed at TLS-ALPN-01, which has causes of its own.
+    pub fn has_failed_tls_challenge(&self) -> bool {
+        self.last_error.ends_with(TLS_CHALLENGE_NOTE)
+    }
+
+    /// Whether only orders for parts of the names can tell which one is at fault.
+    pub(crate) fn suspects_any_name(&self) -> bool {
+        self.names.len() > 1 && self.failed_names == [ANY_NAME]
     }
 
     /// An order in progress is kept only if it is for the same names.

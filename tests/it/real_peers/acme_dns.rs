@@ -145,6 +145,7 @@ async fn wildcards_are_proved_by_records_that_do_not_stay() {
     std::fs::write(&secret, format!("{SECRET}\n")).unwrap();
     let environment = [
         ("RFC2136_NAMESERVER", server.as_str()),
+        ("RFC2136_POLLING_INTERVAL", "200ms"),
         ("RFC2136_TSIG_KEY", "k1"),
         ("RFC2136_TSIG_SECRET_FILE", secret.to_str().unwrap()),
         ("RFC2136_TSIG_ALGORITHM", "hmac-sha256."),
@@ -171,7 +172,11 @@ async fn wildcards_are_proved_over_the_api_of_powerdns() {
     let pebble = Pebble::start(Wishes { names: Some(&server), ..Wishes::default() }).await;
     let home = Running::prepare(&startup(&pebble, &server, "pdns"), &[("app.yml", ROUTERS)]);
     let url = format!("http://{api}");
-    let environment = [("PDNS_API_URL", url.as_str()), ("PDNS_API_KEY", SECRET)];
+    let environment = [
+        ("PDNS_API_URL", url.as_str()),
+        ("PDNS_API_KEY", SECRET),
+        ("PDNS_POLLING_INTERVAL", "200ms"),
+    ];
     let running = Running::start_with(home, &environment).await;
     let (secure, root) = (running.address("secure"), pebble.root_der());
     for name in ["a.acme.test", "other.a.acme.test", "alias.acme.test"] {
@@ -206,6 +211,7 @@ curl -sf -d '{"host":"'$2'"}' http://NAMES/clear-txt
     std::fs::write(&startup, unseen).unwrap();
     let environment = [
         ("EXEC_PATH", script.to_str().unwrap()),
+        ("EXEC_POLLING_INTERVAL", "200ms"),
         ("EXEC_SEQUENCE_INTERVAL", "1"),
         ("LEGO_DISABLE_CNAME_SUPPORT", "true"),
     ];

@@ -110,6 +110,10 @@ impl AcmeDns {
 
 #[async_methods]
 impl Records for AcmeDns {
+    fn needs_zone(&self) -> bool {
+        false
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let name = &txt.challenge.name;
         let account = match self.store.get(name).await? {

@@ -299,12 +299,18 @@ impl Azure {
         let texts: Vec<Value> = wanted.iter().map(|text| json!({"value": [text]})).collect();
         let body = json!({"properties": {"TTL": self.ttl, "TXTRecords": texts}});
         let done = self.call(Method::PUT, &place, &body).await?;
-        done.map(drop).ok_or_else(|| format!("there is no zone `{}`", txt.zone))
+        done.map(drop).ok_or_else(|| {
+            format!("there is no zone `{}`", self.zone.as_ref().unwrap_or(&txt.zone))
+        })
     }
 }
 
 #[async_methods]
 impl Records for Azure {
+    fn needs_zone(&self) -> bool {
+        self.zone.is_none()
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.change(txt, |mut there| {
             if !there.contains(&txt.value) {

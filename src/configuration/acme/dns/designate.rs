@@ -120,6 +120,10 @@ impl Designate {
 
 #[async_methods]
 impl Sets for Designate {
+    fn needs_zone(&self) -> bool {
+        self.zone.is_none()
+    }
+
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String> {
         let api = self.api().await?;
         let zone = self.zone.as_ref().unwrap_or(&txt.zone);

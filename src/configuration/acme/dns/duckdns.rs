@@ -44,6 +44,10 @@ impl DuckDns {
 
 #[async_methods]
 impl Records for DuckDns {
+    fn needs_zone(&self) -> bool {
+        false
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.update(txt, false).await
     }

@@ -83,6 +83,10 @@ impl GoogleCloud {
 
 #[async_methods]
 impl Sets for GoogleCloud {
+    fn needs_zone(&self) -> bool {
+        self.zone.is_none()
+    }
+
     async fn change(&self, txt: &Txt<'_>, values: Change<'_>) -> Result<(), String> {
         let place = self.place(txt).await?;
         let list = format!("{place}/rrsets?name={}&type=TXT", escaped(&txt.name));

@@ -6,7 +6,7 @@ use dns_update::{DnsRecord, DnsRecordType, DnsUpdater};
 use pontoon_async_methods::async_methods;
 
 use super::variables::Secrets;
-use super::{Records, Txt};
+use super::{Publication, Records, Txt};
 
 /// Redacts credentials from a client's errors, which may quote URLs that contain them.
 pub(super) struct Redacting {
@@ -16,6 +16,14 @@ pub(super) struct Redacting {
 
 #[async_methods]
 impl Records for Redacting {
+    fn needs_zone(&self) -> bool {
+        self.records.needs_zone()
+    }
+
+    async fn publication(&self, txt: &Txt<'_>) -> Result<Publication, String> {
+        self.records.publication(txt).await.map_err(|message| self.secrets.redact(&message))
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.records.add(txt).await.map_err(|message| self.secrets.redact(&message))
     }
@@ -60,11 +68,16 @@ where
 pub(super) struct Updates {
     updater: DnsUpdater,
     ttl: u32,
+    needs_zone: bool,
 }
 
 impl Updates {
     pub(super) fn new(updater: DnsUpdater, ttl: u32) -> Self {
-        Self { updater, ttl }
+        Self { updater, ttl, needs_zone: true }
+    }
+
+    pub(super) fn with_zone(self, needs_zone: bool) -> Self {
+        Self { needs_zone, ..self }
     }
 }
 
@@ -80,6 +93,10 @@ fn message(error: &dns_update::Error) -> String {
 
 #[async_methods]
 impl Records for Updates {
+    fn needs_zone(&self) -> bool {
+        self.needs_zone
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let values = || vec![DnsRecord::TXT(txt.value.clone())];
         let (name, zone, kind) = (&txt.name, &txt.zone, DnsRecordType::TXT);

@@ -36,11 +36,12 @@ mod variables;
 mod visible;
 pub(crate) mod xml;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use pontoon_async_methods::async_methods;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use self::query::NameServers;
@@ -98,6 +99,38 @@ trait Records: Send + Sync {
 
     /// Takes a value away, and no other.
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String>;
+
+    /// Whether it reads [`Txt::zone`].
+    fn needs_zone(&self) -> bool {
+        true
+    }
+
+    /// Asks the provider whether all its name servers have a value that was added.
+    async fn publication(&self, _txt: &Txt<'_>) -> Result<Publication, String> {
+        Ok(Publication::Unknown)
+    }
+}
+
+/// What a provider reports about a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Publication {
+    Pending,
+    Complete,
+    /// The provider does not tell.
+    Unknown,
+}
+
+/// The values of [`Txt::name`] and [`Txt::zone`].
+#[derive(Clone)]
+struct Location {
+    name: String,
+    zone: String,
+}
+
+impl Location {
+    fn txt(self, challenge: &Challenge) -> Txt<'_> {
+        Txt { name: self.name, zone: self.zone, value: challenge.txt(), challenge }
+    }
 }
 
 /// Solves DNS-01 challenges through one provider.
@@ -114,6 +147,8 @@ pub(crate) struct Dns {
     zones: Option<NameServers>,
     follows_aliases: bool,
     checker: PropagationCheck,
+    /// Where the current values were added. Another lookup before the removal could fail, or have another result.
+    locations: parking_lot::Mutex<HashMap<String, Location>>,
 }
 
 impl Dns {
@@ -143,28 +178,28 @@ impl Dns {
                 options,
                 provider.propagation_timeout,
                 provider.interval,
+                provider.margin,
             ),
+            locations: parking_lot::Mutex::default(),
         })
     }
 
-    async fn txt<'a>(&self, challenge: &'a Challenge) -> Result<Txt<'a>, SolveError> {
+    /// Some name servers return no SOA records, so the zone is looked up only if the provider or the caller needs it.
+    async fn locate(&self, challenge: &Challenge, with_zone: bool) -> Result<Location, SolveError> {
         let mut name = format!("_acme-challenge.{}.", challenge.name);
         if self.follows_aliases {
             name = self.names.behind_aliases(&name).await.map_err(|reason| {
                 SolveError(format!("dns-01: looking up the CNAME of `{name}`: {reason}"))
             })?;
         }
-        // Some name servers return no SOA records, so the zone is queried only if it is needed.
-        let own = matches!(&*self.code, "exec" | "httpreq");
-        let zone = if own && !self.checker.need_zone() {
-            String::new()
-        } else {
-            let servers = self.zones.as_ref().unwrap_or(&self.names);
-            servers.zone_of(&name).await.map_err(|reason| {
-                SolveError(format!("dns-01: looking for the zone of `{name}`: {reason}"))
-            })?
-        };
-        Ok(Txt { name, zone, value: challenge.txt(), challenge })
+        if !with_zone && !self.records.needs_zone() {
+            return Ok(Location { name, zone: String::new() });
+        }
+        let servers = self.zones.as_ref().unwrap_or(&self.names);
+        let zone = servers.zone_of(&name).await.map_err(|reason| {
+            SolveError(format!("dns-01: looking for the zone of `{name}`: {reason}"))
+        })?;
+        Ok(Location { name, zone })
     }
 
     fn failed(&self, doing: &str, txt: &Txt<'_>, reason: &str) -> SolveError {
@@ -201,13 +236,16 @@ impl Solver for Dns {
         self.places.is_some()
     }
 
-    async fn present(&self, challenge: &Challenge) -> Result<(), SolveError> {
-        let txt = self.txt(challenge).await?;
+    async fn present(&self, challenge: &Challenge, failures: u32) -> Result<(), SolveError> {
+        let location = self.locate(challenge, self.checker.need_zone()).await?;
+        self.locations.lock().insert(challenge.txt(), location.clone());
+        let txt = location.txt(challenge);
         if let Some(places) = &self.places {
             places.take(place(&self.code, &txt.name), &txt.value).await;
         }
         debug!(name = %txt.name, zone = %txt.zone, provider = %self.code, "adding a TXT record");
         self.add(&txt).await?;
+        let is_published = self.checker.until_published(&*self.records, &txt).await;
         let servers = self.zones.as_ref().unwrap_or(&self.names);
         if let Err(reason) = self.checker.until_visible(&self.names, servers, &txt).await {
             // The CA will not check this record.
@@ -216,14 +254,19 @@ impl Solver for Dns {
             }
             return Err(self.failed("waiting for", &txt, &reason));
         }
+        sleep(self.checker.margin(is_published, failures)).await;
         Ok(())
     }
 
     async fn clean_up(&self, challenge: &Challenge) -> Result<(), SolveError> {
         let value = challenge.txt();
         let _freed = self.places.as_ref().map(|places| Freed(places, &value));
-        let txt = self.txt(challenge).await?;
-        self.remove(&txt).await
+        let known = self.locations.lock().remove(&value);
+        let location = match known {
+            Some(location) => location,
+            None => self.locate(challenge, false).await?,
+        };
+        self.remove(&location.txt(challenge)).await
     }
 }
 
@@ -260,7 +303,8 @@ mod tests {
         assert_eq!(place("exec", name), name);
     }
 
-    /// Behind a name server without SOA records, `exec` and `httpreq` could not be used at all.
+    /// Behind a name server without SOA records, `exec` and `httpreq` could not be used at all. Nor may a failed lookup of
+    /// the alias stop them.
     #[tokio::test]
     async fn own_programs_need_no_zone_without_a_propagation_check() {
         let options = DnsChallenge {
@@ -271,13 +315,13 @@ mod tests {
         };
         let variables = Variables::new(|name| match name {
             "EXEC_PATH" => Some("true".to_owned()),
-            "LEGO_DISABLE_CNAME_SUPPORT" => Some("true".to_owned()),
+            "EXEC_POLLING_INTERVAL" => Some("10ms".to_owned()),
             _ => None,
         });
         let dns = Dns::with(&options, &variables).unwrap();
         let (name, token) = ("a.test".to_owned(), "t".to_owned());
         let challenge = Challenge { name, token, key_authorization: "t.k".to_owned() };
-        dns.present(&challenge).await.unwrap();
+        dns.present(&challenge, 0).await.unwrap();
         dns.clean_up(&challenge).await.unwrap();
     }
 }

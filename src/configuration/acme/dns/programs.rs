@@ -49,6 +49,10 @@ impl Program {
 
 #[async_methods]
 impl Records for Program {
+    fn needs_zone(&self) -> bool {
+        false
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.run("present", txt).await
     }
@@ -93,6 +97,10 @@ impl Server {
 
 #[async_methods]
 impl Records for Server {
+    fn needs_zone(&self) -> bool {
+        false
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         self.call("present", txt).await
     }

@@ -18,6 +18,8 @@ use super::{
 
 /// The timeout of one call to a provider, unless `PREFIX_HTTP_TIMEOUT` is set.
 const CALL_MAX: Duration = Duration::from_secs(30);
+/// The least time from the first sight of a record to its validation, unless `PREFIX_POLLING_INTERVAL` is set.
+const MARGIN_MIN: Duration = Duration::from_secs(5);
 /// Longest that any time of a variable may be.
 const TIME_MAX: Duration = Duration::from_hours(2);
 
@@ -26,6 +28,8 @@ static HAS_HTTP_CLIENT: LazyLock<bool> =
     LazyLock::new(|| catch_unwind(|| HttpClientBuilder::new().build()).is_ok());
 /// Providers that use that client although they are not a [`Client::Library`].
 const WRAP_LIBRARY: [&str; 4] = ["dnsimple", "joker", "lightsail", "namecheap"];
+/// Providers whose client in the library ignores the zone.
+const WITHOUT_ZONE: [&str; 4] = ["ddnss", "dreamhost", "freemyip", "infoblox"];
 
 /// One provider, as configured.
 pub(super) struct Provider {
@@ -36,6 +40,8 @@ pub(super) struct Provider {
     pub(super) propagation_timeout: Duration,
     /// The interval between propagation checks.
     pub(super) interval: Duration,
+    /// From the first sight of a record to its validation.
+    pub(super) margin: Duration,
     /// Between two values, where only one can be there.
     pub(super) pause: Option<Duration>,
 }
@@ -373,7 +379,10 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
             let updater = make(variables, Some(terms.limit));
             variables.complete(code)?;
             updater
-                .map(|updater| -> Box<dyn Records> { Box::new(Updates::new(updater, terms.ttl)) })
+                .map(|updater| -> Box<dyn Records> {
+                    let needs_zone = !WITHOUT_ZONE.contains(&known.code);
+                    Box::new(Updates::new(updater, terms.ttl).with_zone(needs_zone))
+                })
                 .map_err(|error| error.to_string())
         }
         Client::Own(make) => {
@@ -403,6 +412,7 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
             .and_then(|server| NameServers::new(&[server]).ok()),
         propagation_timeout: time("PROPAGATION_TIMEOUT").unwrap_or(seconds(propagation_timeout)),
         interval: time("POLLING_INTERVAL").unwrap_or(seconds(interval)),
+        margin: time("POLLING_INTERVAL").unwrap_or(seconds(interval).max(MARGIN_MIN)),
         pause: time("SEQUENCE_INTERVAL").or(one_value.then_some(PAUSE)),
     })
 }

@@ -9,6 +9,7 @@ use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData, RecordType};
 use pontoon_upstream::resolver::{self, is_conclusive};
 use tokio::time::timeout;
+use tracing::warn;
 
 /// The timeout of one query, as in lego.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,11 +59,17 @@ impl NameServers {
         Err(last)
     }
 
-    /// The name that `name` is an alias of, or itself.
+    /// The name that `name` is an alias of, or itself. As in lego, a name whose lookup fails counts as no alias.
     pub(super) async fn behind_aliases(&self, name: &str) -> Result<String, String> {
         let mut name = name.to_owned();
         for _ in 0..ALIASES_MAX {
-            let response = self.lookup(&name, RecordType::CNAME).await?;
+            let response = match self.lookup(&name, RecordType::CNAME).await {
+                Ok(response) => response,
+                Err(error) => {
+                    warn!(error, name, "the CNAME lookup failed; the name itself gets the record");
+                    return Ok(name);
+                }
+            };
             let alias = response.answers.iter().find_map(|record| match &record.data {
                 RData::CNAME(alias) if is(&record.name, &name) => Some(alias.0.to_ascii()),
                 _ => None,
@@ -114,7 +121,11 @@ impl NameServers {
     async fn addresses(&self, name: &str) -> Result<Vec<String>, String> {
         let mut addresses = Vec::new();
         for kind in [RecordType::A, RecordType::AAAA] {
-            let response = self.lookup(name, kind).await?;
+            let response = match self.lookup(name, kind).await {
+                // Some resolvers filter queries for IPv6 addresses.
+                Err(_) if !addresses.is_empty() => break,
+                response => response?,
+            };
             let found = response.answers.iter().filter_map(|record| record.data.ip_addr());
             addresses.extend(found.map(|address| SocketAddr::new(address, DNS_PORT).to_string()));
         }

@@ -224,6 +224,13 @@ impl Rest {
 
 #[async_methods]
 impl Records for Rest {
+    fn needs_zone(&self) -> bool {
+        let Description { zone, add, record, remove, .. } = self.description;
+        let texts = [add.1, add.2, remove.1, remove.2];
+        let names_zone = texts.iter().any(|text| text.contains("<zone>") || text.contains("<sub>"));
+        names_zone || zone.is_some() || record.is_some()
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = self.zone(txt).await?;
         let response = self.call(&self.description.add, txt, &zone, "").await?;

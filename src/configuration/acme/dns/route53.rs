@@ -1,28 +1,35 @@
 //! `route53` and `lightsail`: AWS, with the keys that AWS's own clients would find.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dns_update::DnsUpdater;
 use dns_update::providers::lightsail::LightsailConfig;
 use http::{HeaderMap, Method};
+use parking_lot::Mutex;
 use pontoon_async_methods::async_methods;
 use pontoon_aws::{Call, Credentials, Keys, Role, Service};
 use pontoon_config::value::Secret;
 use quick_xml::escape::escape;
+use tokio::time::{Instant, sleep};
 
 use super::api::{escaped, form};
 use super::library::ClientPerChange;
 use super::sets::{Change, Sets};
 use super::variables::{Terms, Variables};
 use super::xml::Element;
-use super::{Records, Txt};
+use super::{Publication, Records, Txt};
+use crate::pacer::Pacer;
 
 const VERSION: &str = "/2013-04-01";
 /// The maximum number of pages of zones to search.
 const PAGES_MAX: usize = 100;
 /// The default region.
 const REGION: &str = "us-east-1";
+/// Between two calls of `GetChange`. An account may make five calls per second, and changes need their share.
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Route53 {
     service: Service,
@@ -32,6 +39,10 @@ pub(super) struct Route53 {
     zone: Option<String>,
     private: bool,
     ttl: u32,
+    awaits_changes: bool,
+    /// The ID of the last change of each name that has a value. It covers the earlier changes too.
+    changes: Mutex<HashMap<String, String>>,
+    status_calls: Mutex<Pacer>,
 }
 
 /// The credentials from variables or their files; otherwise they are discovered on demand.
@@ -83,6 +94,11 @@ impl Route53 {
             zone: zone.map(|zone| zone.trim_start_matches("/hostedzone/").to_owned()),
             private: v.is_true("AWS_PRIVATE_ZONE"),
             ttl: terms.ttl,
+            awaits_changes: v
+                .public("AWS_WAIT_FOR_RECORD_SETS_CHANGED")
+                .is_none_or(|value| !value.eq_ignore_ascii_case("false")),
+            changes: Mutex::default(),
+            status_calls: Mutex::new(Pacer::new(STATUS_INTERVAL, 2)),
         }
     }
 
@@ -147,7 +163,12 @@ impl Route53 {
         Ok(None)
     }
 
-    pub(super) async fn submit(&self, zone: &str, change: &SetChange<'_>) -> Result<(), String> {
+    /// Returns the ID of the change.
+    pub(super) async fn submit(
+        &self,
+        zone: &str,
+        change: &SetChange<'_>,
+    ) -> Result<Option<String>, String> {
         let SetChange { action, name, kind, ttl, values } = change;
         let path = format!("/hostedzone/{}/rrset", escaped(zone));
         let record = |value: &String| {
@@ -161,7 +182,8 @@ impl Route53 {
             escape(*name),
             values.iter().map(record).collect::<String>(),
         );
-        self.call(Method::POST, &path, body).await.map(drop)
+        let response = self.call(Method::POST, &path, body).await?;
+        Ok(response.find("Id").map(|id| id.text.trim_start_matches("/change/").to_owned()))
     }
 
     fn unknown(&self, zone: &str) -> String {
@@ -178,6 +200,25 @@ impl Route53 {
 
 #[async_methods]
 impl Sets for Route53 {
+    fn needs_zone(&self) -> bool {
+        self.zone.is_none()
+    }
+
+    async fn publication(&self, txt: &Txt<'_>) -> Result<Publication, String> {
+        let id = self.changes.lock().get(&txt.name).cloned();
+        let Some(id) = id else { return Ok(Publication::Unknown) };
+        let delay = self.status_calls.lock().reserve(Instant::now());
+        sleep(delay).await;
+        let response =
+            self.call(Method::GET, &format!("/change/{}", escaped(&id)), String::new()).await;
+        let response = response.map_err(|error| format!("calling `route53:GetChange`: {error}"))?;
+        Ok(match response.find("Status").map(|status| status.text.as_str()) {
+            Some("INSYNC") => Publication::Complete,
+            Some("PENDING") => Publication::Pending,
+            _ => Publication::Unknown,
+        })
+    }
+
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String> {
         let zone_name = txt.zone.trim_end_matches('.');
         let zone = self.find_zone(zone_name).await?.ok_or_else(|| self.unknown(zone_name))?;
@@ -207,7 +248,13 @@ impl Sets for Route53 {
             Some(ttl) if wanted.is_empty() => ("DELETE", there, ttl),
             _ => ("UPSERT", wanted, self.ttl),
         };
-        self.submit(&zone, &SetChange { action, name: &txt.name, kind: "TXT", ttl, values }).await
+        let change = SetChange { action, name: &txt.name, kind: "TXT", ttl, values };
+        let id = self.submit(&zone, &change).await?;
+        match id.filter(|_| self.awaits_changes && action == "UPSERT") {
+            Some(id) => self.changes.lock().insert(txt.name.clone(), id),
+            None => self.changes.lock().remove(&txt.name),
+        };
+        Ok(())
     }
 }
 
@@ -237,9 +284,14 @@ pub(super) fn lightsail(v: &Variables, terms: &Terms) -> Box<dyn Records> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::super::testing::{Provider, TERMS, change};
     use super::super::variables::testing::environment;
+    use super::super::{Location, PropagationCheck};
     use super::*;
+    use crate::challenge::Challenge;
+    use crate::options::DnsChallenge;
 
     /// The mock follows the API reference, and lists the private zone of the same name first.
     async fn provider() -> Provider {
@@ -278,6 +330,36 @@ mod tests {
         ]);
         let service = Service::at(url, "route53", REGION).unwrap();
         Route53::new(service, REGION.to_owned(), &v, &TERMS)
+    }
+
+    /// Returns whether the record counts as published if `GetChange` responds with these in turn, and how often it was called.
+    async fn publish(statuses: &'static [(u16, &'static str)]) -> (bool, usize) {
+        let polls = AtomicUsize::new(0);
+        let provider = Provider::start(move |received| {
+            let (code, status) = match &*received.call {
+                "GET /2013-04-01/change/C1" => statuses[polls.fetch_add(1, Ordering::Relaxed)],
+                _ => (200, "PENDING"),
+            };
+            let info = format!("<Id>/change/C1</Id><Status>{status}</Status>");
+            Some((code, format!("<R><ChangeInfo>{info}</ChangeInfo></R>")))
+        })
+        .await;
+        let route53 = Route53 { zone: Some("Z1".to_owned()), ..at(&provider.url, "false") };
+        let (name, token) = ("a.test".to_owned(), "t".to_owned());
+        let challenge = Challenge { name, token, key_authorization: "t.k".to_owned() };
+        let name = "_acme-challenge.a.test.".to_owned();
+        let txt = Location { name, zone: String::new() }.txt(&challenge);
+        route53.add(&txt).await.unwrap();
+        let (options, timeout) = (DnsChallenge::default(), Duration::from_mins(1));
+        let checker = PropagationCheck::new(&options, timeout, Duration::ZERO, Duration::ZERO);
+        let is_published = checker.until_published(&route53, &txt).await;
+        (is_published, provider.calls().iter().filter(|call| call.contains("/change/")).count())
+    }
+
+    #[tokio::test]
+    async fn a_change_is_awaited_unless_its_status_cannot_be_read() {
+        assert_eq!(publish(&[(200, "PENDING"), (400, ""), (200, "INSYNC")]).await, (true, 3));
+        assert_eq!(publish(&[(403, ""); 3]).await, (false, 3));
     }
 
     /// The choice between a public and a private zone of one name must be deterministic.

@@ -2,7 +2,7 @@
 
 use pontoon_async_methods::async_methods;
 
-use super::{Records, Txt};
+use super::{Publication, Records, Txt};
 
 /// Maps the current values to the new ones.
 pub(super) type Change<'a> = &'a (dyn Fn(Vec<String>) -> Vec<String> + Send + Sync);
@@ -11,10 +11,26 @@ pub(super) type Change<'a> = &'a (dyn Fn(Vec<String>) -> Vec<String> + Send + Sy
 pub(super) trait Sets: Send + Sync {
     /// Applies `change` to the quoted TXT values of a name.
     async fn change(&self, txt: &Txt<'_>, change: Change<'_>) -> Result<(), String>;
+
+    /// See [`Records::needs_zone`].
+    fn needs_zone(&self) -> bool;
+
+    /// See [`Records::publication`].
+    async fn publication(&self, _txt: &Txt<'_>) -> Result<Publication, String> {
+        Ok(Publication::Unknown)
+    }
 }
 
 #[async_methods]
 impl<T: Sets> Records for T {
+    fn needs_zone(&self) -> bool {
+        Sets::needs_zone(self)
+    }
+
+    async fn publication(&self, txt: &Txt<'_>) -> Result<Publication, String> {
+        Sets::publication(self, txt).await
+    }
+
     async fn add(&self, txt: &Txt<'_>) -> Result<(), String> {
         let value = format!("\"{}\"", txt.value);
         self.change(txt, &|mut there| {

@@ -1,12 +1,22 @@
 //! Propagation checks for TXT records: the option `dnsChallenge.propagation`.
+//!
+//! Name servers are often anycast, and a CA asks from several continents. So a record that is visible here may still be missing
+//! there, unless the provider reports that all its servers have it.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use pontoon_base::waits::capped;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
-use super::Txt;
 use super::query::{self, NameServers};
+use super::{Publication, Records, Txt};
 use crate::options::DnsChallenge;
+
+/// Each failure of an order multiplies the margin by this.
+const MARGIN_GROWTH: u32 = 3;
+/// After this many errors, the provider is no longer asked about a change. The credentials may lack the permission.
+const STATUS_ERRORS_MAX: u32 = 3;
 
 /// The options, with the deprecated ones among them.
 #[derive(Debug, Clone, PartialEq)]
@@ -21,6 +31,8 @@ pub(super) struct PropagationCheck {
     /// After which time it counts as failed.
     propagation_timeout: Duration,
     interval: Duration,
+    /// From the first sight of the record to the first validation.
+    margin: Duration,
 }
 
 impl PropagationCheck {
@@ -28,6 +40,7 @@ impl PropagationCheck {
         options: &DnsChallenge,
         propagation_timeout: Duration,
         interval: Duration,
+        margin: Duration,
     ) -> Self {
         let propagation = options.propagation.clone().unwrap_or_default();
         let delay = propagation.delay_before_checks.positive();
@@ -39,12 +52,47 @@ impl PropagationCheck {
             recursive: propagation.require_all_rns,
             propagation_timeout,
             interval,
+            margin,
         }
     }
 
     /// Whether the zone's authoritative servers are checked.
     pub(super) fn need_zone(&self) -> bool {
         self.any && self.authorities
+    }
+
+    /// Waits while the provider reports the change as pending. Returns whether it has confirmed the publication.
+    pub(super) async fn until_published(&self, records: &dyn Records, txt: &Txt<'_>) -> bool {
+        let poll = async {
+            let mut errors = 0;
+            loop {
+                match records.publication(txt).await {
+                    Ok(Publication::Complete) => return Ok(true),
+                    Ok(Publication::Unknown) => return Ok(false),
+                    Ok(Publication::Pending) => {}
+                    Err(error) if errors + 1 >= STATUS_ERRORS_MAX => return Err(error),
+                    Err(_) => errors += 1,
+                }
+                sleep(self.interval).await;
+            }
+        };
+        let result = timeout(self.propagation_timeout, poll).await;
+        let result = result.unwrap_or_else(|_elapsed| Err("the change is still pending".into()));
+        result.unwrap_or_else(|error| {
+            warn!(error, name = txt.name, "the provider has not confirmed a TXT record");
+            false
+        })
+    }
+
+    /// How much longer to wait after the checks, if the order has failed `failures` times.
+    pub(super) fn margin(&self, is_published: bool, failures: u32) -> Duration {
+        if is_published && failures == 0 {
+            return Duration::ZERO;
+        }
+        let margin = self.margin.saturating_mul(MARGIN_GROWTH.saturating_pow(failures));
+        let margin = capped(margin.min(self.propagation_timeout));
+        // Without checks, the delay has been a margin already.
+        if self.any { margin } else { margin.saturating_sub(self.delay) }
     }
 
     /// Waits until the record is visible on the configured servers. The error names a server that still lacks it.
@@ -103,7 +151,18 @@ mod tests {
     use crate::options::Propagation;
 
     fn checker(options: &DnsChallenge) -> PropagationCheck {
-        PropagationCheck::new(options, Duration::from_mins(1), Duration::from_secs(2))
+        let (interval, margin) = (Duration::from_secs(2), Duration::from_secs(5));
+        PropagationCheck::new(options, Duration::from_mins(1), interval, margin)
+    }
+
+    #[test]
+    fn the_margin_grows_with_each_failure_up_to_the_timeout() {
+        let checker = checker(&DnsChallenge::default());
+        let margins = |is_published| {
+            [0, 1, 2, 3, u32::MAX].map(|failures| checker.margin(is_published, failures).as_secs())
+        };
+        assert_eq!(margins(false), [5, 15, 45, 60, 60]);
+        assert_eq!(margins(true), [0, 15, 45, 60, 60]);
     }
 
     #[test]

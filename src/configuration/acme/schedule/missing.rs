@@ -9,6 +9,7 @@ use crate::coverage::Coverage;
 use crate::on_demand::is_host_name;
 use crate::policy::Policy;
 use crate::state::{Place, Record, id, place_of};
+use crate::suspects;
 use crate::wanted::{is_wildcard, wildcard_for, without_redundant};
 
 /// The orders so far.
@@ -30,12 +31,24 @@ struct Planned {
 pub(super) fn orders(
     facts: &Facts<'_>,
     pending: &BTreeMap<Place, Record>,
+    failing_renewals: &BTreeMap<Place, Record>,
 ) -> BTreeMap<Place, Record> {
     let coverage = facts.coverage;
     let mut orders = Orders { coverage, by_name: BTreeMap::new(), missing: BTreeMap::new() };
     for (place, names) in facts.running {
         let failures = coverage.record(place).failures;
         orders.index(names, &Planned { resolver: place.0.clone(), failures, is_active: true });
+    }
+    // While a part of a split order runs, its other names wait. Otherwise each remainder would be a new order without a backoff.
+    for ((resolver, _), whole) in pending.iter().chain(failing_renewals) {
+        let is_part = |(place, names): (&Place, &Vec<String>)| {
+            place.0 == *resolver && names.iter().all(|name| whole.names.contains(name))
+        };
+        if whole.suspects_any_name() && facts.running.iter().any(is_part) {
+            let failures = whole.failures;
+            let planned = Planned { resolver: resolver.clone(), failures, is_active: true };
+            orders.index(&whole.names, &planned);
+        }
     }
     // Groups that may make other orders unnecessary come first.
     let mut groups: Vec<_> = facts.uncovered.iter().collect();
@@ -84,7 +97,7 @@ fn demanded(coverage: &Coverage<'_>, pending: &BTreeMap<Place, Record>) -> Vec<P
 }
 
 impl Orders<'_> {
-    /// Plans an order and, during its backoff, another one without the names that it failed for.
+    /// Plans an order and, during its backoff, others without the names that it may have failed for.
     fn add(&mut self, resolver: &str, mut open: Vec<String>) {
         let (now, mut failures_min) = (self.coverage.now, 1);
         while !open.is_empty() {
@@ -100,6 +113,9 @@ impl Orders<'_> {
                 &record.names,
                 &Planned { resolver: resolver.to_owned(), failures, is_active },
             );
+            if record.suspects_any_name() && record.not_before(now) > now {
+                self.add_parts(&place, &record);
+            }
             open.retain(|name| !record.failed_names.contains(name));
             self.missing.insert(place, record);
             if is_active || failures < failures_min || open.len() == count {
@@ -107,6 +123,24 @@ impl Orders<'_> {
             }
             // If all names fail, as behind a closed port, a burst of orders would use up the CA's limit on failures.
             failures_min = 2;
+        }
+    }
+
+    /// Plans one attempt for each part of an order that has failed. A part that succeeds leaves a smaller order, which is split
+    /// in turn.
+    fn add_parts(&mut self, place: &Place, whole: &Record) {
+        // A renewal is retried once before it is split.
+        let is_renewal = self.coverage.inventory.at(place).is_some();
+        let failures = whole.failures.saturating_sub(is_renewal.into());
+        for names in suspects::parts(&whole.names, failures) {
+            let place = (place.0.clone(), id(names));
+            let record = self.coverage.record(&place).with_names(names.to_vec());
+            if record.failed_at < whole.failed_at {
+                let (resolver, failures) = (place.0.clone(), record.failures);
+                let is_active = record.not_before(self.coverage.now) <= self.coverage.now;
+                self.index(names, &Planned { resolver, failures, is_active });
+                self.missing.insert(place, record);
+            }
         }
     }
 

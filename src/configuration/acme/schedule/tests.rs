@@ -6,7 +6,7 @@ use super::*;
 use crate::agenda::Agenda;
 use crate::book::testing::{Memory, fake};
 use crate::book::{Asked, Batch, Book as _};
-use crate::state::{Order, State, id, renewal_wanted};
+use crate::state::{ANY_NAME, Order, State, id, renewal_wanted};
 
 const DAY: u64 = 24 * 3600;
 const NOW: u64 = 20_000 * DAY;
@@ -462,6 +462,36 @@ fn the_other_names_of_a_failing_order_go_on_without_it() {
     for (failures, age) in [(2, 70), (1, 85), (1, 95)] {
         assert_eq!(world(failures).holds(&all, age).due(), [["b.test", "c.test"]]);
     }
+}
+
+#[test]
+fn an_order_is_halved_if_no_name_is_known_to_be_at_fault() {
+    let all = ["a.test", "b.test", "c.test", "d.test"];
+    let failed = |failures, failed_at| Record { failed_at, ..failed_for(ANY_NAME, failures) };
+    let world = |failures| World::default().wants(&all).records(&all, failed(failures, NOW - 9));
+    assert_eq!(world(1).due(), [&all[..2], &all[2..]]);
+    assert_eq!(world(2).due(), all.map(|name| [name]));
+    let mut half_failed = world(1).records(&all[..2], Record { next_try: 0, ..failed(1, NOW) });
+    assert_eq!(half_failed.due(), [&all[2..]], "a part is tried once for each failure");
+    half_failed.running.insert(place(&all[2..]), names(&all[2..]));
+    assert!(half_failed.due().is_empty());
+    let half_issued = world(1).records(&all[..2], failed(1, NOW)).holds(&all[2..], 0);
+    assert_eq!(half_issued.due(), [["a.test"], ["b.test"]]);
+    assert!(world(1).holds(&all, 70).due().is_empty(), "there is time for a retry");
+    assert_eq!(world(2).holds(&all, 70).due(), [&all[..2], &all[2..]]);
+}
+
+#[test]
+fn an_on_demand_renewal_is_halved_and_then_omits_the_name_at_fault() {
+    let all = ["a.test", "b.test", "c.test"];
+    let due = |tried: &[&str], suspect| {
+        let mut world = World { is_on_demand: true, ..World::default() }.holds(&all, 80);
+        let record = Record { names: names(tried), next_try: 0, ..failed_for(suspect, 1) };
+        world.state.records.insert(place(&all), record);
+        world.due()
+    };
+    assert_eq!(due(&all, ANY_NAME), [&all[..2]]);
+    assert_eq!(due(&all[..1], "a.test"), [&all[1..]]);
 }
 
 /// A name that can no longer be validated, such as a sold domain, would fail each renewal.

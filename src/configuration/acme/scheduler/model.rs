@@ -35,6 +35,8 @@ const STAGING: &str = "https://staging.test/";
 const CAS: [&str; 4] = ["https://one.test/", "https://two.test/", "https://three.test/", STAGING];
 const RESOLVERS: [&str; 3] = ["r1", "r2", "r3"];
 const HOSTS: [&str; 6] = ["a.test", "*.a.test", "x.a.test", "y.a.test", "b.test", "c.test"];
+/// If one of these is broken, the CA does not tell which name has failed.
+const UNNAMED: [&str; 3] = ["a.test", "y.a.test", "b.test"];
 const CUSTOMERS: [&str; 4] = ["k.shop", "l.shop", "m.shop", "n.shop"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,6 +213,7 @@ impl Model {
             self.check_order(job);
             return Err(Failure::NotAllowed);
         }
+        job.account = "account".to_owned();
         if let Some(&fault) = self.faults.get(job.directory.as_str()) {
             let ca = (job.resolver.name.clone(), job.directory.clone());
             let until = self.leader.embargoes.entry(ca).or_default();
@@ -228,7 +231,12 @@ impl Model {
         });
         self.check_order(job);
         if let Some(name) = names.iter().find(|name| self.broken.contains(name.as_str())) {
-            return Err(Failure::Unproved { name: name.clone(), why: Refusal::default() });
+            let why = Refusal::default();
+            return Err(if UNNAMED.contains(&name.as_str()) {
+                Error::GivenUp(why).into()
+            } else {
+                Failure::Unproved { name: name.clone(), why, is_tls_challenge: false }
+            });
         }
         if job.is_rehearsal {
             return Ok(Outcome::Rehearsed);

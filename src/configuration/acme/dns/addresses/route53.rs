@@ -61,6 +61,6 @@ impl AddressApi for Route53 {
         };
         let name = format!("{}.", write.name);
         let change = SetChange { action, name: &name, kind: write.kind, ttl: write.ttl(), values };
-        Ok(self.submit(&write.zone.id, &change).await?)
+        Ok(self.submit(&write.zone.id, &change).await.map(drop)?)
     }
 }
