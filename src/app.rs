@@ -3,6 +3,7 @@
 pub(crate) mod address_records;
 pub(crate) mod allocator;
 mod causes;
+mod certificate_files;
 mod components;
 mod control_plane;
 mod crowdsec;
@@ -320,10 +321,8 @@ fn start_control_loops(components: &Components) -> Vec<&'static str> {
             ready,
             tasks.clone(),
         ));
-    } else {
-        let keep = components.resolvers.clone().keep(tasks.stop_token());
-        tasks.spawn(store.replica().until_released(keep));
     }
+    certificate_files::start(components);
     let mut dependencies = features.dependencies.clone();
     dependencies.push(components.resolvers.clone());
     components.work.start(dependencies, tasks)

@@ -1,6 +1,5 @@
 //! Reads the startup configuration, and reports a file that differs from what runs.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use parking_lot::Mutex;
 use pontoon_api::ControlPlane;
 use pontoon_base::task::Group;
 use pontoon_config::value::read_text;
+use pontoon_control::tls::stamp::Stamp;
 use pontoon_feature::{Diagnostic, Severity, Subject};
 use pontoon_startup::{Current, Inputs, LoadError, Loaded, Origin, Startup};
 use tokio::task::spawn_blocking;
@@ -78,14 +78,8 @@ pub(crate) fn read_bounded(path: &Path) -> std::io::Result<String> {
     read_text(path)
 }
 
-/// Changes with a file's identity, content and permissions.
-type Stamp = Option<(u64, u64, i64, i64)>;
 type Content = Result<Arc<Startup>, String>;
-
-fn stamp(path: &Path) -> Stamp {
-    let metadata = std::fs::metadata(path).ok()?;
-    Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
-}
+type LastRead = (Option<Stamp>, Arc<Startup>, Content);
 
 struct Watcher {
     source: Source,
@@ -93,7 +87,7 @@ struct Watcher {
     peer: String,
     running: Current,
     /// The last read, with what was running then: the result also depends on files that the options name.
-    last: Mutex<Option<(Stamp, Arc<Startup>, Content)>>,
+    last: Mutex<Option<LastRead>>,
 }
 
 impl Watcher {
@@ -115,7 +109,7 @@ impl Watcher {
     /// Blocks.
     fn read(&self, running: &Arc<Startup>) -> Content {
         let mut last = self.last.lock();
-        let now = stamp(&self.path);
+        let now = Stamp::of(&self.path);
         last.take_if(|(known, then, _)| *known != now || !Arc::ptr_eq(then, running));
         let load =
             || self.source.load().map(|it| Arc::new(it.startup)).map_err(|it| it.to_string());

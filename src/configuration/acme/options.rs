@@ -103,8 +103,9 @@ pub struct Acme {
     pub(crate) email_addresses: Vec<String>,
     /// Omits the common name from certificate requests. Default: false.
     pub(crate) disable_common_name: bool,
-    /// File that stores the account and certificates if no cluster is configured. In a cluster, the
-    /// leader imports it once, if the resolver is new. Default: acme.json.
+    /// File that stores the account and certificates. In a cluster, the leader imports it once, if
+    /// the resolver is new. From then on each peer keeps it current for other programs, and creates
+    /// it only if the path is not the default. Default: acme.json.
     #[default("acme.json".to_owned())]
     #[schemars(extend("x-machine-specific" = true))]
     pub storage: String,

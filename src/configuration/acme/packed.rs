@@ -134,16 +134,24 @@ impl<'a> Fields<'a> {
     /// The certificate in PEM.
     pub(crate) fn issued(&self, issuers: &[CertificateDer<'_>]) -> Issued {
         let ders = std::iter::once(self.leaf).chain(issuers.iter().map(|der| &**der));
-        let label = match PrivateKeyDer::try_from(self.key) {
+        Issued::from_der(self.names(), ders, self.key)
+    }
+}
+
+impl Issued {
+    /// Encodes a chain and its key as PEM.
+    pub fn from_der<'a>(
+        names: Vec<String>,
+        chain: impl Iterator<Item = &'a [u8]>,
+        key: &[u8],
+    ) -> Self {
+        let label = match PrivateKeyDer::try_from(key) {
             Ok(PrivateKeyDer::Pkcs1(_)) => "RSA PRIVATE KEY",
             Ok(PrivateKeyDer::Sec1(_)) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        Issued {
-            names: self.names(),
-            chain: ders.map(|der| pem("CERTIFICATE", der)).collect(),
-            key: pem(label, self.key).into(),
-        }
+        let chain = chain.map(|der| pem("CERTIFICATE", der)).collect();
+        Self { names, chain, key: pem(label, key).into() }
     }
 }
 

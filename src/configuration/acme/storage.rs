@@ -3,18 +3,17 @@
 //! Traefik v3: `acme.storage`. The format is the same, and a file that others can read is rejected too. Fields from a newer
 //! Traefik are preserved.
 //!
-//! Differs: the file is replaced in one step and synced, so that neither a crash nor a full disk leaves half of it. Where
-//! it cannot be replaced (a file that is mounted into a container), it is written in place.
+//! Differs: each write is synced and has a safety copy, so that neither a crash nor a full disk loses a certificate.
 //!
 //! Differs: new accounts have P-256 keys, which Traefik cannot read. They are written without `Email`, so that Traefik registers
 //! its own account and keeps the certificates.
 
+mod in_place;
+
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -98,21 +97,24 @@ pub fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error
     Ok((content.resolvers(), content.unread()))
 }
 
-/// Replaces the entries of `resolvers`, and preserves the rest of the file. The write is atomic, and only the owner gets access.
-/// Blocks until the file is on disk.
+/// Replaces the entries of `resolvers`, and preserves the rest of the file. A file that has this content already is not touched,
+/// and one that a crash has left half written is repaired. Blocks until the file is on disk.
 pub fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
-    let mut content = Content::read(path)?;
+    let old = Content::read(path)?;
+    let mut content = old.clone();
     for (name, stored) in resolvers {
         content.put(name, stored);
     }
-    // A link stays, its target is written.
-    let target = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let bytes = content.to_bytes();
-    let written = match replace(&target, &bytes) {
-        Err(error) if target.exists() && is_irreplaceable(&error) => in_place(&target, &bytes),
-        written => written,
-    };
+    if content == old && in_place::leftover(path).is_none() {
+        return Ok(());
+    }
+    let written = in_place::write(path, &content.to_bytes());
     written.map_err(|source| Error::Write { path: path.to_owned(), source })
+}
+
+/// Completes a write that a crash has interrupted, if there is one. Blocks.
+pub fn repair(path: &Path) -> Result<(), Error> {
+    if in_place::leftover(path).is_some() { write(path, &Resolvers::new()) } else { Ok(()) }
 }
 
 /// A file with all certificates of the inventory, in pieces, so that it is never in memory as a whole. `directories` names
@@ -173,7 +175,24 @@ pub fn split(bytes: &[u8], count: usize) -> Result<Vec<Vec<u8>>, serde_json::Err
 struct Content(Map<String, Value>);
 
 impl Content {
+    /// After an interrupted write the safety copy counts, because a mix of old and new content can be valid JSON.
     fn read(path: &Path) -> Result<Self, Error> {
+        let content = Self::read_file(path);
+        let Some(copy) = in_place::leftover(path) else { return content };
+        let is_suspect = match &content {
+            Ok(_) => !in_place::is_newer(path, &copy),
+            Err(error) => matches!(error, Error::Format { .. }),
+        };
+        // The copy is gone if the write was only in progress.
+        match is_suspect.then(|| Self::read_file(&copy)) {
+            Some(Ok(copied)) if !copied.0.is_empty() => Ok(copied),
+            Some(Ok(_)) => Self::read_file(path),
+            Some(Err(error)) => Err(error),
+            None => content,
+        }
+    }
+
+    fn read_file(path: &Path) -> Result<Self, Error> {
         let failed = |source| Error::Read { path: path.to_owned(), source };
         let file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
@@ -250,37 +269,6 @@ impl Content {
             if certificates.is_empty() { Value::Null } else { certificates.into() };
         self.0.sort_keys();
     }
-}
-
-/// Whether the file is mounted, or its directory allows no replacement. A full or failing disk must not get to overwrite it.
-fn is_irreplaceable(error: &std::io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::ResourceBusy
-            | ErrorKind::CrossesDevices
-            | ErrorKind::PermissionDenied
-            | ErrorKind::ReadOnlyFilesystem
-            | ErrorKind::InvalidInput
-            | ErrorKind::Unsupported
-    )
-}
-
-/// Overwrites the old content only once the disk has room for the new one. JSON allows the spaces that reserve it.
-fn in_place(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
-    let old_length = file.metadata()?.len();
-    let old_bytes = usize::try_from(old_length).map_err(std::io::Error::other)?;
-    let reserve = vec![b' '; bytes.len().saturating_sub(old_bytes)];
-    if let Err(error) = file.write_all_at(&reserve, old_length).and_then(|()| file.sync_all()) {
-        // Spaces that have not reached the disk would be zeros after a reboot.
-        drop(file.set_len(old_length));
-        return Err(error);
-    }
-    let mut padded = bytes.to_vec();
-    padded.resize(bytes.len().max(old_bytes), b' ');
-    file.write_all_at(&padded, 0)?;
-    file.sync_all()?;
-    file.set_len(bytes.len() as u64)
 }
 
 fn account(account: &Value) -> Option<Account> {
@@ -525,6 +513,42 @@ mod tests {
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         let text = std::fs::read_to_string(&target).unwrap();
         assert!(text.contains("\"another\"") && text.contains("\"Later\": 1"), "{text}");
+    }
+
+    /// A bind mount and a watch both hold on to the inode.
+    #[test]
+    fn a_reader_that_holds_the_file_sees_it_grow_and_shrink() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (path, held) = (temporary.path().join("acme.json"), temporary.path().join("held"));
+        create(&path).unwrap();
+        std::fs::hard_link(&path, &held).unwrap();
+        let (full, _) = parse(FILE.as_bytes()).unwrap();
+        for resolvers in [full, Resolvers::from([("le".to_owned(), Stored::default())])] {
+            write(&path, &resolvers).unwrap();
+            assert_eq!(read(&held).unwrap(), resolvers);
+        }
+        assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn an_interrupted_write_is_completed_unless_the_file_was_edited_later() {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("acme.json");
+        let copy = temporary.path().join("acme.json.pending");
+        let mixed = FILE.replace("Y2VydGlm", "AAAAAAAA");
+        let repaired = |found: &str, hours_later: u64| {
+            replace(&copy, FILE.as_bytes()).unwrap();
+            replace(&path, found.as_bytes()).unwrap();
+            let time = copy.metadata().unwrap().modified().unwrap();
+            let time = time + std::time::Duration::from_hours(hours_later);
+            File::open(&path).unwrap().set_modified(time).unwrap();
+            repair(&path).unwrap();
+            assert!(!copy.exists());
+            std::fs::read_to_string(&path).unwrap()
+        };
+        assert_eq!(repaired(&mixed, 0), FILE);
+        assert_eq!(repaired("{\"le\": {", 1), FILE);
+        assert_eq!(repaired(&mixed, 1), mixed);
     }
 
     prop_compose! {

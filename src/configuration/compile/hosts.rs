@@ -34,6 +34,16 @@ impl Compiled {
         options.map_or(Handshake::Closed, |options| self.memory.tls.handshake(options, host))
     }
 
+    /// The certificate that visitors get for `host`, if there is one for that name.
+    pub fn certificate_of(&self, host: &str) -> Option<Arc<Pair>> {
+        self.memory.tls.certificate_of(host)
+    }
+
+    /// The private key of a certificate that a provider has configured, in PEM.
+    pub fn configured_key(&self, pair: &Arc<Pair>) -> Option<&str> {
+        self.memory.tls.key_of(pair, &self.memory.sources)
+    }
+
     /// For a TCP router that terminates TLS with `options`.
     pub fn tcp_handshake(&self, router: &str, options: &str, host: &str) -> Handshake {
         self.memory.tls.handshake(&Tls::qualify(options, split(router).1), host)

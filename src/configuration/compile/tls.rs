@@ -150,6 +150,25 @@ impl Tls {
         self.pairs.values().filter_map(|(_, pair, _)| pair.as_ref())
     }
 
+    /// What a handshake gets for `host`, unless that is a default certificate for other names. All usable options agree on it.
+    pub(crate) fn certificate_of(&self, host: &str) -> Option<Arc<Pair>> {
+        self.built.keys().find_map(|options| match self.handshake(options, host) {
+            Handshake::Serves(pair) => pair.covers(host).then_some(pair),
+            Handshake::UnknownName | Handshake::Closed => None,
+        })
+    }
+
+    /// The text of the `keyFile` that `pair` was read from.
+    pub(crate) fn key_of<'a>(&'a self, pair: &Arc<Pair>, sources: &'a Sources) -> Option<&'a str> {
+        let is_it = |other: Option<&Arc<Pair>>| other.is_some_and(|it| Arc::ptr_eq(it, pair));
+        if is_it(self.default_pair.as_ref()) {
+            let store = sources.values().find_map(|source| source.tls_stores.get(DEFAULT))?;
+            return Some(store.default_certificate.as_ref()?.key_file.as_str());
+        }
+        let (options, ..) = self.pairs.values().find(|(_, other, _)| is_it(other.as_ref()))?;
+        Some(options.key_file.as_str())
+    }
+
     fn read_pairs(&mut self, sources: &Sources, previous: &Self) {
         // Below feature level 4, resolvers keep theirs in documents. Those are served as `Settings::issued`, too.
         for (provider, source) in sources.iter().filter(|(name, _)| !name.ends_with(".acme")) {

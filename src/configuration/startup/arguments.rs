@@ -9,8 +9,9 @@ use pontoon_config::node::flags;
 use super::{LoadError, Startup};
 
 /// The keys whose children are user-defined names.
-const NAMED: [&str; 4] = [
+const NAMED: [&str; 5] = [
     "entrypoints.",
+    "certificateexports.",
     "certificatesresolvers.",
     "experimental.plugins.",
     "experimental.localplugins.",

@@ -278,6 +278,7 @@ pub(super) fn refused(startup: &Startup) -> Vec<String> {
     let mut problems = Vec::new();
     entry_points(startup, &mut problems);
     resolvers(startup, &mut problems);
+    super::certificate_exports::check(&startup.certificate_exports, &mut problems);
     providers(startup, &mut problems);
     observability(startup, &mut problems);
     api(startup, &mut problems);

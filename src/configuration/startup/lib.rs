@@ -3,6 +3,7 @@
 //! This module only arranges the option types of all components under Traefik's keys.
 
 mod arguments;
+mod certificate_exports;
 mod check;
 pub mod flags;
 mod load;
@@ -24,6 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use arguments::is_switch;
+pub use certificate_exports::CertificateExport;
 pub use check::{ignored_names, is_startup, misplaced, unknown};
 
 pub use pontoon_settings::{
@@ -88,6 +90,9 @@ pub struct Startup {
     pub providers: Providers,
     /// Sources of automatic certificates, by name.
     pub certificates_resolvers: BTreeMap<String, pontoon_acme::options::Resolver>,
+    /// Pontoon extension. PEM files that this peer keeps current for other programs, by name. Default: none.
+    #[schemars(extend("x-machine-specific" = true))]
+    pub certificate_exports: BTreeMap<String, CertificateExport>,
     /// The error and debug log. Default: errors, on standard output.
     pub log: Option<Log>,
     /// The access log. Default: off.

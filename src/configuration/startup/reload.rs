@@ -52,6 +52,7 @@ sections! {
         "accessLog" => access_log,
         "api" => api,
         "bodies" => bodies,
+        "certificateExports" => certificate_exports,
         "certificatesResolvers" => certificates_resolvers,
         "core" => core,
         "entryPoints" => entry_points,

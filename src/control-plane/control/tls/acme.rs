@@ -1,8 +1,9 @@
-//! Runs the certificate resolvers on the leader and stores their results; without a cluster, also in `acme.json`.
+//! Runs the certificate resolvers on the leader and stores their results, also in `acme.json`.
 
 mod answers;
 pub(crate) mod index;
 mod local;
+mod mirror;
 mod shelf;
 
 use std::collections::BTreeMap;
@@ -67,6 +68,8 @@ pub struct Resolvers {
     /// Whose files cannot be read or made, and why. Without a cluster they order nothing: it would be lost, and ordered again and
     /// again.
     unreadable: Mutex<BTreeMap<String, String>>,
+    /// Why the last write of `acme.json` failed, for each such file.
+    write_errors: Mutex<Vec<String>>,
 }
 
 impl Resolvers {
@@ -81,6 +84,7 @@ impl Resolvers {
             outages: Arc::default(),
             gate: Arc::default(),
             unreadable: Mutex::default(),
+            write_errors: Mutex::default(),
         }
     }
 
@@ -201,8 +205,18 @@ impl Resolvers {
         self.unreadable.lock()
     }
 
-    /// Where no cluster is configured: keeps the files as the documents are, until `stop` and once more then.
+    /// Why files of `storage` are outdated.
+    pub fn write_errors(&self) -> Vec<String> {
+        self.write_errors.lock().clone()
+    }
+
+    /// Keeps the files as the documents are, until `stop`. Without a cluster they are the only copy, and are written once more then.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
+        if self.store.cluster().is_some() {
+            return mirror::run(&self, &stop).await;
+        }
+        let configured = self.options();
+        drop(tokio::task::spawn_blocking(move || repair_files(&configured)).await);
         let mut watch = self.store.watch();
         let (mut written, mut written_for) = (self.store.inventory(), self.options());
         let mut reloads = self.options.subscribe();
@@ -218,7 +232,14 @@ impl Resolvers {
             unmoved.retain(|name, it| has_same_file(&written_for, name, it));
             let write =
                 move || write_files(&resolvers.files(&unmoved, &old), resolvers.files(&all, &new));
-            let failed = !is_same && !tokio::task::spawn_blocking(write).await.unwrap_or(false);
+            let errors = if is_same {
+                Vec::new()
+            } else {
+                let errors = tokio::task::spawn_blocking(write).await;
+                errors.unwrap_or_else(|panic| vec![panic.to_string()])
+            };
+            let failed = !errors.is_empty();
+            *self.write_errors.lock() = errors;
             if !failed {
                 (written, written_for) = (now, options);
             }
@@ -249,18 +270,31 @@ impl Resolvers {
         let unreadable = self.unreadable().clone();
         for (name, options) in resolvers.iter().filter(|(name, _)| !unreadable.contains_key(*name))
         {
-            let account = inventory.state().account(name, &options.ca_server).cloned();
-            let mut stored = Stored { account, ..Stored::default() };
-            for certificate in inventory.of_resolver(name) {
-                let issued = certificate.issued();
-                stored
-                    .provenance
-                    .insert(state::id(&issued.names), Provenance::of(inventory, certificate));
-                stored.certificates.push(issued);
-            }
+            let stored = stored_of(name, options, inventory);
             files.entry(PathBuf::from(&options.storage)).or_default().insert(name.clone(), stored);
         }
         files
+    }
+}
+
+/// What a file is to hold of one resolver.
+fn stored_of(name: &str, options: &Acme, inventory: &Inventory) -> Stored {
+    let account = inventory.state().account(name, &options.ca_server).cloned();
+    let mut stored = Stored { account, ..Stored::default() };
+    for certificate in inventory.of_resolver(name) {
+        let issued = certificate.issued();
+        stored.provenance.insert(state::id(&issued.names), Provenance::of(inventory, certificate));
+        stored.certificates.push(issued);
+    }
+    stored
+}
+
+/// Other programs cannot read a file that a crash has left half written. Blocks.
+fn repair_files(resolvers: &Configured) {
+    for options in resolvers.values() {
+        if let Err(error) = storage::repair(options.storage.as_ref()) {
+            error!(%error, "an interrupted write of certificates was not completed");
+        }
     }
 }
 
@@ -268,22 +302,22 @@ fn has_same_file(known: &Configured, name: &str, options: &Acme) -> bool {
     known.get(name).is_some_and(|it| it.storage == options.storage)
 }
 
-/// Writes the files whose content differs in `new`; false if one cannot be written. Blocks.
+/// Writes the files whose content differs in `new`; returns the errors. Blocks.
 fn write_files(
     old: &BTreeMap<PathBuf, BTreeMap<String, Stored>>,
     new: BTreeMap<PathBuf, BTreeMap<String, Stored>>,
-) -> bool {
-    let mut is_written = true;
+) -> Vec<String> {
+    let mut errors = Vec::new();
     for (path, stored) in new {
         if old.get(&path) != Some(&stored)
             && let Err(error) = storage::write(&path, &stored)
         {
-            is_written = false;
+            errors.push(error.to_string());
             let file = path.display();
             error!(%error, %file, "certificates are not stored: a restart would lose them");
         }
     }
-    is_written
+    errors
 }
 
 /// Stores what a file held of one resolver.

@@ -14,8 +14,17 @@ use serde_json::Value;
 /// All files together. In base64 they must fit into one response.
 const BYTES_MAX: u64 = 48 << 20;
 /// Startup options that name what a peer writes itself, or what a joining machine gets in another way.
-const OWN_OPTIONS: [&str; 8] =
-    ["accessLog", "api", "backups", "dataDir", "file", "log", "secretFile", "storage"];
+const OWN_OPTIONS: [&str; 9] = [
+    "accessLog",
+    "api",
+    "backups",
+    "certificateExports",
+    "dataDir",
+    "file",
+    "log",
+    "secretFile",
+    "storage",
+];
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

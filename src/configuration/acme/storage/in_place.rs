@@ -1,0 +1,89 @@
+//! Overwrites a file without replacing it, so that a bind mount of it and a watch on it see the change.
+//!
+//! The new content goes to a safety copy first. That copy exists only while the file may be half written.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pontoon_base::state_file::replace;
+
+/// A file that was modified this long after its safety copy has been written by somebody else since.
+const WRITE_MAX: Duration = Duration::from_mins(1);
+
+/// Creates the file if it is missing. Blocks until it is on disk.
+pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = match OpenOptions::new().write(true).open(path) {
+        // A file without write permission, or of another owner, can still be replaced.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            return replace(&target(path), bytes).and_then(|()| remove_copy(path));
+        }
+        file => file?,
+    };
+    // Peers may share the file, and so do two processes during an upgrade. Not every file system has locks.
+    if let Err(TryLockError::WouldBlock) = file.try_lock() {
+        return Err(io::Error::new(ErrorKind::WouldBlock, "another process is writing it"));
+    }
+    let copy = copy_of(path);
+    let was_interrupted = copy.exists();
+    match replace(&copy, bytes) {
+        // A file that is mounted into a read-only container has no place for a copy.
+        Err(error) if is_read_only(&error) => {}
+        copied => copied?,
+    }
+    let length = reserve(&file, bytes.len()).inspect_err(|_| {
+        if !was_interrupted {
+            drop(fs::remove_file(&copy));
+        }
+    })?;
+    let mut padded = bytes.to_vec();
+    padded.resize(length, b' ');
+    file.write_all_at(&padded, 0)?;
+    file.sync_all()?;
+    file.set_len(bytes.len() as u64)?;
+    remove_copy(path)
+}
+
+fn remove_copy(path: &Path) -> io::Result<()> {
+    leftover(path).map_or(Ok(()), fs::remove_file)
+}
+
+/// The safety copy that an interrupted write has left.
+pub(super) fn leftover(path: &Path) -> Option<PathBuf> {
+    Some(copy_of(path)).filter(|copy| copy.is_file())
+}
+
+/// Whether the file has been edited, or replaced by another, since the write that left `copy`.
+pub(super) fn is_newer(path: &Path, copy: &Path) -> bool {
+    let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+    modified(path) > modified(copy).and_then(|time| time.checked_add(WRITE_MAX))
+}
+
+/// A link stays, and its target is written.
+fn target(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn copy_of(path: &Path) -> PathBuf {
+    target(path).with_added_extension("pending")
+}
+
+fn is_read_only(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+}
+
+/// Extends the file to at least `bytes` with spaces, which JSON allows, so that a full disk cannot interrupt the overwriting.
+/// Returns its length.
+fn reserve(file: &File, bytes: usize) -> io::Result<usize> {
+    let old_length = file.metadata()?.len();
+    let old_bytes = usize::try_from(old_length).map_err(io::Error::other)?;
+    let spaces = vec![b' '; bytes.saturating_sub(old_bytes)];
+    if let Err(error) = file.write_all_at(&spaces, old_length).and_then(|()| file.sync_all()) {
+        // Spaces that have not reached the disk would be zeros after a reboot.
+        drop(file.set_len(old_length));
+        return Err(error);
+    }
+    Ok(bytes.max(old_bytes))
+}
