@@ -110,7 +110,11 @@ fn failures_of_a_ca() -> Vec<Failure> {
         Error::Fetch { url: String::new(), source: FetchError::Timeout(Duration::ZERO) }.into(),
         Error::Unexpected { url: String::new(), reason: "a maintenance page".to_owned() }.into(),
         Error::GivenUp(refusal("serverInternal")).into(),
-        Failure::Unproved { name: String::new(), why: refusal("serverInternal") },
+        Failure::Unproved {
+            name: String::new(),
+            why: refusal("serverInternal"),
+            is_tls_challenge: false,
+        },
     ]
 }
 
