@@ -443,6 +443,23 @@ impl<'a> Item<'a> {
         parts
     }
 
+    /// Whether an operator has given a router this service with `servers: []`, so that its requests are rejected. In the output of
+    /// a program, such as that of the HTTP provider, an empty list may be an outage.
+    pub(super) fn is_empty_on_purpose(self) -> bool {
+        let is_explicitly_empty = match self.service_report() {
+            Some(Service::Http(one)) => {
+                let balancer = one.object.options.load_balancer.as_ref();
+                balancer.is_some_and(|it| it.servers.is_explicitly_empty())
+            }
+            Some(Service::Tcp(one)) => {
+                let balancer = one.object.options.load_balancer.as_ref();
+                balancer.is_some_and(|it| it.servers.is_explicitly_empty())
+            }
+            Some(Service::Udp(_)) | None => false,
+        };
+        is_explicitly_empty && self.has_router() && matches!(self.provider(), "file" | "cluster")
+    }
+
     /// Whether a router names this service directly.
     pub(super) fn has_router(self) -> bool {
         self.service_report().is_some_and(|service| match service {

@@ -86,6 +86,7 @@ fn bypassed(services: &[Item<'_>]) -> HashSet<String> {
 fn inspect(kind: Kind, service: Item<'_>, is_bypassed: bool, findings: &mut Findings) -> bool {
     match service.is_up() {
         None | Some((true, false)) => return false,
+        Some((false, _)) if service.is_empty_on_purpose() => return false,
         Some((false, _)) => {
             // Alert rules take `no_server` for an outage, whatever its severity.
             let (severity, what) =

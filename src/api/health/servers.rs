@@ -27,7 +27,7 @@ impl<'a> Health<'a> {
             // Other children may take the requests of a child that fails.
             let outage = if index == 0 { State::Bad } else { State::Warn };
             let statuses = service.server_statuses().unwrap_or_default();
-            if matches!(service.is_up(), Some((false, _))) {
+            if matches!(service.is_up(), Some((false, _))) && !service.is_empty_on_purpose() {
                 faults.push(Fault::new(
                     outage,
                     format!("{name} has no usable server."),

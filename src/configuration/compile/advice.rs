@@ -120,6 +120,7 @@ impl Compiled {
                 let urls = service
                     .load_balancer
                     .as_ref()
+                    .filter(|it| !it.servers.is_explicitly_empty())
                     .map(|it| it.servers.iter().map(|server| &*server.url));
                 let mut reasons = urls.map(servers).unwrap_or_default();
                 let same_site = service
@@ -142,6 +143,7 @@ impl Compiled {
             "tcp/services" => {
                 let balancer =
                     source.tcp_services.get(short).and_then(|it| it.load_balancer.as_ref());
+                let balancer = balancer.filter(|it| !it.servers.is_explicitly_empty());
                 let addresses = balancer.map(|it| it.servers.iter().map(|server| &*server.address));
                 ("tcp/services", addresses.map(servers).unwrap_or_default())
             }

@@ -141,12 +141,25 @@ impl Draft {
         }
         let mut configuration = decoded(guards, false, &mut problems);
         configuration.merge(decoded(others, true, &mut problems));
+        mark_servers_discovered(&mut configuration);
         if wants_default && !has_default(&configuration) {
             let root = json!({"tls": {"options": {"default": closed()}}});
             let Value::Object(root) = root else { return (configuration, problems) };
             configuration.merge(decoded(root, false, &mut problems));
         }
         (configuration, problems)
+    }
+}
+
+/// A Service without endpoints is translated to `servers: []`, but nobody has intended that.
+fn mark_servers_discovered(configuration: &mut Configuration) {
+    let http = configuration.http.iter_mut().flat_map(|it| it.services.values_mut());
+    for balancer in http.filter_map(|it| it.load_balancer.as_mut()) {
+        balancer.servers.mark_discovered();
+    }
+    let tcp = configuration.tcp.iter_mut().flat_map(|it| it.services.values_mut());
+    for balancer in tcp.filter_map(|it| it.load_balancer.as_mut()) {
+        balancer.servers.mark_discovered();
     }
 }
 

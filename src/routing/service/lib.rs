@@ -20,6 +20,7 @@ mod mirroring;
 mod options;
 mod respond;
 mod retry_budget;
+mod server_list;
 mod silent_owner;
 pub mod state;
 mod sticky;
@@ -44,6 +45,7 @@ pub use options::Cookie;
 pub use options::{Concurrency, LoadBalancer, Options, SAME_SITES, Server};
 
 pub use pontoon_upstream::peer::{Owner, server_name, without_owner};
+pub use server_list::ServerList;
 pub use state::{AddressStatus, ServerStatus, State};
 
 pub use sticky::Sticky;

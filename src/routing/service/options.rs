@@ -12,6 +12,7 @@ use pontoon_upstream::peer::{Owner, qualified_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ServerList;
 use super::ai::Ai;
 use super::endpoints::Limit;
 use super::files::Files;
@@ -111,8 +112,9 @@ impl Options {
 pub struct LoadBalancer {
     /// Sticky sessions (session affinity). Default: none.
     pub sticky: Option<ServerSticky>,
-    /// Upstream servers. Without any, every request gets 503.
-    pub servers: Vec<Server>,
+    /// Upstream servers. Without any, every request gets 503, which is a problem unless you write `servers: []`.
+    #[schemars(with = "Vec<Server>")]
+    pub servers: ServerList<Server>,
     /// `wrr`, `p2c`, `hrw` or `leasttime`. Default: `wrr`.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[default("wrr".to_owned())]

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use pontoon_config::secret::Mark;
 use pontoon_config::value::{Domain, Duration, FileOrContent};
 use pontoon_options::options;
-use pontoon_service::Concurrency;
+use pontoon_service::{Concurrency, ServerList};
 use pontoon_tls::options::{KeyPair, Spiffe};
 use pontoon_upstream::PeerCertSan;
 use pontoon_upstream::peer::{Owner, qualified_name};
@@ -107,8 +107,9 @@ pub struct Service {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpLoadBalancer")]
 pub struct LoadBalancer {
-    /// Upstream servers. Without a usable one, connections are closed.
-    pub servers: Vec<Server>,
+    /// Upstream servers. Without a usable one, connections are closed, which is a problem unless you write `servers: []`.
+    #[schemars(with = "Vec<Server>")]
+    pub servers: ServerList<Server>,
     /// Name of an entry of `tcp.serversTransports`. Default: `default@internal`.
     pub servers_transport: String,
     /// Deprecated: set it in the servers transport.

@@ -125,7 +125,7 @@ impl Secured {
             for balancer in http.services.values_mut().filter_map(|one| one.load_balancer.as_mut())
             {
                 balancer.servers_transport.clone_from(&self.name);
-                for server in &mut balancer.servers {
+                for server in &mut *balancer.servers {
                     if let Some(rest) = server.url.strip_prefix("http://") {
                         server.url = format!("https://{rest}");
                     }

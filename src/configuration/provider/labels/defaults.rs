@@ -49,7 +49,7 @@ fn complete_http(
     for (name, service) in
         http.services.iter_mut().filter(|(_, service)| !service.needs_no_servers())
     {
-        let servers = &mut service.load_balancer.get_or_insert_default().servers;
+        let servers = &mut *service.load_balancer.get_or_insert_default().servers;
         let Some(place) = instance.place else {
             servers.clear();
             continue;

@@ -185,7 +185,7 @@ fn parts(mut configuration: Configuration) -> BTreeMap<String, Part> {
                 configuration.$section.iter_mut().flat_map(|all| &mut all.services)
             {
                 let Some(balancer) = &mut service.load_balancer else { continue };
-                let taken = std::mem::take(&mut balancer.servers).into_iter().map(|server| {
+                let taken = balancer.servers.drain(..).map(|server| {
                     let json = serde_json::to_value(&server).unwrap_or_default();
                     (server.$address, json)
                 });

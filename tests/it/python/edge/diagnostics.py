@@ -78,6 +78,18 @@ class Running(Case):
         except AssertionError:
             self.assertEqual(verdicts(), expected)
 
+    def test_an_explicit_empty_server_list_is_no_problem_but_a_missing_one_is(self):
+        balancers = {"closed": {"servers": []}, "forgotten": {"passHostHeader": True}}
+        routers = {name: {"rule": f"Host(`{name}.test`)", "service": name} for name in balancers}
+        services = {name: {"loadBalancer": balancer} for name, balancer in balancers.items()}
+        self.write(http={"routers": routers, "services": services})
+
+        def reported():
+            names = (it["object"]["name"].removesuffix("@file") for it in self.api("GET", "problems").json)
+            return set(names) & set(balancers)
+
+        self.assertEqual(eventually(reported), {"forgotten"})
+
     @needs("an empty log", stage="it", alone=True)
     def test_an_error_page_does_not_hide_the_server_that_failed(self):
         page = {"errors": {"status": ["502"], "service": "pages", "query": "/status/404"}}
