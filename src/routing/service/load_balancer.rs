@@ -176,7 +176,7 @@ fn policy(options: &options::LoadBalancer, service: &str) -> Result<Policy, Buil
             .as_ref()
             .map(|passive| Passive::new(passive, check.is_some())),
         limit: options.concurrency.as_ref().and_then(Concurrency::limit),
-        prefers_local: options.prefer_local,
+        prefers_local: options.prefer_local.unwrap_or(false),
         slow_start: options.slow_start.and_then(Duration::positive),
     })
 }

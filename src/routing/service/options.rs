@@ -131,8 +131,9 @@ pub struct LoadBalancer {
     pub concurrency: Option<Concurrency>,
     /// Time in which the share of a new or recovered server grows to its full weight. Default: none. Pontoon extension.
     pub slow_start: Option<Duration>,
-    /// Uses servers on other machines only while none on this one is available. Default: false. Pontoon extension.
-    pub prefer_local: bool,
+    /// Uses servers on other machines only while none on this one is available. Default: false, but true for the containers of
+    /// `providers.docker.localFirst`. Pontoon extension.
+    pub prefer_local: Option<bool>,
     /// Lets a peer that reaches none of the servers relay through one that does. Default: true. Pontoon extension.
     pub relay_fallback: Option<bool>,
     /// Forwards the client's `Host` header; if false, the server's host is sent. Default: true.
@@ -180,6 +181,9 @@ pub struct Server {
     /// It is used only while no other server is available. Providers say so; there is nothing to set.
     #[schemars(skip)]
     pub(crate) standby: bool,
+    /// It only fills in for this machine's servers, but comes before a standby. Providers say so; there is nothing to set.
+    #[schemars(skip)]
+    pub(crate) secondary: bool,
 }
 
 impl Server {

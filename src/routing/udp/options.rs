@@ -44,8 +44,9 @@ pub struct LoadBalancer {
     pub servers: Vec<Server>,
     /// Time in which a new or recovered server's share of new sessions grows to the full one. Default: none. Pontoon extension.
     pub slow_start: Option<Duration>,
-    /// Uses servers on other machines only while none on this one is available. Default: false. Pontoon extension.
-    pub prefer_local: bool,
+    /// Uses servers on other machines only while none on this one is available. Default: false, but true for the containers of
+    /// `providers.docker.localFirst`. Pontoon extension.
+    pub prefer_local: Option<bool>,
     /// Lets a peer that reaches none of the servers relay through one that does. Default: true. Pontoon extension.
     pub relay_fallback: Option<bool>,
 }
@@ -63,6 +64,9 @@ pub struct Server {
     /// It is used only while no other server is available. Providers say so; there is nothing to set.
     #[schemars(skip)]
     pub(crate) standby: bool,
+    /// It only fills in for this machine's servers, but comes before a standby. Providers say so; there is nothing to set.
+    #[schemars(skip)]
+    pub(crate) secondary: bool,
 }
 
 impl Server {

@@ -132,7 +132,7 @@ impl LoadBalancer {
         let state = previous.map_or_else(|| ServiceState::new(name), |it| it.state.clone());
         let mut servers = Vec::new();
         for server in &options.servers {
-            let options::Server { address, owner, standby } = server;
+            let options::Server { address, owner, standby, secondary } = server;
             let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let destination = Destination::parse(address, placement, &state)
                 .ok_or_else(|| BuildError::Server(address.clone()))?;
@@ -140,11 +140,15 @@ impl LoadBalancer {
                 return Err(BuildError::OwnedName(address.clone()));
             }
             let server = endpoints::Server::new(server.name().into(), destination);
-            servers.push(endpoints::Server { is_standby: *standby, ..server });
+            servers.push(endpoints::Server {
+                is_standby: *standby,
+                is_secondary: *secondary,
+                ..server
+            });
         }
         let slow_start = options.slow_start.and_then(Duration::positive);
-        let policy =
-            Policy { slow_start, prefers_local: options.prefer_local, ..Policy::default() };
+        let prefers_local = options.prefer_local.unwrap_or(false);
+        let policy = Policy { slow_start, prefers_local, ..Policy::default() };
         let endpoints = EndpointSet::new(name, servers, policy, previous.map(|it| &*it.endpoints));
         Ok(Self { endpoints: Arc::new(endpoints), state })
     }

@@ -245,7 +245,14 @@ impl<U: Upstream> Endpoints<U> {
 
     /// The endpoint of a client under `hrw`.
     pub(crate) fn hashed(&self, client: u64, keeps: Keeps<'_, U>) -> Option<&Endpoint<U>> {
-        self.picker.pick(self.all(), client, |endpoint| self.is_hash_target(endpoint, keeps))
+        let among = |is_eligible: fn(&Endpoint<U>) -> bool| {
+            self.picker.pick(self.all(), client, |endpoint| {
+                is_eligible(endpoint) && self.is_hash_target(endpoint, keeps)
+            })
+        };
+        among(|it| !it.is_secondary)
+            .or_else(|| among(|it| !it.is_standby))
+            .or_else(|| among(|_| true))
     }
 
     /// The session's endpoint, unless another has to stand in for this attempt.

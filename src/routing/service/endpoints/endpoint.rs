@@ -30,6 +30,7 @@ pub struct Endpoint<U> {
     pub(super) is_backup: bool,
     pub(super) is_fenced: bool,
     pub(super) is_standby: bool,
+    pub(super) is_secondary: bool,
     /// It is on this machine, and its service prefers those.
     pub(super) is_preferred: bool,
     /// Its path, if only other peers own it.
@@ -54,6 +55,7 @@ pub(super) enum Location {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tier {
     Healthy,
+    Secondary,
     Standby,
     Unverified,
     /// Its owner is about to close its ports.
@@ -170,6 +172,8 @@ impl<U: Upstream> Endpoint<U> {
             Tier::Unverified
         } else if self.is_standby {
             Tier::Standby
+        } else if self.is_secondary {
+            Tier::Secondary
         } else {
             Tier::Healthy
         })

@@ -95,12 +95,22 @@ pub struct Server<U> {
     pub fenced: bool,
     /// It gets requests without a session only while no other server is available.
     pub is_standby: bool,
+    /// It only fills in for the other servers, also under `hrw`, but comes before a standby.
+    pub is_secondary: bool,
     pub probe: Option<Arc<dyn Probe>>,
 }
 
 impl<U> Server<U> {
     pub fn new(name: Arc<str>, upstream: U) -> Self {
-        Self { name, upstream, weight: None, fenced: false, is_standby: false, probe: None }
+        Self {
+            name,
+            upstream,
+            weight: None,
+            fenced: false,
+            is_standby: false,
+            is_secondary: false,
+            probe: None,
+        }
     }
 }
 

@@ -149,6 +149,7 @@ impl<'a, U: Upstream> Builder<'a, U> {
                     .is_some_and(|own| targets.iter().any(|other| other.priority < own.priority)),
                 is_fenced: server.fenced,
                 is_standby: server.is_standby,
+                is_secondary: server.is_secondary,
                 added: self.now,
                 admin: admin.clone(),
                 health: Arc::default(),

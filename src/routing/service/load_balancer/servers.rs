@@ -75,6 +75,7 @@ pub(super) fn parse(
                 weight: server.weight,
                 fenced: server.fenced,
                 is_standby: server.standby,
+                is_secondary: server.secondary,
                 ..Server::new(upstream.url().clone(), upstream.charged_to(account.clone()))
             }),
             Err(error) => unusable.push(Unusable { url: url.clone(), problem: error.to_string() }),

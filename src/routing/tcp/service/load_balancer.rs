@@ -63,7 +63,7 @@ impl LoadBalancer {
         let account = Account::of_service(&format!("tcp/{name}"));
         let mut servers = Vec::new();
         for configured in order {
-            let options::Server { address, tls, owner, standby } = configured;
+            let options::Server { address, tls, owner, standby, secondary } = configured;
             let placement = Placement { owner: owner.as_ref(), fallback: options.relay_fallback };
             let upstream = StreamServer::new(address, None, *tls, transport.stream.clone())
                 .map_err(|error| health::bad_server(address, &error))?;
@@ -73,6 +73,7 @@ impl LoadBalancer {
             };
             let mut server = Server::new(configured.name().into(), upstream);
             server.is_standby = *standby;
+            server.is_secondary = *secondary;
             if let (Some(check), Some(schedule)) = (check, &schedule) {
                 let probe = TcpProbe::new(check, schedule.timeout, configured, transport, header)?;
                 server.probe = Some(Arc::new(probe.with_path(server.upstream.server.path())));
@@ -86,7 +87,7 @@ impl LoadBalancer {
             schedule,
             limit: options.concurrency.as_ref().and_then(Concurrency::limit),
             slow_start: options.slow_start.and_then(value::Duration::positive),
-            prefers_local: options.prefer_local,
+            prefers_local: options.prefer_local.unwrap_or(false),
             ..Policy::default()
         };
         Ok(Self {
