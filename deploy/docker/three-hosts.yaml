@@ -32,6 +32,7 @@ services:
       - --certificatesResolvers.letsencrypt.acme.keyType=EC256
       - --certificatesResolvers.letsencrypt.acme.tlsChallenge=true
       - --providers.docker.runsOn=eachPeer
+      - --providers.docker.localFirst=true
       - --providers.docker.exposedByDefault=false
       - --providers.docker.network=proxy
       - --providers.docker.successorTimeout=15s  # requests wait while a site's only container is recreated

@@ -408,7 +408,7 @@ async fn an_engine_is_reached_by_socket_and_over_tls() {
     }
 }
 
-/// `runsOn: eachPeer`: what each engine has is routed by all peers, in a shared network also once its own peer is gone.
+/// `runsOn: eachPeer`: what each engine has is routed by all peers, and only through its own peer, whatever its network is.
 #[tokio::test]
 async fn each_peer_may_watch_an_engine_of_its_own() {
     let (_backend, server) = echo("app", "http").await;
@@ -429,7 +429,10 @@ async fn each_peer_may_watch_an_engine_of_its_own() {
         }
     }
     peers.kill(&[0]).await;
-    assert_eq!(peers.proxied(1, "/of-0").await, 200);
+    eventually("the other hosts do not dial its address", || async {
+        [502, 503].contains(&peers.proxied(1, "/of-0").await).then_some(())
+    })
+    .await;
     drop(engines);
 }
 

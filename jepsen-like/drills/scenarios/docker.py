@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import http.client
+import itertools
 import json
 import re
 import socket
@@ -10,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -21,7 +23,7 @@ from ..host import ETC, Host
 from ..machine import PUBLIC
 from ..registry import VICTIMS, drill
 from ..sites import CA_FILE
-from ..web import Request
+from ..web import TIMEOUT_SECONDS, Request
 from ..world import CURRENT, World, join_commands
 
 GUIDE, COMPOSE_FILE = "DOCKER-HOSTS.md", "shop/compose.yml"
@@ -106,10 +108,16 @@ def visit(world: World, host: Host, site: str = "shop", *, anonymous: bool = Fal
 
 
 def wait_replicas(world: World, hosts: Sequence[Host], version: int, count: int) -> None:
+    """Each host knows `count` replicas. It uses its own, and those of other hosts only if it has none."""
+
     def are_served(host: Host) -> bool:
         responses = {visit(world, host) for _ in range(12)}
         require(not any("private" in it for it in responses), f"{host.name} serves a private container")
-        return len(responses) == count and all(it.startswith(f"shop {version}") for it in responses)
+        # A container responds with its short ID.
+        own = {f"shop {version} {it}" for it in host.prepare("docker ps -qf name=shop-web").split()}
+        known = host.attempt("pontoon server list | grep 'shop@docker '").stdout.splitlines()
+        are_all = len(responses) == count and all(it.startswith(f"shop {version}") for it in responses)
+        return len(known) == count and (responses == own if own else are_all)
 
     for host in hosts:
         wait(f"{host.name} serves {count} replicas of version {version}", partial(are_served, host))
@@ -142,6 +150,35 @@ def traffic(world: World, event: str, hosts: Sequence[Host]) -> Iterator[None]:
     slowest = max(seconds for _, seconds in visits)
     say(f"{event}: {sum(failures.values())} of {len(visits)} requests failed; the slowest took {slowest:.1f} s")
     require(not failures, f"{event}: {dict(failures)}")
+
+
+@contextmanager
+def browsers(world: World) -> Iterator[None]:
+    """Each keeps one connection to a host. Its release must change from 1 to 2 once, and never back."""
+    done = threading.Event()
+
+    def browse(host: Host) -> list[str]:
+        releases = []
+        with closing(http.client.HTTPConnection("shop.example")) as connection:
+            stream = socket.create_connection((host.public, 443), TIMEOUT_SECONDS)
+            connection.sock = world.authority.pebble.trust.wrap_socket(stream, server_hostname="shop.example")
+            # A connection that the proxy closes must not be replaced unnoticed.
+            connection.auto_open = False
+            while not done.wait(0.02):
+                connection.request("GET", "/", headers=CREDENTIALS)
+                releases.append(" ".join(connection.getresponse().read().decode().split()[:2]))
+        return releases
+
+    with ThreadPoolExecutor(len(world.hosts)) as pool:
+        clients = [pool.submit(browse, host) for host in world.hosts]
+        try:
+            yield
+        finally:
+            done.set()
+    for host, client in zip(world.hosts, clients):
+        changes = [release for release, _ in itertools.groupby(client.result())]
+        say(f"{len(client.result())} requests on one connection to {host.name} got {changes}")
+        require(changes == ["shop 1", "shop 2"], f"a connection to {host.name} has mixed releases: {changes}")
 
 
 def address_of(host: Host, name: str) -> str:
@@ -191,9 +228,20 @@ def lose_host(world: World, victim: Host) -> None:
 
 
 def deploy(world: World, victim: Host) -> None:
-    with traffic(world, "a rolling deploy that adds a guard", world.hosts):
+    with browsers(world), traffic(world, "a rolling deploy that adds a guard", world.hosts):
         for host in world.starting_with(victim):
             host.write(COMPOSE_FILE, host.read(COMPOSE_FILE) + GUARD)
+            follow(world, "Deploy a new version", on=host)
+        wait_replicas(world, world.hosts, 2, 3)
+
+
+def redeploy(world: World, victim: Host) -> None:
+    """Only the image changes, so the labels do not tell the releases apart."""
+    for host in world.hosts:
+        host.run(f"sed -i s/shop:2/shop:1/ {COMPOSE_FILE}; docker compose -f {COMPOSE_FILE} up -d --wait")
+    wait_replicas(world, world.hosts, 1, 3)
+    with browsers(world), traffic(world, "a rolling deploy of another image", world.hosts):
+        for host in world.starting_with(victim):
             follow(world, "Deploy a new version", on=host)
         wait_replicas(world, world.hosts, 2, 3)
 
@@ -310,6 +358,7 @@ def three_docker_hosts(world: World, victim: Host) -> None:
         add_replicas(world)
         lose_host(world, victim)
         deploy(world, victim)
+        redeploy(world, victim)
         forward_auth(world, victim)
         deploy_without_quorum(world, victim)
         wait_healthy(world)

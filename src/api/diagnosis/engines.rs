@@ -1,5 +1,8 @@
-//! Docker engines and labels that differ between hosts.
+//! Docker engines, labels and images that differ between hosts.
 
+use std::time::Duration;
+
+use pontoon_base::waits::capped;
 use pontoon_control::providers::hosts::{PROVIDER, State};
 use pontoon_provider::replicas::Notes;
 
@@ -10,6 +13,8 @@ use crate::ControlPlane;
 const ENGINES_GRACE_SECONDS: i64 = 3;
 /// Labels differ during every rolling deploy.
 const LABELS_GRACE_SECONDS: i64 = 60;
+/// So do images, which take longer to pull than labels take to edit.
+const IMAGES_GRACE: Duration = Duration::from_mins(5);
 const NAMES_MAX: usize = 10;
 
 pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
@@ -18,6 +23,7 @@ pub(super) fn inspect(plane: &ControlPlane) -> Vec<Finding> {
     let state = State::stored(&documents);
     let conflicts = plan.hosts.conflicts().unwrap_or(&state.conflicts);
     let mut findings = effects_of_other_hosts(&plan.hosts.notes);
+    findings.extend(differing_images(&plan.hosts.notes));
     let (ignored, have_containers): (Vec<_>, Vec<_>) =
         state.ignored_peers(&documents).into_iter().unzip();
     if let Some((source, ignored)) = state.source.as_ref().zip(listed(&ignored)) {
@@ -83,6 +89,22 @@ fn effects_of_other_hosts(notes: &Notes) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// Each service has a finding of its own, so that consecutive deploys of different services do not add up to the grace period.
+fn differing_images(notes: &Notes) -> impl Iterator<Item = Finding> {
+    notes.differing_releases.iter().map(|(service, replicas)| {
+        let finding = new("images_differ").with_text(
+            format!("The replicas of {service} run different images"),
+            format!(
+                "Visitors get different releases from different hosts: {}.",
+                listed(replicas).unwrap_or_default()
+            ),
+            "Deploy the same image on every host. If each host builds its own, or has another architecture, give the containers the label `traefik.docker.release` with their version.".to_owned(),
+        );
+        let grace_seconds = capped(IMAGES_GRACE).as_secs().cast_signed();
+        Finding { identity: Some(service.clone()), grace_seconds, ..finding }
+    })
 }
 
 fn new(kind: &'static str) -> Finding {

@@ -58,6 +58,8 @@ pub use compilation::{Compiled, compile};
 
 pub use hint::HINTS_MAX;
 
+pub use models::default_entry_points;
+
 pub use object_report::{ObjectReport, RouterReport, ServiceReport, Status, StreamServiceReport};
 
 pub use report::Report;

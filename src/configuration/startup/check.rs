@@ -9,6 +9,7 @@ use pontoon_config::machine;
 use pontoon_config::node::{Document, Entry, Node, Value};
 use pontoon_dynamic::Configuration;
 use pontoon_observe::options::OtlpGrpc;
+use pontoon_provider::docker::RunsOn;
 use serde::de::DeserializeOwned;
 
 use super::{Cluster, PRECEDENCE, Providers, Startup};
@@ -240,6 +241,11 @@ pub(super) fn ineffective(startup: &Startup) -> Vec<String> {
                 KEY_TYPES.join(", ")
             ));
         }
+    }
+    let docker = startup.providers.docker.as_ref().filter(|_| startup.cluster.is_some());
+    if docker.is_some_and(|it| it.local_first && it.runs_on != RunsOn::EachPeer) {
+        let what = "providers.docker.localFirst: has no effect without `runsOn: eachPeer`";
+        warnings.push(what.to_owned());
     }
     let has_identity = startup.spiffe.is_some();
     if startup.servers_transport.spiffe.is_some() && !has_identity {

@@ -22,6 +22,8 @@ pub struct Container {
     /// Its creation time, in seconds. The oldest wins a name collision.
     pub age: u64,
     pub labels: BTreeMap<String, String>,
+    /// The ID of its image, without `sha256:`.
+    pub(crate) image: String,
     pub(crate) runs: bool,
     /// False for `starting` and `unhealthy`; true where nothing checks it.
     pub healthy: bool,
@@ -66,6 +68,8 @@ pub(super) struct Listed {
     #[serde(deserialize_with = "null_is_default")]
     labels: BTreeMap<String, String>,
     created: u64,
+    #[serde(rename = "ImageID")]
+    image_id: String,
     /// `running`, `paused`, `exited` …
     state: String,
     /// Human-readable, such as `Up 2 minutes (healthy)`.
@@ -123,6 +127,9 @@ pub(super) struct Inspected {
     /// In RFC 3339.
     #[serde(default)]
     created: String,
+    /// The ID of the image.
+    #[serde(default)]
+    image: String,
     /// Required, so that an error page is not taken for a stopped container.
     state: State,
     #[serde(default, deserialize_with = "null_is_default")]
@@ -177,6 +184,7 @@ impl From<Listed> for Container {
             healthy: healthy(health),
             ports: sorted(listed.ports),
             age: listed.created,
+            image: without_algorithm(&listed.image_id),
             ..named(name.unwrap_or(&listed.id), listed.labels)
         }
         .inside(&listed.host_config, listed.network_settings)
@@ -201,6 +209,7 @@ impl From<Inspected> for Container {
             healthy: healthy(&inspected.state.health.status),
             ports: sorted(ports.collect()),
             age: seconds(&inspected.created),
+            image: without_algorithm(&inspected.image),
             ..named(inspected.name.trim_start_matches('/'), inspected.config.labels)
         }
         .inside(&inspected.host_config, settings)
@@ -244,6 +253,11 @@ pub(crate) fn named(name: &str, labels: BTreeMap<String, String>) -> Container {
 /// The seconds of a time in RFC 3339; 0 where it is none.
 pub(crate) fn seconds(time: &str) -> u64 {
     date::parse_rfc3339(time).unwrap_or(0)
+}
+
+/// Podman has the prefix in a list, but not always in an inspection.
+fn without_algorithm(image_id: &str) -> String {
+    image_id.trim_start_matches("sha256:").to_owned()
 }
 
 /// From a state of health, or a status that holds one.
@@ -296,13 +310,13 @@ mod tests {
         let networks = json!({"net": {"IPAddress": "172.31.0.2", "GlobalIPv6Address": ""}});
         let listed = read(json!({
             "Id": "1", "Names": ["/web"], "State": "running", "Status": "Up 1 second (unhealthy)", "Labels": labels,
-            "Created": 1_767_225_600,
+            "Created": 1_767_225_600, "Image": "web:1", "ImageID": "sha256:4f",
             "Ports": [{"PrivatePort": 443, "PublicPort": 8443, "IP": "127.0.0.1", "Type": "tcp"},
                       {"PrivatePort": 80, "Type": "tcp"}],
             "HostConfig": {"NetworkMode": "container:2"}, "NetworkSettings": {"Networks": networks},
         }));
         let inspected: Inspected = serde_json::from_value(json!({
-            "Id": "1", "Name": "/web", "Created": "2026-01-01T00:00:00.7Z", "State": {"Status": "running", "Health": {"Status": "unhealthy"}},
+            "Id": "1", "Name": "/web", "Image": "sha256:4f", "Created": "2026-01-01T00:00:00.7Z", "State": {"Status": "running", "Health": {"Status": "unhealthy"}},
             "Config": {"Labels": labels}, "HostConfig": {"NetworkMode": "container:2"},
             "NetworkSettings": {"Networks": networks, "Ports":
                 {"443/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8443"}], "80/tcp": null}},
@@ -310,6 +324,7 @@ mod tests {
         .unwrap();
         assert_eq!(Container::from(inspected), listed);
         assert!(!listed.healthy);
+        assert_eq!(listed.image, "4f");
     }
 
     /// As Podman 5.8 lists a container that is not healthy and has the network of its host.

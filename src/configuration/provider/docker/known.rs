@@ -6,7 +6,7 @@ use pontoon_base::clock;
 use tracing::error;
 
 use super::container::{Container, Mode};
-use super::locality::{Network, Topology};
+use super::locality::{self, Network, Topology};
 use super::rules::{Around, Rules};
 use crate::Entries;
 use crate::file::inline;
@@ -14,7 +14,7 @@ use crate::labels::alike::{holders, other_name};
 use crate::labels::extras::Extras;
 use crate::labels::log_problems;
 use crate::replicas::inventory::{self, Engine};
-use crate::replicas::{Replica, SingleHost};
+use crate::replicas::{Replica, SingleHost, Spanning};
 
 /// Containers that are read before other tasks of the runtime have their turn.
 const BATCH_SIZE: usize = 50;
@@ -99,11 +99,15 @@ impl<'a> Known<'a> {
     }
 
     pub(super) async fn set_networks(&mut self, networks: Vec<Network>) {
-        super::locality::share_with_relay(&networks);
+        locality::share_with_relay(&networks, self.rules.here.is_some());
         // Engines list them in any order.
         let is_same = networks.len() == self.networks.len()
             && networks.iter().all(|network| self.networks.contains(network));
         if !is_same {
+            if let Output::Inventory(engine) = &mut self.output {
+                engine.subnets = locality::subnets_by_id(&networks);
+                engine.write(&mut self.entries);
+            }
             self.networks = networks;
             let all = self.containers.keys().cloned().collect();
             self.update(Vec::new(), all).await;
@@ -199,7 +203,8 @@ impl<'a> Known<'a> {
         };
         let around = Around { find: &find, host: &self.host };
         let (extras, is_each_peer) = ((self.extras)(&container.labels), self.rules.here.is_some());
-        let is_local = is_each_peer && extras.as_ref().is_ok_and(|it| it.is_local);
+        let is_local = extras.as_ref().ok().and_then(|it| it.is_local).filter(|_| is_each_peer);
+        let release = extras.as_ref().ok().and_then(|it| it.release.clone());
         let mut is_dormant = false;
         let (mut configuration, mut problems) = match extras {
             Ok(extras) => self.rules.read(container, &extras, &around).unwrap_or_else(|| {
@@ -221,7 +226,9 @@ impl<'a> Known<'a> {
             application: container.owner.clone(),
             created: container.age,
             serves: container.runs && container.healthy,
-            is_local,
+            is_local: is_local == Some(true),
+            is_shared: is_local == Some(false),
+            release: release.unwrap_or_else(|| container.image.clone()),
             ..Replica::new(&configuration)
         };
         if is_dormant {
@@ -247,14 +254,25 @@ impl<'a> Known<'a> {
     }
 
     fn mark_local_servers(&self, id: &str, replica: &mut Replica) {
-        let topology = Topology {
+        let strict = Topology {
             networks: &self.networks,
             containers: &self.containers,
             host: &self.host,
             advertised: self.rules.here.as_deref(),
+            trusts_drivers: false,
         };
+        let trusting = Topology { trusts_drivers: true, ..strict };
         for server in replica.objects.values_mut().flat_map(|object| &mut object.servers) {
-            server.container = topology.claim(id, server.address()).map(|it| it.to_string());
+            let Some(claim) = strict.claim(id, server.address()) else { continue };
+            let is_direct =
+                self.rules.here.is_none() && trusting.claim(id, server.address()).is_none();
+            if is_direct {
+                let container = claim.to_string();
+                server.spanning =
+                    locality::ip_of(server.address()).map(|ip| Spanning { ip, container });
+            } else {
+                server.container = Some(claim.to_string());
+            }
         }
     }
 

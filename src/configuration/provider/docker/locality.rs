@@ -1,6 +1,8 @@
 //! Distinguishes host-local addresses from those that every peer can dial.
 //!
-//! In doubt an address is local: relaying costs a round trip, whereas dialing it elsewhere may reach another container.
+//! In doubt an address is local: relaying costs a round trip, whereas dialing it elsewhere may reach another container. Even an
+//! overlay network may end at its host: swarms of one node all get the same subnet. So with `runsOn: eachPeer`, every address in a
+//! network of the engine is local. With `runsOn: leader` the driver decides, unless another engine is known to use that address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,6 +19,7 @@ use super::container::{Container, Mode};
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Network {
+    id: String,
     name: String,
     driver: String,
     scope: String,
@@ -47,19 +50,39 @@ impl Network {
             _plugin => matches!(self.scope.as_str(), "global" | "swarm"),
         }
     }
+
+    /// Whether its subnet also has the ordinary machines around the host.
+    fn is_lan(&self) -> bool {
+        matches!(self.driver.as_str(), "macvlan" | "ipvlan") && !self.internal
+    }
+
+    fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        self.ipam.config.iter().filter_map(|pool| pool.subnet.parse().ok())
+    }
 }
 
-/// Makes the fallback relay agree with this provider on what is host-local.
-pub(super) fn share_with_relay(networks: &[Network]) {
-    set_engine_subnets(local_subnets(networks));
+/// Tells the fallback relay which addresses it must not try on another peer. It stays useful for the servers in a LAN.
+pub(super) fn share_with_relay(networks: &[Network], is_each_peer: bool) {
+    let is_shared = |it: &Network| if is_each_peer { it.is_lan() } else { it.spans_hosts() };
+    set_engine_subnets(local_subnets(networks, is_shared));
 }
 
-fn local_subnets(networks: &[Network]) -> Vec<IpNet> {
+/// The subnets of each network, by its ID.
+pub(super) fn subnets_by_id(networks: &[Network]) -> BTreeMap<String, Vec<String>> {
+    let subnets = |it: &Network| it.subnets().map(|subnet| subnet.to_string()).collect();
+    networks.iter().map(|it| (it.id.clone(), subnets(it))).collect()
+}
+
+/// `None` if `address`, a URL or `HOST:PORT`, has a name.
+pub(super) fn ip_of(address: &str) -> Option<IpAddr> {
+    host_and_port(address).0.parse().ok()
+}
+
+fn local_subnets(networks: &[Network], is_shared: impl Fn(&Network) -> bool) -> Vec<IpNet> {
     if networks.is_empty() {
         return vec![DOCKER_POOL];
     }
-    let pools = networks.iter().filter(|it| !it.spans_hosts()).flat_map(|it| &it.ipam.config);
-    pools.filter_map(|pool| pool.subnet.parse().ok()).collect()
+    networks.iter().filter(|it| !is_shared(it)).flat_map(Network::subnets).collect()
 }
 
 /// An engine, as far as it decides what an address means.
@@ -71,6 +94,8 @@ pub(super) struct Topology<'a> {
     pub(super) host: &'a str,
     /// The address at which other peers reach this machine.
     pub(super) advertised: Option<&'a str>,
+    /// A network whose driver can span hosts is taken to do so.
+    pub(super) trusts_drivers: bool,
 }
 
 impl<'a> Topology<'a> {
@@ -86,7 +111,8 @@ impl<'a> Topology<'a> {
                 (!host.is_empty()).then_some((id, network))
             });
         if let Some((holder, network)) = holder {
-            let is_shared = self.networks.iter().any(|it| it.name == *network && it.spans_hosts());
+            let is_shared =
+                self.networks.iter().any(|it| it.name == *network && self.is_shared(it));
             return (!is_shared).then_some(Claim::Address(holder));
         }
         let mut bindings = container.ports.iter();
@@ -98,8 +124,12 @@ impl<'a> Topology<'a> {
         (is_local && !is_advertised).then_some(Claim::Running(id))
     }
 
+    fn is_shared(&self, network: &Network) -> bool {
+        self.trusts_drivers && network.spans_hosts()
+    }
+
     fn is_local(&self, host: &str) -> bool {
-        is_host_local(host, &local_subnets(self.networks))
+        is_host_local(host, &local_subnets(self.networks, |it| self.is_shared(it)))
             || (host.parse::<IpAddr>().is_err() && self.may_name_container(host))
     }
 
@@ -168,7 +198,13 @@ mod tests {
         ]))
         .unwrap();
         let (containers, advertised) = (&containers(), Some("edge-1"));
-        let topology = Topology { networks: &networks, containers, host: "10.9.9.9", advertised };
+        let topology = Topology {
+            networks: &networks,
+            containers,
+            host: "10.9.9.9",
+            advertised,
+            trusts_drivers: true,
+        };
         for (addresses, expected) in [
             (
                 "http://172.17.0.2:80 172.17.0.2:53 [fd00::2]:80 10.0.2.2:80",
@@ -192,12 +228,25 @@ mod tests {
             }
         }
         assert_eq!(topology.claim("host", "10.9.9.9:80"), Some(Claim::Running("host")));
+
+        let strict = Topology { trusts_drivers: false, ..topology };
+        for address in ["10.0.1.2:80", "192.0.2.50:80", "10.32.0.2:80"] {
+            assert_eq!(strict.claim("web", address), Some(Claim::Address("web")), "{address}");
+        }
+        assert_eq!(strict.claim("web", "192.0.2.51:80"), Some(Claim::Running("web")));
+        assert_eq!(strict.claim("web", "https://a.example"), None);
     }
 
     #[test]
     fn networks_that_the_engine_does_not_list_are_local() {
         let containers = &containers();
-        let topology = Topology { networks: &[], containers, host: "", advertised: None };
+        let topology = Topology {
+            networks: &[],
+            containers,
+            host: "",
+            advertised: None,
+            trusts_drivers: true,
+        };
         assert_eq!(topology.claim("web", "10.0.1.2:80"), Some(Claim::Address("web")));
         assert_eq!(topology.claim("web", "172.17.0.1:8080"), Some(Claim::Port("web", 8080)));
     }

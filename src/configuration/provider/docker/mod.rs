@@ -104,6 +104,7 @@ impl DockerProvider {
         let rules = options.rules().map_err(named)?;
         let client = Arc::new(client.map_err(named)?);
         let runs_on = options.runs_on;
+        let is_local_first = options.local_first && runs_on == RunsOn::EachPeer;
         Ok(Self {
             client,
             rules: Rules {
@@ -112,7 +113,7 @@ impl DockerProvider {
             },
             watch: options.watch,
             awaits_successors: options.successor_timeout.positive().is_some(),
-            engine: here.map(|_| Engine { runs_on, ..Engine::default() }),
+            engine: here.map(|_| Engine { runs_on, is_local_first, ..Engine::default() }),
         })
     }
 
@@ -254,7 +255,7 @@ impl Following<'_> {
         let networks = response.ok().and_then(Result::ok);
         if networks.is_none() && !self.lacks_networks {
             warn!(
-                "cannot list the engine's networks, so overlay and macvlan addresses are relayed too; allow GET on /networks"
+                "cannot list the engine's networks, so the addresses of all containers count as host-local; allow GET on /networks"
             );
         }
         self.lacks_networks = networks.is_none();
@@ -364,7 +365,8 @@ impl Provider for DockerProvider {
         if let Some(check) = check.clone() {
             pontoon_upstream::peer::set_container_check(check);
         }
-        let output = self.engine.map_or_else(|| Output::configuration("docker"), Output::Inventory);
+        let output =
+            self.engine.clone().map_or_else(|| Output::configuration("docker"), Output::Inventory);
         let mut known = Known::new(&self.rules, Extras::of_docker, output);
         known.checks_http_servers = self.awaits_successors;
         if let Some(here) = &self.rules.here {

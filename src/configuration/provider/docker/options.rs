@@ -53,6 +53,10 @@ pub struct Docker {
     /// Whose containers a cluster serves: with `leader`, those of one engine, which all peers should share; with `eachPeer`, those
     /// of every peer's engine, with the replicas on several hosts as one service. Default: `leader`. Pontoon extension.
     pub runs_on: RunsOn,
+    /// With `runsOn: eachPeer`, other hosts only fill gaps: a peer uses its own replicas while one is healthy, a router whose rule
+    /// names no host stays on its host, and no replica gets the guards of another. Default: false; `cluster init --docker` sets it.
+    /// Pontoon extension.
+    pub local_first: bool,
     /// Timeout of an API request, except for the event stream. Default: 0, which means 30 s.
     pub(crate) http_client_timeout: Duration,
     /// How long HTTP requests wait for the successor while a site's only container is recreated, instead of failing. They then

@@ -13,8 +13,10 @@ pub struct Extras {
     pub network: Option<String>,
     /// `traefik.docker.allownonrunning`
     pub(crate) allow_non_running: bool,
-    /// `traefik.docker.local`: only the peer of its own host serves it.
-    pub(crate) is_local: bool,
+    /// `traefik.docker.local`: whether only the peer of its own host serves it. `None` leaves that to the rule of each router.
+    pub(crate) is_local: Option<bool>,
+    /// `traefik.docker.release`: identifies its release in the place of its image.
+    pub(crate) release: Option<String>,
     /// `traefik.swarm.lbswarm`: the swarm's own load balancing is used.
     pub(crate) lb_swarm: bool,
 }
@@ -26,7 +28,8 @@ impl Extras {
             enable: flag(labels, "traefik.enable")?,
             network: text(labels, "traefik.docker.network"),
             allow_non_running: flag(labels, "traefik.docker.allownonrunning")?.unwrap_or(false),
-            is_local: flag(labels, "traefik.docker.local")?.unwrap_or(false),
+            is_local: flag(labels, "traefik.docker.local")?,
+            release: text(labels, "traefik.docker.release"),
             lb_swarm: false,
         })
     }
@@ -48,7 +51,8 @@ impl Extras {
             network: text(labels, "traefik.swarm.network")
                 .or_else(|| text(labels, "traefik.docker.network")),
             allow_non_running: false,
-            is_local: false,
+            is_local: None,
+            release: None,
             lb_swarm,
         })
     }

@@ -1,10 +1,13 @@
 //! What a peer reports of its engine: an entry for each container, and one that describes the engine.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use pontoon_state::{Document, Value};
 use serde::{Deserialize, Serialize};
 
+use super::replica::Server;
 use super::{Replica, Replicas};
 use crate::Entries;
 use crate::docker::RunsOn;
@@ -12,10 +15,14 @@ use crate::docker::RunsOn;
 /// The key of the [`Engine`]. No container has such an ID.
 const ENGINE: &str = ".engine";
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Engine {
     pub runs_on: RunsOn,
+    /// `providers.docker.localFirst`
+    pub is_local_first: bool,
+    /// The subnets of its networks, by their IDs. Empty if they are unknown.
+    pub subnets: BTreeMap<String, Vec<String>>,
     /// The peer cannot read it; the containers are the last known ones.
     pub is_failing: bool,
     /// Random for each start of the provider.
@@ -34,8 +41,34 @@ impl Engine {
         serde_json::from_slice(&inventory.entries.get(ENGINE)?.bytes).ok()
     }
 
-    pub fn write(self, inventory: &mut Entries) {
-        inventory.insert(ENGINE.into(), encode(&self));
+    pub fn write(&self, inventory: &mut Entries) {
+        inventory.insert(ENGINE.into(), encode(self));
+    }
+
+    /// Its `replicas`, with an owner for each address that would lead into a different network on one of the `others`.
+    pub fn disambiguate<'a>(
+        &self,
+        replicas: &Replicas,
+        others: impl Iterator<Item = &'a Self>,
+    ) -> Replicas {
+        let networks = others.flat_map(|it| &it.subnets);
+        let foreign = networks.filter(|(id, _)| !self.subnets.contains_key(*id));
+        let foreign: Vec<IpNet> =
+            foreign.flat_map(|(_, subnets)| subnets).filter_map(|it| it.parse().ok()).collect();
+        let is_ambiguous = |server: &Server| {
+            let spanning = server.spanning.as_ref();
+            spanning.is_some_and(|it| foreign.iter().any(|subnet| subnet.contains(&it.ip)))
+        };
+        let mut replicas = replicas.clone();
+        for replica in replicas.values_mut() {
+            if replica.objects.values().flat_map(|it| &it.servers).any(is_ambiguous) {
+                let objects = Arc::make_mut(replica).objects.values_mut();
+                for server in objects.flat_map(|it| &mut it.servers).filter(|it| is_ambiguous(it)) {
+                    server.container = server.spanning.take().map(|it| it.container);
+                }
+            }
+        }
+        replicas
     }
 }
 
@@ -72,8 +105,9 @@ pub fn replicas(inventory: &Entries) -> Replicas {
 }
 
 /// The inventory that other hosts get.
-pub fn published(replicas: &Replicas) -> Entries {
-    let entry = |it: &Replica| if it.is_local { encode(&it.withheld()) } else { encode(it) };
+pub fn published(replicas: &Replicas, provider: &str) -> Entries {
+    let entry =
+        |it: &Replica| if it.is_local { encode(&it.withheld(provider)) } else { encode(it) };
     replicas.iter().map(|(id, replica)| (id.clone(), entry(replica))).collect()
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value as Json;
 
 use super::replica::{Object, Replica, Role, kind, references};
-use super::route::Route;
+use super::route::{Route, priority};
 use super::{Context, Host, Liveness};
 
 /// An object as one container defines it.
@@ -40,10 +40,18 @@ impl<'a> Definition<'a> {
     /// Whether two containers that both have `route` may be replicas. Every database has the rule ``HostSNI(`*`)``.
     pub(super) fn may_merge(self, other: Self, route: &Route<'_>) -> bool {
         let (own, theirs) = (self.replica, other.replica);
+        let stays = |it: Self| it.replica.is_local || it.object.is_confined;
         self.host.name == other.host.name
-            || (!own.is_local
-                && !theirs.is_local
+            || (!stays(self)
+                && !stays(other)
+                && !self.is_ordered_against(other)
                 && (own.compose_project() == theirs.compose_project() || route.names_host()))
+    }
+
+    /// For routers with an equal rule: whether the operator has given two applications an order, as for a "back soon" page.
+    pub(super) fn is_ordered_against(self, other: Self) -> bool {
+        self.replica.application != other.replica.application
+            && priority(self.shape()) != priority(other.shape())
     }
 
     /// All routers of the same container.

@@ -79,7 +79,10 @@ fn identity<'a>(
 ) -> String {
     let (mut identity, mut open, mut seen) = (String::new(), vec![middleware], BTreeSet::new());
     while let Some(definition) = open.pop() {
-        if kind(definition.key) == "services" {
+        if definition.object.is_confined {
+            // Only its own peer knows the routers of such a service.
+            identity += definition.replica.compose_project().unwrap_or_default();
+        } else if kind(definition.key) == "services" {
             identity += &super::services::identity(definition, provider);
         } else if seen.insert(definition.key) {
             identity += &definition.shape().to_string();

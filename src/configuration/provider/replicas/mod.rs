@@ -8,18 +8,22 @@
 //!
 //! Differs: Traefik drops every object that two containers define differently.
 
+pub mod confinement;
 mod guards;
+mod hostless;
 pub mod inventory;
 mod members;
 mod middlewares;
 mod names;
 pub mod own;
+mod releases;
 mod replica;
 mod rivals;
 mod route;
 mod routers;
 mod services;
 mod single_host;
+pub mod surroundings;
 #[cfg(test)]
 mod tests;
 pub mod usability;
@@ -37,8 +41,11 @@ use tracing::{info, warn};
 use members::{Definition, Members};
 use names::{Claim, Groups, Names};
 pub use replica::Replica;
+#[cfg(feature = "docker")]
+pub(crate) use replica::Spanning;
 #[cfg(any(test, feature = "docker"))]
 pub(crate) use single_host::SingleHost;
+use surroundings::Surroundings;
 use usability::{Examine, Step, Usability};
 
 /// The containers of one engine that define objects, by their IDs.
@@ -52,6 +59,8 @@ pub struct Host {
     pub liveness: Liveness,
     /// Its peer cannot read it, so other containers may have taken the addresses.
     pub is_failing: bool,
+    /// Its peer has `localFirst`.
+    pub is_local_first: bool,
     /// Other peers that are known to use this engine.
     pub sharing: BTreeSet<String>,
     /// Those of them that cannot read the engine, with the IDs that they know. They cannot check newer containers, and so relay.
@@ -89,13 +98,21 @@ impl<'a> Context<'a> {
     fn home_name(&self) -> &'a str {
         self.home.map_or("", |home| home.name)
     }
+
+    fn is_local_first(&self) -> bool {
+        self.home.is_some_and(|home| home.is_local_first)
+    }
 }
 
 /// The peer that serves the result.
 #[derive(Clone, Copy)]
 pub struct Home<'a> {
     pub name: &'a str,
+    pub is_local_first: bool,
     pub examine: Examine<'a>,
+    pub surroundings: &'a Surroundings,
+    /// The routers that other providers have for a protocol.
+    pub other_routers: &'a dyn Fn(&str) -> Vec<Json>,
     /// Those of its previous [`Notes`].
     pub displaced: &'a BTreeMap<String, bool>,
 }
@@ -109,6 +126,8 @@ pub struct Notes {
     pub vanished: BTreeSet<String>,
     /// Routers that have lost their rule to an unrelated application, and whether that still runs. They do not take over.
     pub displaced: BTreeMap<String, bool>,
+    /// Services whose hosts run different images, by their qualified names, with a description of each replica.
+    pub differing_releases: BTreeMap<String, BTreeSet<String>>,
     /// The other names under which versions of an HTTP router, and copies of a service, are served, by its qualified name. What
     /// an operator decides about the one applies to them too.
     pub router_aliases: Aliases,

@@ -102,10 +102,10 @@ impl<'a> Names<'a> {
         let claim = |(group, identity): (&Vec<Definition<'a>>, &String)| {
             // Groups with an equal rule are apart because of their projects, or because one stays on its host.
             let is_ambiguous = identities.iter().filter(|it| *it == identity).count() > 1;
-            let cause = group
-                .iter()
-                .filter(|_| is_ambiguous)
-                .map(|it| format!("{} {}", it.replica.application, it.replica.is_local));
+            let cause = group.iter().filter(|_| is_ambiguous).map(|it| {
+                let host = if it.object.is_confined { it.host.name.as_str() } else { "" };
+                format!("{} {}{host}", it.replica.application, it.replica.is_local)
+            });
             Claim::new(group, &format!("{identity}{}", cause.min().unwrap_or_default()))
         };
         let claims: Vec<Claim> = groups.iter().zip(&identities).map(claim).collect();
@@ -158,6 +158,7 @@ impl<'a> Names<'a> {
         let Some(home) = self.context.home else { return false };
         let is_version = |it: &Definition<'_>| {
             it.object.has_vanished()
+                || (it.object.is_confined && holder.applications.contains(&it.replica.application))
                 || holder.places().any(|(name, _)| name == it.replica.application)
         };
         holder.places().all(|(_, host)| host != home.name)

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::replica::{Object, kind, protocol, references};
+use super::replica::{Object, kind, protocol, references, service_key};
 use super::route::Route;
 use super::versions::set;
 use super::{Replica, Replicas};
+
+/// Puts a [withheld](Replica::withheld) router behind all others.
+pub(super) const WITHHELD_PRIORITY: i64 = i32::MIN as i64;
 
 /// Gives each container a [vanished](Object::has_vanished) copy of the middlewares that its host has lost while it ran, so that
 /// it never takes another host's instead. New containers get `sequence`.
@@ -63,11 +66,16 @@ impl Replica {
 
     /// What other hosts learn of a container that stays on its own: no servers, and of its routers only those that may need a
     /// certificate, behind all others.
-    pub(super) fn withheld(&self) -> Self {
+    pub(super) fn withheld(&self, provider: &str) -> Self {
+        let named = self.objects.iter().filter(|(key, object)| {
+            kind(key) == "routers" && Route::of(&object.shape).names_host()
+        });
+        let needed: BTreeSet<String> =
+            named.filter_map(|(key, it)| service_key(key, &it.shape, provider)).collect();
         let mut objects = self.objects.clone();
         objects.retain(|key, object| match kind(key) {
             "routers" => {
-                set(&mut object.shape, "priority", i32::MIN.into());
+                set(&mut object.shape, "priority", WITHHELD_PRIORITY.into());
                 Route::of(&object.shape).names_host()
             }
             "services" => {
@@ -75,7 +83,7 @@ impl Replica {
                 if protocol(key) == "http" {
                     object.shape = serde_json::json!({"respond": {"status": 404}});
                 }
-                true
+                protocol(key) == "http" || needed.contains(key)
             }
             _ => !object.has_vanished(),
         });

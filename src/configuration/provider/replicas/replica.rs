@@ -1,6 +1,7 @@
 //! The objects that one container defines, in the form that peers exchange.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use pontoon_dynamic::Configuration;
 use pontoon_dynamic::references::{kind_of, read};
@@ -28,7 +29,13 @@ pub struct Replica {
     /// Equal for containers that differ only in their servers.
     pub(crate) version: String,
     pub(crate) objects: BTreeMap<String, Object>,
-    /// It has the label `traefik.docker.local`. Other hosts get it [`Self::withheld`].
+    /// The ID of its image, or its label `traefik.docker.release`. Empty if that is unknown.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) release: String,
+    /// It has the label `traefik.docker.local=false`, so all peers serve even those of its routers that name no host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_shared: bool,
+    /// It has the label `traefik.docker.local=true`. Other hosts get it [`Self::withheld`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
     /// Higher for a container that has appeared or changed later.
@@ -45,6 +52,9 @@ pub(crate) struct Object {
     pub(crate) servers: Vec<Server>,
     pub(super) role: Role,
     pub(super) is_invalid: bool,
+    /// A router that stays on its host, or a service to which only such routers lead. It merges with nothing on another host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_confined: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -53,6 +63,16 @@ pub(crate) struct Server {
     pub(super) options: Json,
     /// If its address is local to its host: what the owner checks before it dials.
     pub(crate) container: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spanning: Option<Spanning>,
+}
+
+/// An address that peers dial directly, because the driver of its network can span hosts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Spanning {
+    pub(crate) ip: IpAddr,
+    /// Becomes [`Server::container`] if another engine has that address in a different network.
+    pub(crate) container: String,
 }
 
 /// How a middleware can reject requests.
@@ -78,7 +98,10 @@ impl Replica {
             }
             let servers = servers.into_iter().map(Server::new).collect();
             let (role, is_invalid) = (Role::of(key, &shape, configuration), invalid.contains(key));
-            objects.insert(key.clone(), Object { shape, servers, role, is_invalid });
+            objects.insert(
+                key.clone(),
+                Object { shape, servers, role, is_invalid, is_confined: false },
+            );
         }
         let version =
             digest_of(entries.iter().map(|(key, shape)| (key.as_str(), shape.as_slice())));
@@ -108,7 +131,7 @@ impl Server {
         if let Some(options) = options.as_object_mut() {
             options.shift_remove("owner");
         }
-        Self { options, container: None }
+        Self { options, container: None, spanning: None }
     }
 
     /// Its URL, or `HOST:PORT`.

@@ -1,10 +1,13 @@
 //! Decides between routers of different hosts that want the same requests: those with an equal rule, and the versions of one
-//! application. All others compete by priority.
+//! application. All others compete by priority, apart from those that [name no host](super::hostless).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value as Json;
+
 use super::Merge;
+use super::own::WITHHELD_PRIORITY;
 use super::replica::{lookup, protocol};
 use super::route::{Route, priority};
 use super::routers::Router;
@@ -12,11 +15,19 @@ use super::versions::{Version, set};
 
 /// What a router gives up.
 #[derive(Clone, Default, PartialEq)]
-struct Concession {
-    is_dropped: bool,
+pub(super) struct Concession {
+    pub(super) is_dropped: bool,
     priority_max: Option<i64>,
     /// Rules whose requests it no longer takes.
-    excluded: BTreeSet<String>,
+    pub(super) excluded: BTreeSet<String>,
+}
+
+/// What decides between two rivals, the strongest reason first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Standing {
+    is_live: bool,
+    works: bool,
+    is_home: bool,
 }
 
 impl<'a> Merge<'a> {
@@ -44,6 +55,7 @@ impl<'a> Merge<'a> {
             }
             settled.push((own, concession));
         }
+        self.spare_sites(&mut settled);
         self.close_detours(&mut settled);
         settled.into_iter().filter_map(|(router, concession)| concession.apply(router)).collect()
     }
@@ -54,12 +66,27 @@ impl<'a> Merge<'a> {
             return;
         }
         if route.rule != other.rule {
-            if route.may_share_host(&other) && self.prevails(rival, own) {
+            // Production and staging are one application too, if they come from one directory.
+            let is_spared = || own.lead.is_live() && route.names_host() && !other.names_host();
+            let takes_nothing = |route: &Route<'_>, version: &Version<'_>| {
+                priority(&version.shape) == WITHHELD_PRIORITY && !route.names_host()
+            };
+            if route.may_share_host(&other)
+                && self.prevails(rival, own)
+                && !is_spared()
+                && !takes_nothing(&route, own)
+                && !takes_nothing(&other, rival)
+            {
                 self.meet_version(own, rival, concession);
             }
             return;
         }
-        let yields = if own.lead.may_merge(rival.lead, &route) {
+        let yields = if own.lead.is_ordered_against(rival.lead) {
+            // Their priorities decide, unless one cannot serve.
+            let is_home = false;
+            Standing { is_home, ..self.standing(rival, own) }
+                > Standing { is_home, ..self.standing(own, rival) }
+        } else if own.lead.may_merge(rival.lead, &route) {
             let is_renamed = own.lead.replica.application == rival.lead.replica.application
                 || own.shape.get("service") == rival.shape.get("service");
             let is_outdated =
@@ -77,11 +104,8 @@ impl<'a> Merge<'a> {
             yields
         };
         if yields {
-            // 0 would mean the default.
-            let below = Some(priority(&rival.shape).saturating_sub(1)).filter(|it| *it != 0);
             concession.is_dropped |= route.is_within(&other);
-            let limit = concession.priority_max.unwrap_or(i64::MAX);
-            concession.priority_max = Some(limit.min(below.unwrap_or(-1)));
+            concession.stay_below(&rival.shape);
         }
     }
 
@@ -110,13 +134,18 @@ impl<'a> Merge<'a> {
     }
 
     fn prevails(&self, one: &Version<'_>, other: &Version<'_>) -> bool {
-        let standing = |own: &Version<'_>, rival: &Version<'_>| {
-            let is_home = own.lead.host.name == self.context.home_name();
-            let works = own.lead.replica.serves && self.is_valid(own);
-            (own.lead.is_live(), works || (is_home && !self.may_stand_in(rival, own)), is_home)
-        };
         // A rule that cannot be parsed takes no requests.
-        Route::of(&one.shape).is_readable() && standing(one, other) > standing(other, one)
+        Route::of(&one.shape).is_readable() && self.standing(one, other) > self.standing(other, one)
+    }
+
+    fn standing(&self, own: &Version<'_>, rival: &Version<'_>) -> Standing {
+        let is_home = own.lead.host.name == self.context.home_name();
+        let works = own.lead.replica.serves && self.is_valid(own);
+        Standing {
+            is_live: own.lead.is_live(),
+            works: works || (is_home && !self.may_stand_in(rival, own)),
+            is_home,
+        }
     }
 
     /// Of applications that only share a rule, a peer keeps to one, whether that works or not.
@@ -151,6 +180,13 @@ impl<'a> Merge<'a> {
 }
 
 impl Concession {
+    pub(super) fn stay_below(&mut self, router: &Json) {
+        // 0 would mean the default.
+        let below = Some(priority(router).saturating_sub(1)).filter(|it| *it != 0);
+        let limit = self.priority_max.unwrap_or(i64::MAX);
+        self.priority_max = Some(limit.min(below.unwrap_or(-1)));
+    }
+
     fn apply(self, mut router: Router<'_>) -> Option<Router<'_>> {
         let shape = &mut router.version.shape;
         if self != Self::default() {
@@ -159,8 +195,7 @@ impl Concession {
             set(shape, "priority", kept.into());
         }
         if !self.excluded.is_empty() {
-            let excluded = Vec::from_iter(self.excluded).join(" || ");
-            let rule = format!("({}) && !({excluded})", Route::of(shape).rule);
+            let rule = Route::of(shape).rule_without(&self.excluded);
             set(shape, "rule", rule.into());
         }
         (!self.is_dropped).then_some(router)

@@ -31,10 +31,13 @@ impl<'a> Route<'a> {
     }
 
     pub(super) fn shares_port(&self, other: &Self) -> bool {
-        self.has_tls == other.has_tls
-            && (self.entry_points.is_empty()
-                || other.entry_points.is_empty()
-                || !self.entry_points.is_disjoint(&other.entry_points))
+        self.has_tls == other.has_tls && self.shares_entry_point(other)
+    }
+
+    pub(super) fn shares_entry_point(&self, other: &Self) -> bool {
+        self.entry_points.is_empty()
+            || other.entry_points.is_empty()
+            || !self.entry_points.is_disjoint(&other.entry_points)
     }
 
     /// Whether `other`, which overlaps it, leaves it no entry point. UDP has no priorities, so any overlap counts.
@@ -62,10 +65,29 @@ impl<'a> Route<'a> {
         self.rule.is_empty() || self.hosts().is_some()
     }
 
-    /// A regular expression names a host if it has a literal dot, as every domain does.
+    /// Whether every request that matches is for a particular host or domain.
     pub(super) fn names_host(&self) -> bool {
-        self.hosts().is_some_and(|hosts| hosts.iter().any(|it| it != "*"))
-            || (self.rule.contains("Host") && self.rule.contains("\\."))
+        let rule = with_names_for_patterns(self.rule);
+        let names_host = [Syntax::V3, Syntax::V2].into_iter().find_map(|syntax| {
+            if let Ok(rule) = Rule::parse_widened(&rule, syntax) {
+                return Some(rule.requires_host() && rule.hosts().iter().all(|it| it != "*"));
+            }
+            tcp::Rule::parse_widened(&rule, syntax).ok().map(|it| it.requires_server_name())
+        });
+        names_host == Some(true)
+    }
+
+    /// A rule for its hosts that is valid in both syntaxes. `None` if it has only patterns.
+    pub(super) fn host_rule(&self, protocol: &str) -> Option<String> {
+        let matcher = if protocol == "http" { "Host" } else { "HostSNI" };
+        let terms: Vec<_> = self.hosts()?.iter().map(|it| format!("{matcher}(`{it}`)")).collect();
+        (!terms.is_empty()).then(|| terms.join(" || "))
+    }
+
+    /// Its rule, without the requests that one of the `excluded` rules matches.
+    pub(super) fn rule_without(&self, excluded: &BTreeSet<String>) -> String {
+        let excluded: Vec<&str> = excluded.iter().map(String::as_str).collect();
+        format!("({}) && !({})", self.rule, excluded.join(" || "))
     }
 
     pub(super) fn may_share_host(&self, other: &Self) -> bool {
@@ -87,6 +109,22 @@ impl<'a> Route<'a> {
     pub(super) fn identity(&self) -> String {
         json!([self.rule, self.has_tls, self.entry_points]).to_string()
     }
+}
+
+/// A regular expression names a host if it has a literal dot, as every domain does. This replaces each such matcher by one for a name.
+fn with_names_for_patterns(rule: &str) -> String {
+    let mut result = String::with_capacity(rule.len());
+    let mut parts = rule.split('`');
+    while let Some(code) = parts.next() {
+        let Some(argument) = parts.next() else { return result + code };
+        let has_dot = argument.contains("\\.") || argument.contains("[.]");
+        let matcher = code.trim_end().strip_suffix("Regexp(");
+        match matcher.filter(|it| has_dot && (it.ends_with("Host") || it.ends_with("HostSNI"))) {
+            Some(start) => result.extend([start, "(`name.example`"]),
+            None => result.extend([code, "`", argument, "`"]),
+        }
+    }
+    result
 }
 
 /// The effective priority.

@@ -16,6 +16,13 @@ pub(super) struct Router<'a> {
     pub(super) group: Vec<Definition<'a>>,
 }
 
+impl Router<'_> {
+    /// Whether a container of that host defines it.
+    pub(super) fn is_on(&self, host: &str) -> bool {
+        self.group.iter().any(|it| it.host.name == host)
+    }
+}
+
 impl<'a> Merge<'a> {
     pub(super) fn add_routers(&mut self, services: &Groups<'a>) {
         let mut routers = Vec::new();
@@ -62,7 +69,7 @@ impl<'a> Merge<'a> {
         }
     }
 
-    fn qualified(&self, key: &str) -> String {
+    pub(super) fn qualified(&self, key: &str) -> String {
         format!("{}@{}", name_in(key), self.context.provider)
     }
 
@@ -100,7 +107,7 @@ impl<'a> Merge<'a> {
             return;
         };
         let versions: BTreeSet<&String> = replicas.iter().map(|it| &it.replica.version).collect();
-        if versions.len() == 1 && !self.differing.contains_key(own) {
+        if versions.len() == 1 && !self.differing.contains_key(own) && !lead.object.is_confined {
             return;
         }
         let admitted: Vec<_> =
@@ -118,6 +125,15 @@ impl<'a> Merge<'a> {
     fn may_reach(&self, router: &Router<'a>, service: Definition<'a>) -> bool {
         let (version, provider) = (&router.version, self.context.provider);
         let exposed = Exposed::new(service, provider);
+        // A misspelled entry point may stand for a private one.
+        let is_misplaced = |it: &Definition<'_>| {
+            it.rank == service.rank && self.missing_entry_point(it.key, it.shape()).is_some()
+        };
+        let stays_on_host =
+            version.lead.object.is_confined || router.group.iter().any(is_misplaced);
+        if stays_on_host && !version.is_of(service.host) {
+            return false;
+        }
         if let Some(&own) = router.group.iter().find(|it| it.rank == service.rank) {
             // Another host's container may guard some of these requests by a router that this version lacks.
             let is_common = |theirs: Definition<'_>| {

@@ -8,9 +8,19 @@ use serde_json::{Value as Json, json};
 use super::Merge;
 use super::members::{Definition, partition};
 use super::names::Groups;
-use super::replica::{Server, service_key};
+use super::releases::leading_hosts;
+use super::replica::{Server, lookup, service_key};
 use super::route::Route;
 use super::versions::Version;
+
+/// When a server gets requests without a session, the first choice first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    First,
+    /// With `localFirst`: while this host has no healthy replica.
+    Second,
+    Last,
+}
 
 /// A service of one container, with the routers of that container which lead to it.
 pub(super) struct Exposed<'a> {
@@ -31,7 +41,9 @@ impl<'a> Exposed<'a> {
     }
 
     fn has_explicit_rule(&self) -> bool {
-        self.routers.iter().any(|(router, _)| router.shape().get("defaultRule").is_none())
+        // Other peers do not get the routers of a confined service.
+        (self.service.object.is_confined && self.routers.is_empty())
+            || self.routers.iter().any(|(router, _)| router.shape().get("defaultRule").is_none())
     }
 
     /// For containers on different hosts.
@@ -41,10 +53,10 @@ impl<'a> Exposed<'a> {
             return own.may_merge(theirs, &Route::of(&Json::Null));
         }
         let is_one_application = own.replica.application == theirs.replica.application;
-        self.routers.iter().any(|(_, route)| {
+        self.routers.iter().any(|(router, route)| {
             let is_alike =
                 |it| route.overlaps(it) || (is_one_application && route.shares_whole_host(it));
-            other.routers.iter().any(|(_, it)| is_alike(it)) && own.may_merge(theirs, route)
+            other.routers.iter().any(|(rival, it)| is_alike(it) && router.may_merge(*rival, route))
         })
     }
 
@@ -92,6 +104,7 @@ impl<'a> Merge<'a> {
         for (key, group) in groups {
             let service = self.service(key, group, group, self.context.home_name());
             self.objects.insert(key.clone(), service);
+            self.note_releases(key, group);
         }
     }
 
@@ -120,36 +133,65 @@ impl<'a> Merge<'a> {
         shape
     }
 
-    /// Those of lost hosts stay only if there are no others: a container may have outlived its peer. Replicas with other labels,
-    /// and those of an engine that cannot be read, only stand by.
     fn servers(&self, version: &Version<'_>, group: &[Definition<'a>]) -> Vec<Json> {
-        let own = group.iter().filter(|it| version.is_of(it.host));
-        let labels: BTreeSet<&String> = own.map(|it| &it.replica.version).collect();
-        let distance = |it: &Definition<'_>| {
-            self.context.home.map(|_| (!labels.contains(&it.replica.version), it.host.is_failing))
-        };
-        let has_live = group.iter().any(|it| it.is_live() && !it.object.servers.is_empty());
-        let mut group: Vec<_> = group.iter().filter(|it| it.is_live() || !has_live).collect();
-        let nearest =
-            group.iter().filter(|it| !it.object.servers.is_empty()).map(|it| distance(it)).min();
-        group.sort_by_key(|it| (distance(it), it.host.name.as_str(), it.replica.name.as_str()));
+        let is_balanced =
+            lookup(&version.shape, "/loadBalancer/preferLocal") == Some(&json!(false));
+        let is_local_first = self.context.is_local_first() && !is_balanced;
+        let mut turns = self.turns(version, group, is_local_first);
+        turns.sort_by_key(|&(turn, it)| (turn, it.host.name.as_str(), it.replica.name.as_str()));
         let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
-        for (definition, server) in
-            group.into_iter().flat_map(|it| repeat(it).zip(&it.object.servers))
+        for (turn, server) in
+            turns.into_iter().flat_map(|(turn, it)| repeat(turn).zip(&it.object.servers))
         {
             let peers = self.owners(server);
             let mut options = server.options.as_object().cloned().unwrap_or_default();
             if let Some(container) = &server.container {
                 options.insert("owner".to_owned(), json!({"peers": peers, "container": container}));
             }
-            if Some(distance(definition)) != nearest {
+            if turn == Turn::Last {
                 options.insert("standby".to_owned(), true.into());
+            }
+            if turn != Turn::First && is_local_first {
+                options.insert("secondary".to_owned(), true.into());
             }
             if seen.insert((server.address(), peers)) {
                 servers.push(Json::Object(options));
             }
         }
         servers
+    }
+
+    /// The replicas of lost hosts stay only if there are no others: a container may have outlived its peer. Those with other labels,
+    /// and those of an engine that cannot be read, come last. With `localFirst`, so do those of another release.
+    fn turns(
+        &self,
+        version: &Version<'_>,
+        group: &[Definition<'a>],
+        is_local_first: bool,
+    ) -> Vec<(Turn, Definition<'a>)> {
+        let own = group.iter().filter(|it| version.is_of(it.host));
+        let labels: BTreeSet<&String> = own.map(|it| &it.replica.version).collect();
+        let distance = |it: &Definition<'_>| {
+            self.context.home.map(|_| (!labels.contains(&it.replica.version), it.host.is_failing))
+        };
+        let mut group = group.to_vec();
+        group.retain(|it| !it.object.servers.is_empty());
+        if group.iter().any(|it| it.is_live()) {
+            group.retain(|it| it.is_live());
+        }
+        let least = group.iter().map(distance).min();
+        let (nearest, others): (Vec<_>, Vec<_>) =
+            group.into_iter().partition(|it| Some(distance(it)) == least);
+        let home = self.context.home_name();
+        let has_own = nearest.iter().any(|it| it.host.name == home);
+        let leading = is_local_first.then(|| leading_hosts(&nearest, home));
+        let turn = |host: &str| match &leading {
+            Some(leading) if host != home && !leading.contains(host) => Turn::Last,
+            Some(_) if host != home && has_own => Turn::Second,
+            Some(_) | None => Turn::First,
+        };
+        let nearest = nearest.iter().map(|&it| (turn(&it.host.name), it));
+        nearest.chain(others.into_iter().map(|it| (Turn::Last, it))).collect()
     }
 
     /// Empty if every peer dials the server directly.

@@ -1,6 +1,7 @@
 //! Containers on several hosts, and on one, from their labels to the merged objects.
 
 mod homes;
+mod local_first;
 
 use serde_json::json;
 
@@ -104,15 +105,17 @@ impl Merged {
         routers[0]
     }
 
-    /// The IDs of a service's containers, with `?` behind those that stand by.
+    /// The IDs of a service's containers, with `?` behind those that stand by, and `+` behind other secondary ones.
     fn servers(&self, key: &str) -> String {
         let servers = self.objects.get(key).and_then(|it| it["loadBalancer"]["servers"].as_array());
         servers
             .into_iter()
             .flatten()
             .map(|it| {
-                it["owner"]["container"].as_str().unwrap().to_owned()
-                    + if it["standby"] == true { "?" } else { "" }
+                let mut marks = [("standby", "?"), ("secondary", "+")].into_iter();
+                let mark =
+                    marks.find(|(option, _)| it[option] == true).map_or("", |(_, mark)| mark);
+                it["owner"]["container"].as_str().unwrap().to_owned() + mark
             })
             .collect()
     }

@@ -87,6 +87,9 @@ impl Merge<'_> {
         if let Some(mistake) = shape.get("mistake").and_then(Json::as_str) {
             return Some(mistake.to_owned());
         }
+        if let Some(name) = self.missing_entry_point(key, shape) {
+            return Some(format!("there is no entry point `{name}`"));
+        }
         let named = read(kind_of(key), shape).into_iter().map(|it| self.step(it.kind, it.name));
         let mut used = self.chain(key, shape).into_iter().chain(named);
         let broken = used.find(|step| self.usability(step) == Usability::Broken).or_else(|| {
@@ -99,6 +102,10 @@ impl Merge<'_> {
             label
                 .map_or_else(|| format!("`{}` is missing or unusable", broken.name), str::to_owned),
         )
+    }
+
+    pub(super) fn missing_entry_point<'a>(&self, key: &str, shape: &'a Json) -> Option<&'a str> {
+        self.context.home?.surroundings.missing_entry_point(protocol(key), shape)
     }
 
     pub(super) fn usability(&self, step: &Step) -> Usability {

@@ -1,7 +1,7 @@
 //! Chooses among the versions that several hosts have of one router or service.
 //!
 //! The peer's own version wins while it works. Of the others it takes only the valid guards that they add, so that a mistake
-//! on one host stays there.
+//! on one host stays there. With `localFirst` it takes none.
 
 use std::cmp::Reverse;
 
@@ -85,6 +85,9 @@ impl<'a> Merge<'a> {
 
     /// The guards that `other` adds to `base`. One that it changes is not added: no request has two passwords.
     pub(super) fn added_guards(&self, base: &Version<'_>, other: &Version<'_>) -> Vec<Step> {
+        if self.context.is_local_first() {
+            return Vec::new();
+        }
         let has_missed_deploy =
             !other.lead.is_live() && other.lead.replica.created < base.lead.replica.created;
         if has_missed_deploy || !other.lead.replica.serves || !self.is_valid(other) {

@@ -1,6 +1,7 @@
 """Seeded events on three Docker hosts. Each has a peer of one cluster, and an unclustered twin with the same engine.
 
 1. What a twin serves, its peer serves too, from the same application, apart from what `Model.allows`.
+   With `localFirst` it uses the same container, unless another application's router has a higher priority.
 2. Nobody reaches a container whose own labels would reject them. This also holds while an event settles.
 3. DNS names a peer that serves each site that all hosts have, if there is one.
 
@@ -31,6 +32,8 @@ from twins_model import FILE_MIDDLEWARES, HOSTS, SITES, VISITORS, Container, Mod
 
 # docs/internals/PROOF.md says what each finds in 0.3.0. A change to `generate` needs new ones.
 SEEDS, LENGTH = "8 65 91 364", "8"
+# These add guards, break identical replicas, and run one database's project on two hosts.
+LOCAL_FIRST_SEEDS = "185 277"
 ZONE = "edge.test"
 # More than a round of a balancer with three replicas.
 SAMPLES = 4
@@ -51,7 +54,13 @@ def resolve(server):
 @needs(given="root", unshare="--mount")
 class Twins(Case):
     def test_a_cluster_is_no_worse_than_independent_proxies(self):
-        seeds = os.environ.get("PONTOON_TEST_TWINS_SEEDS", SEEDS).split()
+        self.run_sequences(SEEDS, local_first=False)
+
+    def test_with_local_first_a_peer_uses_the_same_container_as_its_twin(self):
+        self.run_sequences(LOCAL_FIRST_SEEDS, local_first=True)
+
+    def run_sequences(self, default_seeds, local_first):
+        seeds = os.environ.get("PONTOON_TEST_TWINS_SEEDS", default_seeds).split()
         length = int(os.environ.get("PONTOON_TEST_TWINS_LENGTH", LENGTH))
         sequences = {seed: generate(int(seed), length) for seed in seeds}
         if given := os.environ.get("PONTOON_TEST_TWINS_EVENTS"):
@@ -61,15 +70,15 @@ class Twins(Case):
             with self.subTest(seed=seed):
                 self.setUp()
                 self.seed, self.events = seed, []
-                self.prepare()
+                self.prepare(local_first)
                 with self.traffic():
                     for event in events:
                         self.perform(event)
                 self.require_none(self.intrusions)
             self.doCleanups()
 
-    def prepare(self):
-        self.model, self.network = Model(), PRIVATE
+    def prepare(self, local_first):
+        self.model, self.network = Model(local_first), PRIVATE
         self.phase, self.last_admitted, self.intrusions, self.by_serial = 0, {}, [], {}
         switches = create_switches()
         self.hosts = [Host(number, switches, self.check_arrival) for number in HOSTS]
@@ -77,6 +86,8 @@ class Twins(Case):
         for clustered, host in itertools.product([True, False], self.hosts):
             address = host.peer if clustered else host.twin
             docker = {"endpoint": host.engine.url, "runsOn": "eachPeer"}
+            if clustered and local_first:
+                docker["localFirst"] = True
             addresses = {"web": f"{address}:{WEB_PORT}", "tcp": f"{address}:{TCP_PORT}", "traefik": "127.0.0.1:0"}
             self.add_peer(
                 clustered=clustered,
@@ -95,9 +106,12 @@ class Twins(Case):
             self.addCleanup(self.power_off, host)
         # Peers that ignore each other, or twins that serve nothing, would keep the invariants too.
         shops = {it for it in self.model.containers if it.project == "shop"}
+        wikis = {it for it in self.model.containers if it.project == "wiki"}
         for host in self.hosts:
-            self.until(lambda host=host: self.visit(host.peer, "shop/", count=SAMPLES), shops)
-            self.until(lambda host=host: self.visit(host.twin, "shop/"), shops & set(host.processes))
+            own = shops & set(host.processes)
+            self.until(lambda host=host: self.visit(host.peer, "shop/", count=SAMPLES), own if local_first else shops)
+            self.until(lambda host=host: self.visit(host.peer, "wiki/", "alice"), wikis)
+            self.until(lambda host=host: self.visit(host.twin, "shop/"), own)
             self.until(lambda host=host: len(resolve(host.peer)), len(HOSTS))
         self.settle(0)
 

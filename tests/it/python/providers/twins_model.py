@@ -127,7 +127,8 @@ class Container:
 
 
 class Model:
-    def __init__(self):
+    def __init__(self, local_first=False):
+        self.local_first = local_first
         self.containers, self.serials = [], itertools.count(1)
         self.off, self.isolated, self.full = set(), set(), set()
         # For each peer, the containers that it may believe to exist.
@@ -200,8 +201,10 @@ class Model:
             if VERSIONS[it.version].middleware != VERSIONS[own.version].middleware
             and self.may_reject(own.host, it, visitor)
         }
-        if own.version == "local":
+        if own.version == "local" or self.local_first:
             replicas = []
+        if self.local_first:
+            added_guards = set()
 
         def is_right(outcome):
             if not isinstance(outcome, Container):

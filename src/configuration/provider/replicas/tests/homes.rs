@@ -1,10 +1,12 @@
 //! What each peer makes of the same hosts.
 
 use pontoon_dynamic::references::{examples, read};
+use pontoon_router::{Rule, Syntax, testing};
 
 use super::*;
+use crate::replicas::surroundings::EntryPoint;
 
-const DATABASE: &str = "tcp.routers.db.rule=HostSNI(`*`)";
+pub(super) const DATABASE: &str = "tcp.routers.db.rule=HostSNI(`*`)";
 const USES_AUTH: &str = "http.routers.web.middlewares=auth";
 
 /// Of other providers' objects, only `sso@file` and `gzip@file` exist.
@@ -19,20 +21,48 @@ fn examine(step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
 
 impl Merged {
     fn then_at(&self, name: &str, hosts: &[Host]) -> Self {
-        self.merged(
-            hosts,
-            0,
-            Some(Home { name, examine: &examine, displaced: &self.notes.displaced }),
-        )
+        let entry_point = |name: &str| EntryPoint {
+            name: name.to_owned(),
+            is_udp: name == "dns",
+            is_default: name != "private",
+            has_tls: name == "secure",
+        };
+        let entry_points = ["web", "secure", "private", "dns"].map(entry_point).into();
+        let of_files = json!({"rule": "Host(`nas`)", "entryPoints": ["private"]});
+        let home = Home {
+            name,
+            is_local_first: hosts.iter().any(|it| it.name == name && it.is_local_first),
+            examine: &examine,
+            surroundings: &Surroundings { entry_points, ..Surroundings::default() },
+            other_routers: &|protocol| {
+                Vec::from_iter((protocol == "http").then(|| of_files.clone()))
+            },
+            displaced: &self.notes.displaced,
+        };
+        self.merged(hosts, 0, Some(home))
     }
 
-    fn databases(&self) -> Vec<String> {
+    /// The containers that get a request, whatever its entry point is.
+    pub(super) fn visit(&self, host: &str, path: &str) -> String {
+        let request = testing::get(host, path);
+        let routers = self.objects.iter().filter(|(key, _)| key.starts_with("http/routers/"));
+        let matching = routers.map(|(_, it)| it).filter(|it| {
+            Rule::parse(it["rule"].as_str().unwrap(), Syntax::V3)
+                .unwrap()
+                .matches(&request.target())
+        });
+        let service =
+            matching.max_by_key(|it| route::priority(it)).map(|it| it["service"].as_str().unwrap());
+        self.servers(&format!("http/services/{}", service.unwrap_or_default()))
+    }
+
+    pub(super) fn databases(&self) -> Vec<String> {
         let services = self.objects.values().filter_map(|it| it["service"].as_str());
         services.map(|it| self.servers(&format!("tcp/services/{it}"))).collect()
     }
 }
 
-fn at(name: &str, hosts: &[Host]) -> Merged {
+pub(super) fn at(name: &str, hosts: &[Host]) -> Merged {
     Merged::default().then_at(name, hosts)
 }
 
@@ -188,5 +218,120 @@ fn every_reference_follows_a_renamed_object() {
             let named = read(kind, &objects[&format!("{kind}/{name}")])[0].name;
             assert_eq!(objects[&format!("{target}/{named}")]["of"], name, "{shape}");
         }
+    }
+}
+
+const TOOL: &str =
+    "http.routers.tool.rule=PathPrefix(`/api`) http.services.tool.loadbalancer.server.port=80";
+
+#[test]
+fn a_router_without_a_host_name_spares_the_sites_of_other_hosts() {
+    for order in ["", "http.routers.tool.priority=1000"] {
+        let shop = |id| container(id, "shop/web", &[SHOP]);
+        let tool = container(2, "tool/web", &[TOOL, order]);
+        let mut hosts = [host("a", &[shop(1)]), host("b", std::slice::from_ref(&tool))];
+        for name in ["a", "b", "c"] {
+            let merged = at(name, &hosts);
+            assert_eq!(["shop", "any"].map(|it| merged.visit(it, "/api")), ["1", "2"], "{name}");
+            assert_eq!(merged.visit("nas", "/api") == "2", name == "b", "a site of the files");
+        }
+        // A host that has both routers has chosen their order, but only for itself.
+        hosts[1] = host("b", &[tool, shop(3)]);
+        assert_eq!(
+            ["a", "b", "c"].map(|it| at(it, &hosts).visit("shop", "/api")),
+            ["13", "2", "13"]
+        );
+    }
+}
+
+#[test]
+fn the_parts_of_one_project_keep_their_order_while_a_host_lacks_one() {
+    let hosts = [
+        host("a", &[container(1, "shop/web", &[SHOP])]),
+        host("b", &[container(2, "shop/web", &[SHOP]), container(3, "shop/api", &[TOOL])]),
+    ];
+    assert_eq!(at("a", &hosts).visit("shop", "/api"), "3");
+}
+
+#[test]
+fn a_catch_all_of_production_leaves_staging_its_name() {
+    let catch_all = "http.routers.all.rule=PathPrefix(`/`) http.routers.all.priority=1";
+    let hosts = spread(&[&[SHOP, catch_all], &[BLOG]]);
+    assert_eq!(at("a", &hosts).visit("blog", "/"), "2");
+}
+
+#[test]
+fn only_valid_sites_on_the_same_listener_change_a_router_without_a_host_name() {
+    let tool = container(2, "tool/web", &[TOOL, "http.routers.tool.entrypoints=web,secure"]);
+    for (site, rule, priority) in [
+        ("tls=true http.routers.web.entrypoints=web", "PathPrefix(`/api`)", Json::Null),
+        ("rule=Host(`a`,`b`)", "PathPrefix(`/api`)", Json::Null),
+        ("tls=true", "(PathPrefix(`/api`)) && !(Host(`shop`))", json!(18)),
+        ("rulesyntax=v2", "PathPrefix(`/api`)", json!(11)),
+    ] {
+        let shop = container(1, "shop/web", &[SHOP, &format!("http.routers.web.{site}")]);
+        let merged = at("a", &[host("a", &[shop]), host("b", std::slice::from_ref(&tool))]);
+        let router = &merged.objects["http/routers/tool"];
+        assert_eq!((&router["rule"], &router["priority"]), (&json!(rule), &priority), "{site}");
+    }
+}
+
+#[test]
+fn a_tcp_router_without_a_host_name_spares_the_sites_of_other_hosts() {
+    let named = "tcp.routers.mail.rule=HostSNI(`mail`) tcp.routers.mail.tls=true";
+    let first = "tcp.routers.db.tls=true tcp.routers.db.priority=99";
+    let merged = at("a", &spread(&[&[named], &[DATABASE, first]]));
+    assert_eq!(merged.objects["tcp/routers/db"]["priority"], 14);
+
+    let hosts = [
+        host("a", &[container(1, "shop", &[SHOP, "http.routers.web.entrypoints=web"])]),
+        host("b", &[container(2, "db", &[DATABASE])]),
+    ];
+    let entry_points = |name| at(name, &hosts).objects["tcp/routers/db"]["entryPoints"].clone();
+    assert_eq!(["a", "b"].map(entry_points), [json!(["secure"]), Json::Null]);
+}
+
+#[test]
+fn only_a_rule_that_needs_a_host_or_a_domain_names_one() {
+    for (rule, expected) in [
+        ("Host(`a`) && Path(`/`)", true),
+        (r"HostRegexp(`^.+\.example\.(com|org)$`) && (Path(`/a`) || Path(`/b`))", true),
+        ("HostRegexp(`{name:[a-z]+}.example.com`)", true),
+        (r"HostSNIRegexp(`\.example$`)", true),
+        ("Host(`a`) || Path(`/`)", false),
+        (r"HostRegexp(`.+`) && PathRegexp(`\.php$`)", false),
+        (r"!HostRegexp(`a\.example`)", false),
+        ("Host(`*`)", false),
+        ("HostSNI(`*`)", false),
+        ("", false),
+    ] {
+        assert_eq!(route::Route::of(&json!({"rule": rule})).names_host(), expected, "{rule}");
+    }
+}
+
+#[test]
+fn explicit_priorities_hold_between_applications() {
+    for name in ["web", "page"] {
+        for (priority, expected) in [(1, "1"), (1000, "2")] {
+            let page = format!("{SHOP} http.routers.web.priority={priority}").replace("web", name);
+            let mut hosts = [
+                host("a", &[container(1, "shop/web", &[SHOP])]),
+                host("b", &[container(2, "page/web", &[&page])]),
+            ];
+            assert_eq!(["a", "b", "c"].map(|it| at(it, &hosts).visit("shop", "/")), [expected; 3]);
+            hosts[0].liveness = Liveness::Lost;
+            assert_eq!(at("c", &hosts).visit("shop", "/"), "2");
+        }
+    }
+}
+
+#[test]
+fn a_replica_with_a_misspelled_entry_point_gets_no_requests_and_takes_none_away() {
+    let hosts = spread(&[&[SHOP, "http.routers.web.entrypoints=privat"], &[SHOP]]);
+    for name in ["a", "b"] {
+        let merged = at(name, &hosts);
+        assert!(merged.router("shop").get("entryPoints").is_none());
+        assert_eq!(merged.reached("shop"), "2");
+        assert!(merged.conflicts.invalid.first().unwrap().contains("no entry point `privat`"));
     }
 }

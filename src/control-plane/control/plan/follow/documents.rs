@@ -41,7 +41,7 @@ pub(super) fn compiled(
     let halfway = before.hosts.applied_to(new);
     let sources = updated(&before.sources, &before.hosts.applied_to(old), &halfway);
     let trial = Trial { sources: &sources, settings, active: &before.compiled };
-    let hosts = before.hosts.updated(engines, &|step, objects| trial.examine(step, objects));
+    let hosts = before.hosts.updated(engines, &trial);
     let sources = updated(&sources, &halfway, &hosts.applied_to(new));
     let compiled = compile(&sources, settings, &before.compiled);
     (Arc::new(sources), Arc::new(compiled), hosts)

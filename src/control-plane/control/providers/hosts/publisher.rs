@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_cluster::Cluster;
 use pontoon_provider::docker::RunsOn;
 use pontoon_provider::replicas::inventory::{self, Decoded, Engine};
-use pontoon_provider::replicas::{Host, own};
+use pontoon_provider::replicas::{Host, confinement, own};
 use pontoon_provider::{Entries, Health, Intake, Update, Updates, source_errors};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -90,7 +90,7 @@ impl OwnEngine {
         loop {
             if let Some(read) = self.read().filter(|it| last.as_ref() != Some(it)) {
                 let (engine, entries) = last.insert(read);
-                let mut entries = self.serve(*engine, entries);
+                let mut entries = self.serve(engine, entries);
                 engine.write(&mut entries);
                 drop(updates.send(entries));
                 sleep(throttle).await;
@@ -117,7 +117,7 @@ impl OwnEngine {
     }
 
     /// Returns what the other peers get.
-    fn serve(&mut self, engine: Engine, entries: &Entries) -> Entries {
+    fn serve(&mut self, engine: &Engine, entries: &Entries) -> Entries {
         let live = self.store.own_engine();
         if engine.runs_on != RunsOn::EachPeer {
             live.send_replace(None);
@@ -130,11 +130,19 @@ impl OwnEngine {
                 .clone()
         });
         self.sequence = self.sequence.max(self.store.documents().revision.0) + 1;
-        let replicas =
+        let mut replicas =
             own::following(&previous, &inventory::replicas(entries), PROVIDER, self.sequence);
-        let published = inventory::published(&replicas);
-        let (name, is_failing) = (self.peer.clone(), engine.is_failing);
-        live.send_replace(Some(Arc::new(Host { name, is_failing, replicas, ..Host::default() })));
+        if engine.is_local_first {
+            replicas = confinement::at_home(&replicas, PROVIDER);
+        }
+        let published = inventory::published(&confinement::elsewhere(&replicas), PROVIDER);
+        live.send_replace(Some(Arc::new(Host {
+            name: self.peer.clone(),
+            is_failing: engine.is_failing,
+            is_local_first: engine.is_local_first,
+            replicas,
+            ..Host::default()
+        })));
         published
     }
 }

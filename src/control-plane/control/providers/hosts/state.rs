@@ -100,15 +100,17 @@ impl State {
         decoded: &mut Decoded,
     ) -> Host {
         let is_source = self.source.as_ref() == Some(&inventory.peer);
+        let replicas = decoded.update(&inventory.document);
         Host {
             name: inventory.peer.clone(),
             liveness,
             is_failing: inventory.engine.is_failing,
+            is_local_first: inventory.engine.is_local_first,
             disconnected: (all.iter().filter(|it| is_source && it.engine.is_failing))
                 .map(|it| (it.peer.clone(), it.known_containers()))
                 .collect(),
             sharing: self.sharing.keys().filter(|_| is_source).cloned().collect(),
-            replicas: decoded.update(&inventory.document).clone(),
+            replicas: inventory.engine.disambiguate(replicas, all.iter().map(|it| &it.engine)),
         }
     }
 }

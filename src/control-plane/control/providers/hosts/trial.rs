@@ -1,18 +1,20 @@
-//! Compiles one object of a version of labels beside the active plan, without effect.
+//! Tells a merge about the rest of this peer's configuration. It compiles an object of a version of labels beside the active plan,
+//! without effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pontoon_compile::source::{qualify, split};
+use pontoon_compile::source::{INTERNAL, qualify, split};
 use pontoon_compile::validation::{Verdict, judge};
-use pontoon_compile::{Compiled, Settings, Source, Sources};
+use pontoon_compile::{Compiled, Settings, Source, Sources, default_entry_points};
 use pontoon_config::entry_key::entry_key;
 use pontoon_dynamic::references::{kind_of, rewrite};
 use pontoon_middleware::guard::{ADMITS_NOBODY, Access};
+use pontoon_provider::replicas::surroundings::{EntryPoint, Surroundings};
 use pontoon_provider::replicas::usability::{Step, TLS_OPTIONS, Usability};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
-use super::PROVIDER;
+use super::{PROVIDER, peer_of};
 
 /// Has the objects under trial, so that those of the active plan stay as they are.
 const TRIAL: &str = "trial of labels";
@@ -24,7 +26,32 @@ pub(crate) struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    pub(crate) fn examine(&self, step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
+    pub(super) fn surroundings(&self) -> Surroundings {
+        let defaults = default_entry_points(self.settings);
+        let entry_points = self.settings.entry_points.iter().map(|(name, model)| EntryPoint {
+            name: name.clone(),
+            is_udp: model.udp,
+            is_default: model.udp || defaults.contains(name),
+            has_tls: model.tls.is_some(),
+        });
+        Surroundings {
+            entry_points: entry_points.collect(),
+            default_syntax: self.settings.default_syntax,
+        }
+    }
+
+    /// The `http` or `tcp` routers of the other providers, without those that only get requests from a parent.
+    pub(super) fn other_routers(&self, protocol: &str) -> Vec<Json> {
+        let is_other = |name: &str| name != PROVIDER && name != INTERNAL && peer_of(name).is_none();
+        let sources = self.sources.iter().filter(|(name, _)| is_other(name)).map(|(_, it)| it);
+        if protocol == "tcp" {
+            return sources.flat_map(|it| it.tcp_routers.values()).map(|it| json!(**it)).collect();
+        }
+        let routers = sources.flat_map(|it| it.routers.values());
+        routers.filter(|it| it.parent_refs.is_empty()).map(|it| json!(**it)).collect()
+    }
+
+    pub(super) fn examine(&self, step: &Step, objects: &BTreeMap<String, Json>) -> Usability {
         let mut source = Source::default();
         for (key, mut object) in objects.clone() {
             rewrite(kind_of(&key), &mut object, |it| {

@@ -12,14 +12,17 @@ use pontoon_base::clock;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Document, Documents, Entry, Revision};
 use pontoon_provider::replicas::inventory::Decoded;
-use pontoon_provider::replicas::usability::{Examine, Step};
-use pontoon_provider::replicas::{Conflicts, Context, Home, Host, Liveness, Notes, merge};
+use pontoon_provider::replicas::surroundings::Surroundings;
+use pontoon_provider::replicas::usability::Step;
+use pontoon_provider::replicas::{
+    Conflicts, Context, Home, Host, Liveness, Notes, confinement, merge,
+};
 use serde_json::Value as Json;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::displaced::{self, Displaced};
-use super::{Inventory, PROVIDER, State, has_lasted, has_reserved_name, of_peer};
+use super::{Inventory, PROVIDER, State, Trial, has_lasted, has_reserved_name, of_peer};
 use crate::documents::Store;
 
 /// Gathers the [`Inputs`], and judges by this peer's own contact which hosts are lost.
@@ -113,6 +116,7 @@ pub struct View {
     documents: BTreeMap<String, Arc<Document>>,
     /// The result depends on the objects of other providers.
     has_examined: bool,
+    surroundings: Surroundings,
     conflicts: Conflicts,
     pub notes: Notes,
 }
@@ -138,9 +142,13 @@ impl View {
     pub(crate) fn updated(
         self: &Arc<Self>,
         inputs: Option<Inputs>,
-        examine: Examine<'_>,
+        trial: &Trial<'_>,
     ) -> Arc<Self> {
-        if self.is_current(inputs.as_ref()) && !self.has_examined {
+        let surroundings = if inputs.is_some() { trial.surroundings() } else { Default::default() };
+        if self.is_current(inputs.as_ref())
+            && !self.has_examined
+            && self.surroundings == surroundings
+        {
             return self.clone();
         }
         let Some(inputs) = inputs else { return Arc::default() };
@@ -152,10 +160,18 @@ impl View {
             hosts.push(inputs.state.host(inventory, *liveness, &all, &mut known));
             decoded.insert(inventory.peer.clone(), known);
         }
+        let is_local_first = hosts.iter().any(|it| it.name == inputs.name && it.is_local_first);
+        for host in hosts.iter_mut().filter(|it| is_local_first && !it.is_local_first) {
+            host.replicas = confinement::elsewhere(&confinement::at_home(&host.replicas, PROVIDER));
+        }
         let has_examined = Cell::new(false);
         let examine = |step: &Step, objects: &BTreeMap<String, Json>| {
             has_examined.set(true);
-            examine(step, objects)
+            trial.examine(step, objects)
+        };
+        let other_routers = |protocol: &str| {
+            has_examined.set(true);
+            trial.other_routers(protocol)
         };
         let stored = &inputs.state.conflicts;
         let is_known = self.inputs.as_ref().is_some_and(|it| it.state.conflicts == *stored);
@@ -167,7 +183,10 @@ impl View {
             now_seconds: clock::now().as_secs(),
             home: Some(Home {
                 name: &inputs.name,
+                is_local_first,
                 examine: &examine,
+                surroundings: &surroundings,
+                other_routers: &other_routers,
                 displaced: &inputs.displaced,
             }),
         };
@@ -180,6 +199,7 @@ impl View {
             inputs: Some(inputs),
             decoded,
             has_examined: has_examined.get(),
+            surroundings,
             conflicts: merged.conflicts,
             notes: merged.notes,
         })
