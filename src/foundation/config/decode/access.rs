@@ -170,7 +170,8 @@ impl<'a> StructEntries<'a> {
             }
             let silent = match &entry.node.value {
                 Value::Null => true,
-                Value::List(items) => items.is_empty(),
+                // A load balancer tells `servers: []` from a list that was forgotten.
+                Value::List(items) => items.is_empty() && *field != "servers",
                 Value::Scalar(_) | Value::Map(_) => false,
             };
             if !silent {
