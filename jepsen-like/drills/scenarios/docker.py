@@ -115,7 +115,7 @@ def wait_replicas(world: World, hosts: Sequence[Host], version: int, count: int)
         require(not any("private" in it for it in responses), f"{host.name} serves a private container")
         # A container responds with its short ID.
         own = {f"shop {version} {it}" for it in host.prepare("docker ps -qf name=shop-web").split()}
-        known = host.attempt("pontoon server list | grep 'shop@docker '").stdout.splitlines()
+        known = [it for it in host.attempt("pontoon server list").stdout.splitlines() if "shop@docker " in it]
         are_all = len(responses) == count and all(it.startswith(f"shop {version}") for it in responses)
         return len(known) == count and (responses == own if own else are_all)
 
