@@ -51,8 +51,7 @@ pub(super) fn https(draft: &mut Draft, email: &str) -> anyhow::Result<()> {
 /// Watches Docker if that `is_wanted`. Each peer watches a local engine itself, unless the operator has chosen a mode.
 pub(super) fn docker(draft: &mut Draft, is_wanted: bool) -> anyhow::Result<()> {
     if is_wanted {
-        let options =
-            json!({"runsOn": "eachPeer", "exposedByDefault": false, "successorTimeout": "15s"});
+        let options = json!({"runsOn": "eachPeer", "localFirst": true, "exposedByDefault": false, "successorTimeout": "15s"});
         draft.add(&["providers", "docker"], &options)?;
     }
     let is_local = draft.startup.providers.docker.as_ref().is_some_and(|docker| {

@@ -328,6 +328,7 @@ mod tests {
                 [&docker["runsOn"], &docker["exposedByDefault"]],
                 [&json!("eachPeer"), &json!(false)]
             );
+            assert_eq!(docker["localFirst"] == true, flag == "--docker");
         }
     }
 
