@@ -1,5 +1,7 @@
 //! Lets a parent service choose a child by the servers behind it.
 
+use std::cell::Cell;
+
 use pontoon_http::{Pinned, Request};
 
 use super::Service;
@@ -12,6 +14,8 @@ type Strategy<'a> = &'a dyn Fn(&dyn Fn(usize) -> bool) -> Option<usize>;
 
 pub(super) struct Parent<'a, 's> {
     pub(super) children: Children<'a, 's>,
+    /// Also counts the children that are not usable.
+    pub(super) count: usize,
     pub(super) strategy: Strategy<'a>,
     /// It has a `healthCheck`.
     pub(super) is_watched: bool,
@@ -50,7 +54,9 @@ impl Parent<'_, '_> {
             child.has_endpoint(request, &|it| {
                 let is_named = |pin| [Pinned::to(it.id()), Pinned::to(it.server())].contains(pin);
                 pin.map_or_else(|| it.upstream.is_pinned_by(client), is_named)
-                    && it.keeps_session(false, sender)
+                    && it.keeps_session(false, sender, &|matches| {
+                        self.usable().any(|child| child.has_endpoint(request, matches))
+                    })
             })
         })
     }
@@ -60,15 +66,23 @@ impl Parent<'_, '_> {
         self.pick(&|child| !self.avoids(child, request)).or_else(|| self.pick(&|_| true))
     }
 
-    /// A session leaves a failing child only when it would leave each of its servers.
+    /// A session leaves a failing child only when it would leave each of its servers, and another child is better.
     pub(super) fn keeps(&self, child: &dyn Service, request: &Request) -> bool {
         if !self.avoids(child, request) {
             return true;
         }
         let sender = Sample::of(request).client;
-        child.has_endpoint(request, &|it| {
+        let may_serve = child.has_endpoint(request, &|it| {
             it.accepts_new_sessions() && !it.health.has_only_failed(sender)
-        })
+        });
+        may_serve
+            || !self
+                .usable()
+                .any(|other| !self.avoids(other, request) && is_better(other, child, request))
+    }
+
+    fn usable(&self) -> impl Iterator<Item = &dyn Service> {
+        (0..self.count).filter_map(|index| (self.children)(index))
     }
 
     fn avoids(&self, child: &dyn Service, request: &Request) -> bool {
@@ -78,4 +92,16 @@ impl Parent<'_, '_> {
     pub(super) fn pick(&self, accepts: &dyn Fn(&dyn Service) -> bool) -> Option<usize> {
         (self.strategy)(&|index| (self.children)(index).is_some_and(accepts))
     }
+}
+
+/// Whether `other` was serving requests when `failing` last did not. A service without servers cannot share their faults.
+pub(super) fn is_better(other: &dyn Service, failing: &dyn Service, request: &Request) -> bool {
+    let last_failure = Cell::new(None);
+    failing.has_endpoint(request, &|it| {
+        last_failure.set(last_failure.get().max(it.health.last_failure()));
+        false
+    });
+    let Some(time) = last_failure.get() else { return true };
+    !other.has_endpoint(request, &|_| true)
+        || other.has_endpoint(request, &|it| it.was_serving_at(time))
 }

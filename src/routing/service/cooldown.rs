@@ -12,6 +12,8 @@ use pontoon_base::backoff::Backoff;
 use pontoon_base::clock::milliseconds;
 use tokio::time::Instant;
 
+use crate::timestamp::Timestamp;
+
 /// A shorter series of failures may be a restart or a lost packet, and moves nobody else's session.
 pub(crate) const BRIEF: Duration = Duration::from_secs(2);
 /// The delay before a service's only server is tried again, since it may be restarting.
@@ -29,6 +31,8 @@ pub(crate) struct Cooldown {
     /// Whether there is an `outage`, so that ordinary requests take no lock.
     has_outage: AtomicBool,
     outage: Mutex<Option<Outage>>,
+    /// When it last accepted a connection after failed ones.
+    recovered: Timestamp,
     /// The time that the last connection took.
     connect_ms: AtomicU64,
     has_connected: AtomicBool,
@@ -62,8 +66,23 @@ impl Cooldown {
             return false;
         }
         let mut outage = self.outage.lock();
+        let has_failed = outage.take().is_some_and(|outage| outage.failures.is_some());
+        if has_failed {
+            self.recovered.set(Instant::now());
+        }
         self.has_outage.store(false, Relaxed);
-        outage.take().is_some_and(|outage| outage.failures.is_some())
+        has_failed
+    }
+
+    /// When a connection has last failed, unless one has succeeded since.
+    pub(crate) fn last_failure(&self) -> Option<Instant> {
+        let (_, last) = self.has_outage().then(|| self.outage.lock().as_ref()?.failures)??;
+        Some(last)
+    }
+
+    /// Whether, as far as is known, it has accepted connections ever since `time`.
+    pub(crate) fn has_accepted_since(&self, time: Instant) -> bool {
+        self.last_failure().is_none() && self.recovered.get().is_none_or(|at| at <= time)
     }
 
     #[inline]

@@ -8,12 +8,14 @@ use ::http::StatusCode;
 use http_body::Body as _;
 use pontoon_async_methods::async_methods;
 use pontoon_http::attempts::Repeat;
-use pontoon_http::edge::{Reserve, Selection, is_server_error, offline_copy, replaced_error};
+use pontoon_http::edge::{Reserve, is_server_error, offline_copy, replaced_error};
 use pontoon_http::held::{self, Lease, Purpose, Replay};
 use pontoon_http::length_limit::LengthLimit;
-use pontoon_http::{Body, Handler, Needs, ProxyError, Request, Response, Side, plain_text};
+use pontoon_http::{Handler, Needs, ProxyError, Request, Response, Side, plain_text};
 
 use super::ai::FallbackUse;
+use super::child_choice::is_better;
+use super::health::{Checker, Group};
 use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 /// Larger bodies are not copied for the fallback, whatever the options allow.
@@ -22,6 +24,7 @@ const COPY_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Failover {
     main: Arc<dyn Service>,
     fallback: Arc<dyn Service>,
+    checks: Arc<Group>,
     /// Whether the first service reports its health; it counts as up otherwise.
     main_watched: bool,
     main_has_queue: bool,
@@ -49,6 +52,7 @@ impl Failover {
         Ok(Self {
             main_watched: main.reports_health().is_ok(),
             main_has_queue: main.has_queue(),
+            checks: Group::new(main.all_checkers().into_iter().chain(fallback.all_checkers())),
             main,
             fallback,
             fallback_watched,
@@ -61,14 +65,17 @@ impl Failover {
         !self.main_watched || self.main.up()
     }
 
-    /// A first service that only fails its passive check still serves if the fallback cannot.
+    /// A first service that only fails its passive check still serves if the fallback cannot. It keeps its sessions unless the
+    /// fallback is better.
     fn skips_main(&self, request: &Request) -> bool {
         let fallback = &self.fallback;
         let is_reachable = || {
             !fallback.has_endpoint(request, &|_| true)
                 || fallback.has_endpoint(request, &|it| !it.has_failed_to_connect())
         };
-        let is_failing = self.main_watched && self.main.is_failing(request);
+        let is_failing = self.main_watched
+            && self.main.is_failing(request)
+            && (!self.main.has_session(request) || is_better(&**fallback, &*self.main, request));
         !self.main_up()
             || (is_failing && fallback.up() && !fallback.is_failing(request) && is_reachable())
     }
@@ -99,6 +106,8 @@ impl Failover {
         let status = match result {
             // The first service has gone down while the request was waiting.
             Err(ProxyError::NoServer) if !self.main_up() => return true,
+            // Its tunnel has taken the client's connection.
+            Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => return false,
             Ok(response) => replaced_error(response).unwrap_or(response.status()),
             Err(error) if error.side() == Side::Client => return false,
             Err(error) => error.status(),
@@ -133,11 +142,7 @@ impl Failover {
         }
         let copy_bytes_max = if may_resend { COPY_BYTES_MAX } else { 0 };
         let replay = Replay::new(body, copy_bytes_max, || Lease::new(exchange, Purpose::Optional));
-        // The copy is for the second service: only the first may upgrade the connection.
-        let mut copy = request.with_body(Body::Empty);
-        if let Some(selection) = request.extensions().get::<Selection>() {
-            copy.extensions_mut().insert(selection.clone());
-        }
+        let mut copy = request.for_retry();
         let limit = may_resend.then(|| copy.exchange().record().attempts.reserve_one());
         let result = self.main.handle(request).await;
         if let Some(limit) = limit {
@@ -218,8 +223,16 @@ impl Service for Failover {
             || (uses_fallback && self.fallback_up() && self.fallback.has_endpoint(request, matches))
     }
 
+    fn has_session(&self, request: &Request) -> bool {
+        self.main.has_session(request) || self.fallback.has_session(request)
+    }
+
     fn has_queue(&self) -> bool {
         self.main_has_queue || self.fallback.has_queue()
+    }
+
+    fn all_checkers(&self) -> Vec<Arc<Checker>> {
+        self.checks.checkers().to_vec()
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
@@ -263,6 +276,7 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, BuildError> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_http::Body;
     use serde_json::{Value, json};
 
     use super::super::testing::{Services, answers, request};

@@ -45,7 +45,7 @@ impl LoadBalancer {
             let over = first_connection(&endpoints);
             let result = choice.ticket.endpoint.upstream.send(&mut outgoing, over).await;
             match result {
-                Ok(response) => self.conclude(&endpoints, choice, Ok(response)),
+                Ok(response) => self.conclude(&endpoints, choice, &outgoing, Ok(response)),
                 Err(error) => {
                     Box::pin(Search::new(self, &endpoints, &mut outgoing).recover(choice, error))
                         .await
@@ -69,7 +69,7 @@ impl LoadBalancer {
             let over = first_connection(&endpoints);
             let result = choice.ticket.endpoint.upstream.send(search.outgoing, over).await;
             return match result {
-                Ok(response) => self.conclude(&endpoints, choice, Ok(response)),
+                Ok(response) => self.conclude(&endpoints, choice, search.outgoing, Ok(response)),
                 Err(error) => Box::pin(search.recover(choice, error)).await,
             };
         }
@@ -87,13 +87,14 @@ impl LoadBalancer {
         &self,
         endpoints: &Endpoints,
         choice: Choice<'_>,
+        outgoing: &Outgoing,
         result: Result<Response, ProxyError>,
     ) -> Result<Response, ProxyError> {
         Self::record_outcome(endpoints, choice.ticket, &result);
         if is_success(&result) {
             self.retries.record_success();
         }
-        Ok(self.finish(endpoints, choice, result?))
+        Ok(self.finish(endpoints, choice, outgoing.request(), result?))
     }
 
     /// Spans of the service and its metrics, the inner one first, where a request is recorded in detail.
@@ -179,7 +180,7 @@ impl<'a, 'r> Search<'a, 'r> {
         }
         let Some(interruption) = self.outgoing.interruption().filter(|it| self.may_repeat(*it))
         else {
-            return service.conclude(endpoints, choice, result);
+            return service.conclude(endpoints, choice, self.outgoing, result);
         };
         if !interruption.may_be_stale() {
             LoadBalancer::record_outcome(endpoints, choice.ticket, &result);
@@ -192,7 +193,7 @@ impl<'a, 'r> Search<'a, 'r> {
             self.excluded.push(choice.ticket.endpoint.upstream.id());
         }
         let (choice, result) = self.send(stays.then_some(choice), true).await?;
-        service.conclude(endpoints, choice, result)
+        service.conclude(endpoints, choice, self.outgoing, result)
     }
 
     fn may_repeat(&self, interruption: Interruption) -> bool {

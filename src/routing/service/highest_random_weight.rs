@@ -8,11 +8,13 @@ use pontoon_http::{Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Hrw, Member};
 use super::child_choice::Parent;
+use super::health::{Checker, Group};
 use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 pub(crate) struct HighestRandomWeight {
     children: Box<[(Arc<dyn Service>, Member)]>,
     balancer: Hrw,
+    checks: Arc<Group>,
     /// Parts that are down are left out; without it, they keep their clients.
     watched: bool,
 }
@@ -31,7 +33,8 @@ impl HighestRandomWeight {
             children.push((service, member));
         }
         let members: Vec<Member> = children.iter().map(|(_, member)| member.clone()).collect();
-        Ok(Self { children: children.into(), balancer: Hrw::new(&members), watched })
+        let checks = Group::new(children.iter().flat_map(|(service, _)| service.all_checkers()));
+        Ok(Self { children: children.into(), balancer: Hrw::new(&members), checks, watched })
     }
 
     /// All children with a weight, beginning with the one that the client would get if they were up.
@@ -70,6 +73,7 @@ impl Handler for HighestRandomWeight {
         let index = {
             let parent = Parent {
                 children: &|index| self.usable_child(index),
+                count: self.children.len(),
                 strategy: &|among| self.balancer.pick(client, among),
                 is_watched: self.watched,
             };
@@ -103,6 +107,14 @@ impl Service for HighestRandomWeight {
         (0..self.children.len())
             .filter_map(|index| self.usable_child(index))
             .any(|child| child.has_endpoint(request, matches))
+    }
+
+    fn has_session(&self, _: &Request) -> bool {
+        true
+    }
+
+    fn all_checkers(&self) -> Vec<Arc<Checker>> {
+        self.checks.checkers().to_vec()
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

@@ -161,6 +161,19 @@ impl LearnedSessions {
         Some(index)
     }
 
+    /// Binds the session of a value to the server with `index`, wherever it was.
+    pub(crate) fn rebind(&self, value: &[u8], index: usize) {
+        self.choose(value, &|_| false, &|other| other == index);
+    }
+
+    /// Where the session of a value is, without changing that.
+    pub(crate) fn find(&self, value: &[u8], keeps: &dyn Fn(usize) -> bool) -> Place {
+        let Some(server) = self.scope.key(value).and_then(|key| self.scope.find(key)) else {
+            return Place::New;
+        };
+        self.index(server, keeps).map_or(Place::Leaving, Place::At)
+    }
+
     /// Binds a session to `server` if its response sets the session's cookie or header.
     pub(crate) fn learn_from_response(&self, headers: &HeaderMap, server: &str) {
         let assign = |value: &[u8]| {
@@ -201,7 +214,11 @@ impl LearnedSessions {
     }
 
     /// All peers with the same servers choose alike.
-    fn first_choice(&self, value: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize> {
+    pub(crate) fn first_choice(
+        &self,
+        value: &[u8],
+        usable: &dyn Fn(usize) -> bool,
+    ) -> Option<usize> {
         for number in 0..ATTEMPTS_MAX {
             let place = self.ring.get(&(value, number))?;
             if usable(place.index) {
@@ -215,6 +232,16 @@ impl LearnedSessions {
         let turn = usize::try_from(hasher.finish() >> 32).unwrap_or(0);
         usable().nth(turn.checked_rem(usable().count())?)
     }
+}
+
+/// Where a learned session is.
+#[derive(Clone, Copy)]
+pub(crate) enum Place {
+    New,
+    /// With the server of this index, which keeps it.
+    At(usize),
+    /// Its server does not keep it.
+    Leaving,
 }
 
 /// Places by weight. With equal weights, other servers change none of them.

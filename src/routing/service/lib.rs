@@ -75,6 +75,11 @@ pub trait Service: Handler {
         false
     }
 
+    /// Whether the request belongs to a session of it, or of a service below it.
+    fn has_session(&self, _request: &Request) -> bool {
+        false
+    }
+
     /// Whether a request without a session could now go to a server that `matches`.
     fn has_server(&self, request: &Request, matches: &dyn Fn(&upstream::Server) -> bool) -> bool {
         self.has_endpoint(request, &|it| {
@@ -113,6 +118,11 @@ pub trait Service: Handler {
     /// Active checks of its own servers, to be run while the service is in the plan.
     fn checkers(&self) -> Vec<Arc<health::Checker>> {
         Vec::new()
+    }
+
+    /// Active checks of all servers that it can lead requests to, also through other services.
+    fn all_checkers(&self) -> Vec<Arc<health::Checker>> {
+        self.checkers()
     }
 
     /// What of its options has no effect, where it works all the same.

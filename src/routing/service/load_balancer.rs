@@ -147,11 +147,12 @@ impl LoadBalancer {
         &self,
         endpoints: &Endpoints,
         choice: Choice<'_>,
+        request: &Request,
         mut response: Response,
     ) -> Response {
         let Choice { ticket, permit } = choice;
         if let Some(table) = self.session_table(endpoints)
-            && let Some(cookie) = table.bind(ticket, response.headers())
+            && let Some(cookie) = table.bind(ticket, request, &response)
         {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         }
@@ -214,6 +215,10 @@ impl Service for LoadBalancer {
 
     fn has_endpoint(&self, _: &Request, matches: Matches<'_>) -> bool {
         self.endpoints.current().all().iter().any(matches)
+    }
+
+    fn has_session(&self, request: &Request) -> bool {
+        self.has_affinity(request)
     }
 
     fn has_queue(&self) -> bool {

@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
+use super::health::Checker;
 use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, options};
 
 /// Copies of one service that are on their way at the same time; there are none beyond.
@@ -223,6 +224,14 @@ impl Service for Mirroring {
 
     fn has_endpoint(&self, request: &Request, matches: Matches<'_>) -> bool {
         self.main.has_endpoint(request, matches)
+    }
+
+    fn has_session(&self, request: &Request) -> bool {
+        self.main.has_session(request)
+    }
+
+    fn all_checkers(&self) -> Vec<Arc<Checker>> {
+        self.main.all_checkers()
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {

@@ -255,7 +255,8 @@ pub struct Learn {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStickyCookie")]
 pub struct Cookie {
-    /// Cookie name; invalid characters become `_`. Default: `_` and five hex digits derived from the service.
+    /// Cookie name; invalid characters become `_`. Default: `_` and five hex digits derived from the service. Differs: if
+    /// the client has another service's sticky cookie of this name, the default name is appended instead of overwriting that.
     pub name: String,
     /// Attribute `Secure`. Default: false.
     pub secure: bool,

@@ -3,18 +3,23 @@
 //! Traefik v3: sticky sessions. Same names and values, so that clients keep their server when Traefik is replaced.
 //!
 //! Differs: where the chosen server gives no answer, the error has no cookie, so that nobody is tied to a server that is
-//! down.
+//! down. A server error moves no session. If the client has another service's cookie of the same name, that is not overwritten:
+//! this service appends its default name to that of its own cookie.
+
+mod owners;
 
 use std::collections::HashMap;
 
+use ::http::header::SET_COOKIE;
 use ::http::{HeaderMap, HeaderValue};
 use pontoon_base::clock;
 use pontoon_http::edge::Selection;
-use pontoon_http::{Request, cookies, date_text};
+use pontoon_http::{Request, Response, cookies, date_text};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
+use self::owners::Claim;
 use super::BuildError;
 use super::balancer::{FNV_OFFSET_BASIS, fnv1a};
 use super::options::Cookie;
@@ -22,6 +27,9 @@ use super::options::Cookie;
 /// Finds the target that a request's cookie names, and makes cookies.
 pub struct Sticky {
     name: String,
+    /// For clients whose cookie of the first name belongs to another service.
+    second_name: String,
+    claim: Claim,
     /// Every value that names a target, old ones too.
     targets: HashMap<Box<str>, Target>,
     /// `Set-Cookie` by target.
@@ -38,6 +46,23 @@ pub struct Target {
     pub current: bool,
 }
 
+/// What a request shows about the binding that its session needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Binding {
+    /// The session belongs to a target already.
+    pub(crate) is_move: bool,
+    has_second_name: bool,
+}
+
+impl Binding {
+    pub(crate) const MOVE: Self = Self { is_move: true, has_second_name: false };
+
+    /// A target that responds with a server error is no better than the one that the session has.
+    pub(crate) fn is_allowed_by(self, response: &Response) -> bool {
+        !self.is_move || !response.status().is_server_error()
+    }
+}
+
 impl Sticky {
     /// `targets` are URLs of servers or names of services, in the balancer's order; `service` is the qualified name.
     pub fn new<'a>(
@@ -49,12 +74,14 @@ impl Sticky {
         let attributes = attributes(options, service);
         let mut by_value = HashMap::new();
         let mut cookies = Vec::new();
+        let mut values = Vec::new();
         for (index, target) in targets.enumerate() {
             let value = hex(&Sha256::digest(target), 16);
             let cookie = HeaderValue::try_from(format!("{name}={value}{attributes}"));
             cookies.push(cookie.map_err(|error| {
                 BuildError::option("sticky.cookie", format!("is not a valid header: {error}"))
             })?);
+            values.push(value.clone());
             let hash = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, target.as_bytes()));
             let twice = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, hash.as_bytes()));
             for (value, current) in
@@ -64,37 +91,91 @@ impl Sticky {
             }
         }
         let expires = u64::try_from(options.expires).ok().filter(|seconds| *seconds > 0);
-        Ok(Self { name, targets: by_value, cookies: cookies.into(), expires })
+        let path = options.path.as_deref().unwrap_or("/");
+        let claim =
+            Claim::new([&name, options.domain.trim_start_matches('.'), path], service, &values);
+        let second_name = format!("{name}{}", cookie_name("", service));
+        Ok(Self { name, second_name, claim, targets: by_value, cookies: cookies.into(), expires })
     }
 
     /// The target that the request's cookie names. Allocates nothing.
     pub fn find(&self, headers: &HeaderMap) -> Option<Target> {
-        cookies::all(headers)
-            .filter(|(name, _)| *name == self.name)
-            .find_map(|(_, value)| self.targets.get(value).copied())
+        self.candidates(headers).find_map(|(_, value)| self.targets.get(value).copied())
+    }
+
+    /// The request's cookies with one of the two names.
+    fn candidates<'a>(&self, headers: &'a HeaderMap) -> impl Iterator<Item = (&'a str, &'a str)> {
+        cookies::all(headers).filter(|(name, _)| *name == self.name || *name == self.second_name)
+    }
+
+    /// The name and value of the cookie that [`Self::find`] follows.
+    fn own_cookie<'a>(&self, headers: &'a HeaderMap) -> Option<(&'a str, &'a str)> {
+        self.candidates(headers).find(|(_, value)| self.targets.contains_key(*value))
     }
 
     /// Tells the selected cache that the request's cookie identifies no user. An application's cookie may have the same name.
     pub(crate) fn declare_to_cache(&self, request: &mut Request) {
         let head = request.parts_mut().0;
         let Some(Selection { route, .. }) = head.extensions.get_mut() else { return };
-        let own = cookies::all(&head.headers)
-            .find(|(name, value)| *name == self.name && self.targets.contains_key(*value));
+        let own = self.own_cookie(&head.headers);
         route.sticky_cookies.extend(own.map(|(name, value)| format!("{name}={value}")));
     }
 
     /// Whether the request has the cookie, even with an unknown value.
     pub(crate) fn is_present(&self, headers: &HeaderMap) -> bool {
-        cookies::get(headers, &self.name).is_some()
+        self.candidates(headers).next().is_some()
     }
 
-    /// Whether a `Set-Cookie` line is one of [`Self::cookie`].
+    /// Whether a `Set-Cookie` line is one of [`Self::issue`].
     pub(crate) fn has_issued(&self, line: &HeaderValue) -> bool {
-        self.cookies.iter().any(|own| line.as_bytes().starts_with(own.as_bytes()))
+        let rests = [&self.name, &self.second_name]
+            .map(|name| line.as_bytes().strip_prefix(name.as_bytes()));
+        rests
+            .into_iter()
+            .flatten()
+            .any(|rest| self.cookies.iter().any(|own| rest.starts_with(self.without_name(own))))
     }
 
-    /// The cookie that names target `index`.
-    pub fn cookie(&self, index: usize) -> Option<HeaderValue> {
+    /// For a request that needs a new cookie.
+    pub(crate) fn binding(&self, headers: &HeaderMap) -> Binding {
+        if let Some((name, _)) = self.own_cookie(headers) {
+            return Binding { is_move: true, has_second_name: name == self.second_name };
+        }
+        let has_second_name = self
+            .candidates(headers)
+            .any(|(name, value)| name == self.second_name || self.claim.is_foreign(value));
+        Binding { is_move: false, has_second_name }
+    }
+
+    /// The cookie with which `response` binds a session to target `index`, if it does.
+    pub(crate) fn issue(
+        &self,
+        index: usize,
+        binding: Binding,
+        response: &Response,
+    ) -> Option<HeaderValue> {
+        let cookie = self.cookie(index).filter(|_| binding.is_allowed_by(response))?;
+        if !binding.has_second_name && !self.is_set_by_child(response) {
+            return Some(cookie);
+        }
+        let line = [self.second_name.as_bytes(), self.without_name(&cookie)].concat();
+        HeaderValue::from_bytes(&line).ok()
+    }
+
+    /// Whether a service below this one has put its own cookie of the same name into `response`.
+    fn is_set_by_child(&self, response: &Response) -> bool {
+        let lines = response.headers().get_all(SET_COOKIE).iter();
+        lines
+            .filter_map(|line| line.to_str().ok()?.split(';').next()?.split_once('='))
+            .any(|(name, value)| name == self.name && self.claim.is_foreign(value))
+    }
+
+    fn without_name<'a>(&self, cookie: &'a HeaderValue) -> &'a [u8] {
+        cookie.as_bytes().get(self.name.len()..).unwrap_or_default()
+    }
+
+    /// The cookie of the first name for target `index`.
+    fn cookie(&self, index: usize) -> Option<HeaderValue> {
         let cookie = self.cookies.get(index)?;
         let Some(seconds) = self.expires else { return Some(cookie.clone()) };
         let end = date_text(clock::now().as_secs().saturating_add(seconds));
@@ -102,20 +183,20 @@ impl Sticky {
     }
 
     /// The target for a request: the one that its cookie names if that is `usable`, else one that `pick` gives. With
-    /// it comes the cookie to set, where one is due.
+    /// it comes the binding, where a cookie is due.
     pub(crate) fn choose(
         sticky: Option<&Self>,
         headers: &HeaderMap,
         usable: &dyn Fn(usize) -> bool,
         pick: impl FnOnce() -> Option<usize>,
-    ) -> Option<(usize, Option<HeaderValue>)> {
+    ) -> Option<(usize, Option<Binding>)> {
         let Some(sticky) = sticky else {
             return pick().map(|index| (index, None));
         };
         match sticky.find(headers).filter(|target| usable(target.index)) {
             Some(target) if target.current => Some((target.index, None)),
-            Some(target) => Some((target.index, sticky.cookie(target.index))),
-            None => pick().map(|index| (index, sticky.cookie(index))),
+            Some(target) => Some((target.index, Some(sticky.binding(headers)))),
+            None => pick().map(|index| (index, Some(sticky.binding(headers)))),
         }
     }
 }
@@ -253,13 +334,39 @@ mod tests {
     fn a_target_that_is_down_is_replaced_together_with_its_cookie() {
         let sticky = sticky(&Cookie { name: "s".into(), ..Cookie::default() });
         let choose = |cookie: &str, down: usize| {
-            Sticky::choose(Some(&sticky), &asking(&[cookie]), &|index| index != down, || Some(0))
+            let usable = |index| index != down;
+            let (index, binding) =
+                Sticky::choose(Some(&sticky), &asking(&[cookie]), &usable, || Some(0))?;
+            Some((index, binding.and_then(|it| sticky.issue(index, it, &Response::default()))))
         };
         assert_eq!(choose("s=e100fbce008c04ec", 0), Some((1, None)));
         let (index, cookie) = choose("s=e100fbce008c04ec", 1).unwrap();
         assert_eq!((index, cookie.unwrap()), (0, "s=f379ccb92b911644; Path=/".parse().unwrap()));
         let (index, cookie) = choose("s=canary", 0).unwrap();
         assert_eq!((index, cookie.unwrap()), (1, "s=e100fbce008c04ec; Path=/".parse().unwrap()));
+    }
+
+    #[test]
+    fn only_a_cookie_that_would_replace_that_of_another_service_gets_the_second_name() {
+        let build = |service, path: &str, target| {
+            let options =
+                Cookie { name: "shared".into(), path: Some(path.into()), ..Cookie::default() };
+            Sticky::new(&options, service, [target].into_iter()).unwrap()
+        };
+        let own = build("plain@file", "/", "stable");
+        let name = || {
+            let binding = own.binding(&asking(&["shared=e100fbce008c04ec"]));
+            let cookie = own.issue(0, binding, &Response::default()).unwrap();
+            assert!(own.has_issued(&cookie));
+            cookie.to_str().unwrap().split('=').next().unwrap().to_owned()
+        };
+        let _harmless = [build("plain@file", "/", "canary"), build("api@file", "/api", "canary")];
+        assert_eq!(name(), "shared");
+        let other = build("other@file", "/", "canary");
+        assert_eq!(name(), "shared_196da");
+        assert_eq!(own.find(&asking(&["shared_196da=f379ccb92b911644"])).unwrap().index, 0);
+        drop(other);
+        assert_eq!(name(), "shared");
     }
 
     proptest::proptest! {

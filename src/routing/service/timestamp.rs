@@ -8,13 +8,18 @@ use tokio::time::Instant;
 
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
+/// The time since an arbitrary point, which is fixed for this process.
+pub(crate) fn since_epoch(at: Instant) -> Duration {
+    at.duration_since(*EPOCH)
+}
+
 /// Microseconds since [`EPOCH`], or 0 while it is not set.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamp(AtomicU64);
 
 impl Timestamp {
     pub(crate) fn set(&self, at: Instant) {
-        let micros = u64::try_from(at.duration_since(*EPOCH).as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(since_epoch(at).as_micros()).unwrap_or(u64::MAX);
         self.0.store(micros.max(1), Relaxed);
     }
 

@@ -3,21 +3,30 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use ::http::{HeaderMap, HeaderValue, header};
+use ::http::{HeaderMap, header};
 use pontoon_async_methods::async_methods;
 use pontoon_http::{Handler, Needs, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Member, Phases, Wrr};
 use super::child_choice::Parent;
-use super::sticky::Sticky;
+use super::health::{Checker, Group};
+use super::sticky::{Binding, Sticky};
 use super::{BuildError, HealthCheckDisabled, Lookup, Matches, Service, child, edge, options};
 
 pub(crate) struct Weighted {
     children: Box<[Part]>,
     turns: Wrr,
     sticky: Option<Sticky>,
+    checks: Arc<Group>,
     /// Parts that are down are left out; without it, they get their share.
     watched: bool,
+}
+
+/// The child for a request.
+struct Pick<'a> {
+    service: &'a dyn Service,
+    /// The index of the child that the response's cookie has to name, if it needs one.
+    cookie: Option<(usize, Binding)>,
 }
 
 /// A service, and whether its weight lets it take part.
@@ -46,7 +55,9 @@ impl Weighted {
         let cookie = options.sticky.as_ref().and_then(|sticky| sticky.cookie.as_ref());
         let names = options.services.iter().map(|part| part.name.as_str());
         let sticky = cookie.map(|cookie| Sticky::new(cookie, name, names)).transpose()?;
-        Ok(Self { children: children.into(), turns: Wrr::new(&members, &phases), sticky, watched })
+        let checks = Group::new(children.iter().flat_map(|part| part.service.all_checkers()));
+        let turns = Wrr::new(&members, &phases);
+        Ok(Self { children: children.into(), turns, sticky, checks, watched })
     }
 
     fn usable_child(&self, index: usize) -> Option<&dyn Service> {
@@ -69,13 +80,13 @@ impl Weighted {
         used.into_iter().map(|(_, part)| &*part.service).collect()
     }
 
-    fn pick(&self, request: &Request) -> Option<(&dyn Service, Option<HeaderValue>)> {
+    fn pick(&self, request: &Request) -> Option<Pick<'_>> {
         let children = &|index| self.usable_child(index);
         let next = |among: &dyn Fn(usize) -> bool| self.turns.next(among);
-        let parent = Parent { children, strategy: &next, is_watched: self.watched };
+        let count = self.children.len();
+        let parent = Parent { children, count, strategy: &next, is_watched: self.watched };
         let keeps = |index| {
-            let stays = children(index)
-                .is_some_and(|it| parent.keeps(it, request) || self.is_failing(request));
+            let stays = children(index).is_some_and(|it| parent.keeps(it, request));
             if stays {
                 request.exchange().note_affinity();
             }
@@ -87,12 +98,14 @@ impl Weighted {
                 .or_else(|| parent.for_pinned(request))
                 .or_else(|| parent.any(request))
         };
-        let (home, cookie) = Sticky::choose(self.sticky.as_ref(), request.headers(), &keeps, pick)?;
+        let (home, binding) =
+            Sticky::choose(self.sticky.as_ref(), request.headers(), &keeps, pick)?;
         // Another service stands in for one that accepts no connection, but the cookie stays.
         let strategy =
             &|among: &dyn Fn(usize) -> bool| if among(home) { Some(home) } else { next(among) };
         let index = Parent { strategy, ..parent }.for_retry(request).unwrap_or(home);
-        Some((&*self.children.get(index)?.service, cookie))
+        let cookie = binding.map(|binding| (home, binding));
+        Some(Pick { service: &*self.children.get(index)?.service, cookie })
     }
 }
 
@@ -121,12 +134,15 @@ impl Handler for Weighted {
         if let Some(sticky) = &self.sticky {
             sticky.declare_to_cache(&mut request);
         }
-        let Some((service, cookie)) = self.pick(&request) else {
+        let Some(Pick { service, cookie }) = self.pick(&request) else {
             let children = self.by_preference(request.headers());
             return Box::pin(edge::stored(request, children)).await.ok_or(ProxyError::NoServer);
         };
         let mut response = service.handle(request).await?;
-        if let Some(cookie) = cookie {
+        if let Some((index, binding)) = cookie
+            && let Some(cookie) =
+                self.sticky.as_ref().and_then(|it| it.issue(index, binding, &response))
+        {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         }
         Ok(response)
@@ -149,6 +165,15 @@ impl Service for Weighted {
         (0..self.children.len())
             .filter_map(|index| self.usable_child(index))
             .any(|child| child.has_endpoint(request, matches))
+    }
+
+    fn has_session(&self, request: &Request) -> bool {
+        self.sticky.as_ref().is_some_and(|sticky| sticky.find(request.headers()).is_some())
+            || self.children.iter().any(|part| part.service.has_session(request))
+    }
+
+    fn all_checkers(&self) -> Vec<Arc<Checker>> {
+        self.checks.checkers().to_vec()
     }
 
     fn reports_health(&self) -> Result<(), HealthCheckDisabled> {
@@ -203,8 +228,8 @@ mod tests {
         assert_eq!(answers(&watched, 1).await, [503]);
     }
 
-    #[test]
-    fn the_cookie_names_the_service_as_written() {
+    #[tokio::test]
+    async fn the_cookie_names_the_service_as_written() {
         let services = Services::of(&[("stable", false), ("canary", false)]);
         let weighted = built(
             &services,
@@ -212,13 +237,13 @@ mod tests {
                 "sticky": {"cookie": {"name": "release", "httpOnly": true, "secure": true, "sameSite": "lax",
                     "maxAge": 60, "path": "/shop", "domain": "shop.test"}}}),
         );
-        let (mut request, _) = request("/");
-        let (_, cookie) = weighted.pick(&request).unwrap();
+        let response = weighted.handle(request("/").0).await.unwrap();
         assert_eq!(
-            cookie.unwrap(),
+            response.headers()[header::SET_COOKIE],
             "release=f379ccb92b911644; Path=/shop; Domain=shop.test; Max-Age=60; HttpOnly; Secure; SameSite=Lax"
         );
+        let (mut request, _) = request("/");
         request.headers_mut().insert(header::COOKIE, "release=e100fbce008c04ec".parse().unwrap());
-        assert!((0..4).all(|_| weighted.pick(&request).unwrap().1.is_none()));
+        assert!((0..4).all(|_| weighted.pick(&request).unwrap().cookie.is_none()));
     }
 }

@@ -95,6 +95,10 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
         self.service.has_endpoint(request, matches)
     }
 
+    fn has_session(&self, request: &Request) -> bool {
+        self.service.has_session(request)
+    }
+
     fn server_statuses(&self) -> Vec<ServerStatus> {
         self.service.server_statuses()
     }
@@ -117,6 +121,10 @@ impl<H: Handler + 'static> Service for Wrapped<H> {
 
     fn checkers(&self) -> Vec<Arc<Checker>> {
         self.service.checkers()
+    }
+
+    fn all_checkers(&self) -> Vec<Arc<Checker>> {
+        self.service.all_checkers()
     }
 
     fn paths(&self) -> Option<Arc<dyn crate::endpoints::Paths>> {

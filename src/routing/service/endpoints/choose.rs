@@ -11,6 +11,7 @@ use super::queue::Place;
 use super::{Endpoint, Endpoints, Permit, Strategy, Upstream};
 use crate::cooldown::EVIDENCE_TTL;
 use crate::health::Sample;
+use crate::sticky::Binding;
 
 /// How often a queued request checks whether endpoints have failed or recovered.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,7 +33,8 @@ pub struct Affinity {
     /// The hash of the client, for `hrw`.
     pub(crate) client: u64,
     pub(crate) sample: Sample,
-    pub(crate) needs_cookie: bool,
+    /// Present if the response has to bind the session.
+    pub(crate) binding: Option<Binding>,
     /// The response has to identify its endpoint with [`pontoon_http::Pinned`].
     pub(crate) needs_pin: bool,
 }
@@ -51,7 +53,7 @@ pub struct Ticket<'a, U> {
     /// Only then does its success show that the outage is over.
     pub(super) began_in_outage: bool,
     pub(super) sample: Sample,
-    pub(crate) needs_cookie: bool,
+    pub(crate) binding: Option<Binding>,
     pub(crate) needs_pin: bool,
 }
 
@@ -78,7 +80,7 @@ impl<U> Endpoint<U> {
             has_session: false,
             began_in_outage: true,
             sample: Sample::default(),
-            needs_cookie: false,
+            binding: None,
             needs_pin: false,
         }
     }
@@ -221,10 +223,23 @@ impl<U: Upstream> Endpoints<U> {
         candidates.into_iter().find_map(|endpoint| self.admit(endpoint, affinity))
     }
 
+    /// See [`Endpoint::keeps_session`].
+    #[inline]
+    pub(crate) fn keeps_session(
+        &self,
+        home: &Endpoint<U>,
+        is_unreachable: bool,
+        client: u32,
+    ) -> bool {
+        home.keeps_session(is_unreachable, client, &|matches| self.all().iter().any(matches))
+    }
+
     /// Whether a hash may place a session on it. This ignores load and brief trouble, on which peers would disagree.
     pub(crate) fn is_hash_target(&self, endpoint: &Endpoint<U>, keeps: Keeps<'_, U>) -> bool {
         let is_gone = |one: &Endpoint<U>| {
-            one.cooldown.has_outage() && one.cooldown.is_gone(EVIDENCE_TTL, Instant::now())
+            one.cooldown.has_outage()
+                && one.cooldown.is_gone(EVIDENCE_TTL, Instant::now())
+                && one.is_alone_unreachable(&|matches| self.all().iter().any(matches))
         };
         self.has_precedence(endpoint, |one| one.is_established() && keeps(one) && !is_gone(one))
     }
@@ -258,7 +273,7 @@ impl<U: Upstream> Endpoints<U> {
     /// The session's endpoint, unless another has to stand in for this attempt.
     fn home(&self, affinity: Affinity) -> Option<&Endpoint<U>> {
         let home = self.all().get(affinity.home? as usize)?;
-        (!affinity.needs_stand_in && home.keeps_session(false, affinity.sample.client))
+        (!affinity.needs_stand_in && self.keeps_session(home, false, affinity.sample.client))
             .then_some(home)
     }
 
@@ -334,20 +349,20 @@ impl<U: Upstream> Endpoints<U> {
         affinity: Affinity,
         has_slot: bool,
     ) -> Choice<'a, U> {
-        let Affinity { home, sample, needs_cookie, needs_pin, .. } = affinity;
+        let Affinity { home, sample, binding, needs_pin, .. } = affinity;
         let is_home = home.is_some_and(|home| home as usize == endpoint.index);
         let permit = has_slot.then(|| {
             let is_timed = self.policy().strategy == Strategy::LeastTime;
             Permit::new(endpoint.load.clone(), self.config.queue.clone(), is_timed)
         });
-        let needs_cookie = needs_cookie && (is_home || home.is_none());
+        let binding = binding.filter(|_| is_home || home.is_none());
         Choice {
             ticket: Ticket {
                 endpoint,
                 has_session: is_home,
                 began_in_outage: endpoint.cooldown.has_outage(),
                 sample,
-                needs_cookie,
+                binding,
                 needs_pin,
             },
             permit,

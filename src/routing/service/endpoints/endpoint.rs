@@ -14,6 +14,9 @@ use crate::cooldown::{BRIEF, Cooldown, EVIDENCE_TTL};
 use crate::health::{Health, ProbeResult};
 use crate::state::{AddressStatus, AdminState, ServerStatus, State};
 
+/// Whether any endpoint that a session could move to satisfies the argument.
+pub(crate) type Alternatives<'a, U> = &'a dyn Fn(&dyn Fn(&Endpoint<U>) -> bool) -> bool;
+
 /// Clones share their state.
 #[derive(Clone)]
 pub struct Endpoint<U> {
@@ -129,19 +132,42 @@ impl<U> Endpoint<U> {
             && !matches!(self.location, Location::Unresolved)
     }
 
-    /// Whether the session of `client` stays with it. `is_unreachable`: for the session's current request.
-    pub(crate) fn keeps_session(&self, is_unreachable: bool, client: u32) -> bool {
+    /// Whether the session of `client` stays with it. `is_unreachable`: for the session's current request. Failed requests and
+    /// connections count only if one of the `alternatives` is better.
+    pub(crate) fn keeps_session(
+        &self,
+        is_unreachable: bool,
+        client: u32,
+        alternatives: Alternatives<'_, U>,
+    ) -> bool {
         let is_gone = self.cooldown.has_outage()
             && if is_unreachable {
                 self.has_failed_to_connect()
             } else {
                 self.cooldown.is_gone(BRIEF, Instant::now())
             };
-        self.weight > 0
-            && self.admin.keeps_sessions()
-            && !is_gone
-            && !self.is_down()
-            && !self.health.is_broken_for(client)
+        let is_replaced = (is_gone && self.is_alone_unreachable(alternatives))
+            || (self.health.is_broken_for(client) && self.is_alone_failing(alternatives));
+        self.weight > 0 && self.admin.keeps_sessions() && !self.is_down() && !is_replaced
+    }
+
+    /// Whether another endpoint was accepting connections when this one last did not.
+    #[cold]
+    pub(super) fn is_alone_unreachable(&self, alternatives: Alternatives<'_, U>) -> bool {
+        self.cooldown.last_failure().is_some_and(|time| {
+            alternatives(&|other| other.is_established() && other.cooldown.has_accepted_since(time))
+        })
+    }
+
+    /// Whether another endpoint was serving requests when this one last failed.
+    #[cold]
+    fn is_alone_failing(&self, alternatives: Alternatives<'_, U>) -> bool {
+        self.health.last_failure().is_some_and(|time| alternatives(&|it| it.was_serving_at(time)))
+    }
+
+    /// Whether it is a better place for a session than an endpoint whose last request failed at `time`.
+    pub(crate) fn was_serving_at(&self, time: Instant) -> bool {
+        self.is_established() && !self.has_failed_to_connect() && self.health.was_serving_at(time)
     }
 
     /// Whether its last connection attempt has failed, and is recent.

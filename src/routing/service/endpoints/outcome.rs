@@ -121,7 +121,12 @@ impl<U: Upstream> Endpoints<U> {
             endpoint.cooldown.set_dropping(true);
         }
         self.report(endpoint, failure);
-        let Some(passive) = &self.policy().passive else { return };
+        let Some(passive) = &self.policy().passive else {
+            if !is_unreachable {
+                endpoint.health.record_unchecked_failure(now);
+            }
+            return;
+        };
         let others: Vec<_> = self.alternatives(endpoint).collect();
         let sample = (!is_unreachable)
             .then_some(Sample { has_session: ticket.has_session, ..ticket.sample });

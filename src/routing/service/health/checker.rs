@@ -1,11 +1,12 @@
-//! Active health checks: probes each endpoint of a service on its own schedule.
+//! Active health checks: probes the endpoints of each service on a schedule of its own.
 //!
 //! Differs: the first probe is sent at once, where Traefik waits for one interval. The next two may come early, so that each
-//! endpoint gets a phase of its own.
+//! service gets a phase of its own. Its endpoints share that phase, so that they all see a fault that they share.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all, pending};
@@ -24,8 +25,10 @@ use tracing::{debug, error, info, warn};
 
 use super::Health;
 use super::admission::Admission;
+use super::comparison::{self, Group, Membership};
 use super::verdicts::{Follower, Publisher, Verdict, digest};
 use crate::options::HealthCheck;
+use crate::timestamp::{self, Timestamp};
 
 /// The interval while an endpoint may still be starting, or a verdict is needed soon.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +75,7 @@ impl ProbeError {
 }
 
 /// An endpoint to probe.
+#[derive(Clone)]
 pub(crate) struct Probed {
     pub(crate) server: Arc<str>,
     pub(crate) target: Option<Target>,
@@ -93,7 +97,8 @@ pub(super) struct Progress {
     is_expedited: AtomicBool,
     changed: Notify,
     /// When the path to the endpoint last changed.
-    restarted: crate::timestamp::Timestamp,
+    restarted: Timestamp,
+    pub(super) membership: Membership,
 }
 
 impl Progress {
@@ -111,6 +116,11 @@ impl Progress {
     pub(super) fn wake(&self) {
         self.changed.notify_one();
     }
+
+    /// Whether a running checker has it.
+    pub(super) fn is_watched(&self) -> bool {
+        self.state.try_lock().is_err()
+    }
 }
 
 #[derive(Default)]
@@ -118,17 +128,12 @@ struct ProbeState {
     running: Option<BoxFuture<'static, Result<(), ProbeError>>>,
     /// The starts of the first and the latest probe, or when the owner's verdict last stood in for one.
     started: Option<(Instant, Instant)>,
-    /// A random offset of its schedule.
-    phase: Duration,
     has_passed: bool,
     was_slow: bool,
 }
 
 impl ProbeState {
     fn begin_round(&mut self, now: Instant) {
-        if self.started.is_none() {
-            self.phase = Duration::from_nanos(rand::random());
-        }
         self.started.get_or_insert((now, now)).1 = now;
     }
 }
@@ -157,6 +162,8 @@ pub struct Schedule {
     pub timeout: Duration,
     rise: u32,
     fall: u32,
+    /// A random offset of the schedule, which a service keeps across configurations.
+    phase: Duration,
     /// Of all options of the check.
     digest: u64,
 }
@@ -168,6 +175,7 @@ impl Schedule {
         options: &T,
         timing: fn(&T) -> Timing,
     ) -> Self {
+        static PHASES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         let (times, defaults) = (timing(options), timing(&T::default()));
         let positive = |value: value::Duration, default: value::Duration, option: &str| {
             value.positive().unwrap_or_else(|| {
@@ -186,17 +194,21 @@ impl Schedule {
             timeout: positive(times.timeout, defaults.timeout, "timeout"),
             rise: times.rise,
             fall: times.fall,
+            phase: Duration::from_nanos(PHASES.hash_one(service)),
             digest: digest(options),
         }
     }
 
-    /// When the next probe is due; `None` for the first.
+    /// When the next probe is due; `None` for at once.
     fn due(&self, state: &ProbeState, health: &Health) -> Option<Instant> {
-        let (first, latest) = state.started?;
+        let (_, latest) = state.started?;
+        if health.progress.membership.needs_probe.load(Relaxed) {
+            return None;
+        }
         let interval = if health.is_up() { self.interval } else { self.unhealthy_interval };
         let is_urgent = self.is_urgent(state, health);
         let interval = if is_urgent { interval.min(SHORT_INTERVAL) } else { interval };
-        Some(latest + pause(latest - first + state.phase, interval))
+        Some(latest + pause(timestamp::since_epoch(latest) + self.phase, interval))
     }
 
     fn is_urgent(&self, state: &ProbeState, health: &Health) -> bool {
@@ -205,7 +217,10 @@ impl Schedule {
         let is_starting = !state.has_passed && latest - first < self.interval;
         let has_new_path = !health.is_up()
             && health.progress.restarted.get().is_some_and(|at| latest < at + self.interval);
-        is_starting || has_new_path || health.progress.is_expedited.load(Relaxed)
+        is_starting
+            || has_new_path
+            || health.progress.is_expedited.load(Relaxed)
+            || health.progress.membership.needs_probe.load(Relaxed)
     }
 }
 
@@ -222,17 +237,26 @@ pub struct Checker {
     service: Arc<str>,
     schedule: Schedule,
     source: Arc<dyn Source>,
+    /// Of its parent services.
+    pub(super) groups: parking_lot::Mutex<Vec<Weak<Group>>>,
 }
 
 impl Checker {
     pub(crate) fn new(service: Arc<str>, schedule: Schedule, source: Arc<dyn Source>) -> Self {
-        Self { service, schedule, source }
+        Self { service, schedule, source, groups: Default::default() }
+    }
+
+    pub(super) fn endpoints(&self) -> Vec<Probed> {
+        self.source.watch().0
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.schedule.timeout
     }
 
     /// Whether each endpoint has had its first probe, or is avoided until it passes one.
     pub fn has_first_results(&self) -> bool {
-        let (endpoints, _outdated) = self.source.watch();
-        endpoints.iter().all(|it| it.health.is_unverified() || it.health.checked().is_some())
+        self.endpoints().iter().all(|it| it.health.is_unverified() || it.health.checked().is_some())
     }
 
     /// Probes until `stop`.
@@ -257,7 +281,7 @@ impl Checker {
         self.complete(endpoint, &mut state, None).await;
         let (publisher, mut follower) = self.share(endpoint);
         loop {
-            self.follow(endpoint, follower.as_mut());
+            self.follow(endpoint, follower.as_mut()).await;
             let now = Instant::now();
             if let Some(due) = self.schedule.due(&state, health).filter(|due| now < *due) {
                 timeout_at(due, health.progress.changed.notified()).await.unwrap_or(());
@@ -293,9 +317,11 @@ impl Checker {
         }
     }
 
-    fn follow(&self, endpoint: &Probed, follower: Option<&mut Follower>) {
+    async fn follow(&self, endpoint: &Probed, follower: Option<&mut Follower>) {
         if let Some(verdict) = follower.and_then(Follower::refresh) {
-            self.apply(endpoint, &verdict, "healthy, according to its owner");
+            let has_passed = verdict.is_ok();
+            let finding = self.finding(endpoint, verdict, "healthy, according to its owner".into());
+            self.conclude(endpoint, has_passed, Some(finding)).await;
         }
     }
 
@@ -314,7 +340,7 @@ impl Checker {
                 admission = &mut admitted => break admission,
                 () = endpoint.health.progress.changed.notified() => {}
             }
-            self.follow(endpoint, follower.as_deref_mut());
+            self.follow(endpoint, follower.as_deref_mut()).await;
         };
         if queued.elapsed() > self.schedule.interval.max(SHORT_INTERVAL)
             && let Some(left_out) = log_throttle::due("probes", "late")
@@ -328,6 +354,7 @@ impl Checker {
     async fn probe(&self, endpoint: &Probed, state: &mut ProbeState, admission: Admission) -> bool {
         let (probe, target) = (endpoint.probe.clone(), endpoint.target);
         endpoint.health.progress.is_expedited.store(false, Relaxed);
+        endpoint.health.progress.membership.needs_probe.store(false, Relaxed);
         state.begin_round(Instant::now());
         state.running = Some(Box::pin(async move { probe.check(target.as_ref()).await }));
         self.complete(endpoint, state, Some(admission)).await
@@ -352,9 +379,10 @@ impl Checker {
             health.is_unverified.store(true, Relaxed);
         }
         state.was_slow = result.is_none() || started.elapsed() >= self.schedule.timeout;
-        if result.is_none()
-            && let Some(_held) = Admission::prolong(admission, endpoint)
-        {
+        if result.is_some() {
+            // A comparison needs permits for other probes.
+            drop(admission);
+        } else if let Some(_held) = Admission::prolong(admission, endpoint) {
             result = Some(running.await);
         }
         state.running = None;
@@ -362,12 +390,12 @@ impl Checker {
             health.progress.expedite();
             return false;
         };
-        self.record(endpoint, &result, started.elapsed());
+        self.record(endpoint, &result, started.elapsed()).await;
         state.has_passed |= result.is_ok() && health.is_up();
         !result.as_ref().is_err_and(ProbeError::is_local)
     }
 
-    fn record(&self, endpoint: &Probed, result: &Result<(), ProbeError>, took: Duration) {
+    async fn record(&self, endpoint: &Probed, result: &Result<(), ProbeError>, took: Duration) {
         let (service, url, health) = (&self.service, &endpoint.server, &endpoint.health);
         let address = endpoint.target.map(|target| display(target.address));
         let reason = result.as_ref().err().map(ToString::to_string);
@@ -380,25 +408,55 @@ impl Checker {
         let needed = if result.is_ok() { self.schedule.rise } else { self.schedule.fall };
         if !health.is_confirmed(result.is_ok(), needed) {
             debug!(%service, %url, address, reason, "a probe disagrees with the server's state");
-            return;
+            return self.conclude(endpoint, result.is_ok(), None).await;
         }
         let verdict: Verdict = reason.map_or(Ok(()), |reason| Err(reason.into()));
-        self.apply(endpoint, &verdict, &format!("healthy, in {} ms", took.as_millis()));
+        let if_up = format!("healthy, in {} ms", took.as_millis());
+        self.conclude(endpoint, result.is_ok(), Some(self.finding(endpoint, verdict, if_up))).await;
     }
 
-    /// `if_up` is what the API shows for a healthy server.
-    fn apply(&self, endpoint: &Probed, verdict: &Verdict, if_up: &str) {
-        let (service, url, health) = (&self.service, &endpoint.server, &endpoint.health);
-        let address = endpoint.target.map(|target| display(target.address));
-        let reason = verdict.as_ref().err().map(|reason| &**reason);
-        let has_changed = health.set_up(verdict.is_ok());
-        match (verdict, has_changed) {
+    fn finding(&self, endpoint: &Probed, verdict: Verdict, if_up: String) -> Finding {
+        Finding { service: self.service.clone(), endpoint: endpoint.clone(), verdict, if_up }
+    }
+
+    /// Boxed, because the future of every endpoint would otherwise have room for a comparison.
+    fn conclude<'a>(
+        &'a self,
+        endpoint: &'a Probed,
+        has_passed: bool,
+        finding: Option<Finding>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(comparison::conclude(self, &endpoint.health, has_passed, finding))
+    }
+}
+
+/// A verdict on an endpoint that has yet to be applied.
+pub(super) struct Finding {
+    service: Arc<str>,
+    endpoint: Probed,
+    verdict: Verdict,
+    /// What the API shows for a healthy server.
+    if_up: String,
+}
+
+impl Finding {
+    /// True if it has changed the endpoint's state.
+    pub(super) fn apply(&self) -> bool {
+        self.endpoint.health.set_up(self.verdict.is_ok())
+    }
+
+    /// Shows it in the log and the API.
+    pub(super) fn report(&self, has_changed: bool) {
+        let Self { service, endpoint: Probed { server: url, target, health, .. }, .. } = self;
+        let address = target.map(|target| display(target.address));
+        let reason = self.verdict.as_ref().err().map(|reason| &**reason);
+        match (&self.verdict, has_changed) {
             (Ok(()), true) => info!(%service, %url, address, "server is up"),
             (Ok(()), false) => {}
             (Err(_), true) => warn!(%service, %url, address, reason, "server is down"),
             (Err(_), false) => debug!(%service, %url, address, reason, "server is still down"),
         }
-        health.record_probe(reason.unwrap_or(if_up), has_changed);
+        health.record_probe(reason.unwrap_or(&self.if_up), has_changed);
     }
 }
 
@@ -488,6 +546,22 @@ mod tests {
     }
 
     #[test]
+    fn endpoints_that_were_added_at_different_times_reach_one_phase() {
+        let (schedule, health) = (schedule(&HealthCheck::default()), Health::default());
+        let now = Instant::now();
+        let third_probe = |added_seconds| {
+            let mut state = ProbeState { has_passed: true, ..ProbeState::default() };
+            let mut due = now + Duration::from_secs(added_seconds);
+            for _ in 0..2 {
+                state.begin_round(due);
+                due = schedule.due(&state, &health).unwrap();
+            }
+            (due - now).as_nanos() % schedule.interval.as_nanos()
+        };
+        assert_eq!([1, 11, 21].map(third_probe), [third_probe(5); 3]);
+    }
+
+    #[test]
     fn intervals_have_defaults_and_depend_on_health() {
         let (interval, unhealthy_interval) =
             (value::Duration::default(), Some(value::Duration::from_secs(7)));
@@ -497,8 +571,10 @@ mod tests {
         let interval = |age: u64, has_passed: bool| {
             let latest = first + Duration::from_secs(age);
             // On schedule for each of the intervals.
-            let (started, phase) = (Some((first, latest)), Duration::from_secs(7 * 30 - age));
-            let state = ProbeState { started, phase, has_passed, ..ProbeState::default() };
+            let phase = Duration::from_secs(7 * 30 * 1000).abs_diff(timestamp::since_epoch(latest));
+            let schedule = Schedule { phase, ..schedule };
+            let started = Some((first, latest));
+            let state = ProbeState { started, has_passed, ..ProbeState::default() };
             (schedule.due(&state, &health).unwrap() - latest).as_secs()
         };
         assert_eq!(interval(0, true), 30);

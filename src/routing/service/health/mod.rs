@@ -5,6 +5,7 @@
 mod admission;
 pub mod changes;
 mod checker;
+mod comparison;
 mod passive;
 mod probe;
 pub mod verdicts;
@@ -19,6 +20,7 @@ use crate::timestamp::Timestamp;
 
 pub use checker::{Checker, Probe, ProbeError, Schedule, Timing};
 pub(crate) use checker::{Probed, Source};
+pub(crate) use comparison::Group;
 pub use passive::Passive;
 pub(crate) use passive::Sample;
 pub(crate) use probe::HttpProbe;

@@ -1,7 +1,7 @@
 //! `passiveHealthCheck`: ejects an endpoint whose requests fail while those of others do not.
 //!
 //! An ejection only diverts requests without a session. Moving sessions, or telling a parent that the service is down, costs
-//! logins, and so needs a [`Run`] of failures without any success.
+//! logins, and so needs a [`Run`] of failures without any success. A session also needs an endpoint that has worked meanwhile.
 //!
 //! Differs: Traefik judges each server alone, so one broken URL can eject them all.
 
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::{Health, Schedule};
 use crate::cooldown::BRIEF;
 use crate::options::PassiveHealthCheck;
+use crate::timestamp::Timestamp;
 
 /// Failing URLs that a service remembers; the oldest is dropped.
 const SUSPECTS_MAX: usize = 32;
@@ -24,6 +25,8 @@ const SUSPECTS_MAX: usize = 32;
 const FURTHER_FAILURES: u32 = 5;
 /// How long one client may fail on one URL before the endpoint is blamed, if it serves nobody meanwhile.
 const LONE_FAILURE_TIME: Duration = Duration::from_secs(10);
+/// An endpoint that has failed, and then got no requests, is worth trying again after at most this time.
+const DISTRUST_MAX: Duration = Duration::from_secs(10);
 
 /// A request as evidence, with hashes of its path and query, and of who has sent it.
 #[derive(Debug, Clone, Copy, Default)]
@@ -72,6 +75,8 @@ pub(super) struct Failures {
     /// Whether there is a streak or a run, so that ordinary requests take no lock.
     exist: AtomicBool,
     known: Mutex<(Option<Streak>, Option<Run>)>,
+    /// Shortly after the end of the last run. Until then, other endpoints may still have been recovering from the same fault.
+    trusted_since: Timestamp,
 }
 
 /// The failures that count toward an ejection.
@@ -184,12 +189,39 @@ impl Health {
         })
     }
 
+    /// When a request has last failed, unless one has succeeded since.
+    pub(crate) fn last_failure(&self) -> Option<Instant> {
+        self.failures.run().map(|run| run.last)
+    }
+
+    /// Whether, as far as is known, it was serving requests at `time`. An idle endpoint has to be tried to find out more.
+    pub(crate) fn was_serving_at(&self, time: Instant) -> bool {
+        match self.failures.run() {
+            Some(run) => run.last + (2 * (run.last - run.first)).clamp(BRIEF, DISTRUST_MAX) <= time,
+            None => self.failures.trusted_since.get().is_none_or(|since| since <= time),
+        }
+    }
+
+    /// For a service without a passive check, which a parent may compare with one that has it.
+    pub(crate) fn record_unchecked_failure(&self, now: Instant) {
+        self.failures.extend_run(Evidence::Responses, None, now);
+    }
+
     /// It has responded without an error. That does not end an ejection: the request may be older.
     #[inline]
     pub(crate) fn record_response(&self) {
         if self.failures.exist.load(Relaxed) {
-            self.failures.update(|streak, run| (streak.take_if(|it| !it.is_ejected), run.take()));
+            self.end_run(Instant::now());
         }
+    }
+
+    fn end_run(&self, now: Instant) {
+        self.failures.update(|streak, run| {
+            streak.take_if(|streak| !streak.is_ejected);
+            if let Some(run) = run.take() {
+                self.failures.trusted_since.set(now + (run.last - run.first).min(BRIEF));
+            }
+        });
     }
 }
 
@@ -439,6 +471,23 @@ mod tests {
         assert_eq!(leaving(&farm), [true; 3]);
         farm.succeed(0, 99);
         assert_eq!(leaving(&farm), [false; 3]);
+    }
+
+    #[test]
+    fn an_endpoint_is_not_trusted_while_it_fails_nor_right_after_that() {
+        let mut farm = Farm::new(1, false);
+        let start = farm.now;
+        let trusted_at = |farm: &Farm, seconds: [u64; 2]| {
+            seconds.map(|it| farm.all[0].was_serving_at(start + Duration::from_secs(it)))
+        };
+        assert_eq!(trusted_at(&farm, [0, 1]), [true; 2], "it has never been used");
+        farm.fail(0, Some(1));
+        assert_eq!(trusted_at(&farm, [1, 3]), [false, true], "one failure");
+        farm.now += Duration::from_secs(8);
+        farm.fail(0, Some(2));
+        assert_eq!(trusted_at(&farm, [17, 19]), [false, true], "lasting failures");
+        farm.all[0].end_run(start + Duration::from_secs(9));
+        assert_eq!(trusted_at(&farm, [10, 12]), [false, true], "after a success");
     }
 
     #[test]

@@ -22,11 +22,12 @@ impl LoadBalancer {
         let (policy, pin) = (endpoints.policy(), request.extensions().get::<Pinned>());
         let client = (policy.strategy == Strategy::Hrw).then(|| self.client_hash(request));
         let sample = if policy.passive.is_some() { Sample::of(request) } else { Sample::default() };
-        let keeps = &|one: &Endpoint| one.keeps_session(is_unreachable(one), sample.client);
+        let keeps =
+            &|one: &Endpoint| endpoints.keeps_session(one, is_unreachable(one), sample.client);
         let home = pin.and_then(|pin| pinned(endpoints, *pin, keeps));
-        let Session { home, needs_cookie } = match self.session_table(endpoints) {
+        let Session { home, binding } = match self.session_table(endpoints) {
             Some(table) if home.is_none() => table.find(endpoints, request, keeps),
-            Some(_) | None => Session { home, needs_cookie: false },
+            Some(_) | None => Session { home, binding: None },
         };
         // Cookies come first, because the connection of a proxy in front carries the requests of many users.
         let home = home
@@ -40,9 +41,21 @@ impl LoadBalancer {
             home: home.and_then(|home| u32::try_from(home.index).ok()),
             client: client.unwrap_or(0),
             sample,
-            needs_cookie,
+            binding,
             needs_pin: pin.is_some(),
         }
+    }
+
+    /// Whether the request would return to one of its endpoints, if that were healthy.
+    pub(super) fn has_affinity(&self, request: &Request) -> bool {
+        let endpoints = self.endpoints.current();
+        endpoints.policy().strategy == Strategy::Hrw
+            || request
+                .extensions()
+                .get::<Pinned>()
+                .is_some_and(|pin| pinned(&endpoints, *pin, &|_| true).is_some())
+            || self.session_table(&endpoints).is_some_and(|table| table.has_session(request))
+            || authenticated(&endpoints, request, &|_| true).is_some()
     }
 
     fn client_hash(&self, request: &Request) -> u64 {

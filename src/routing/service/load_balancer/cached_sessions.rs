@@ -61,8 +61,10 @@ pub(crate) async fn bind<'a>(
     let mut response = serve(request).await?;
     let withheld = exchange.record().notes.remove::<Withheld>();
     let cookie = withheld.map(|withheld| withheld.0).or_else(|| {
-        Cached::of(&response).filter(|_| affinity.needs_cookie)?;
-        sticky?.cookie(endpoints.assign(affinity)?.index)
+        // A stored response shows nothing about another server, so it moves no session.
+        let binding = affinity.binding.filter(|it| affinity.home.is_some() || !it.is_move)?;
+        Cached::of(&response)?;
+        sticky?.issue(endpoints.assign(affinity)?.index, binding, &response)
     });
     if let Some(cookie) = cookie {
         response.headers_mut().append(SET_COOKIE, cookie);

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderValue};
-use pontoon_http::Request;
+use http::HeaderValue;
+use pontoon_http::{Request, Response};
 use pontoon_replica::sessions::Sessions;
 
 use super::{Endpoint, Endpoints, Keeps, Ticket};
 use crate::BuildError;
-use crate::learned::LearnedSessions;
+use crate::learned::{LearnedSessions, Place};
 use crate::options::ServerSticky;
-use crate::sticky::Sticky;
+use crate::sticky::{Binding, Sticky};
 
 pub(crate) struct SessionTable {
     method: Method,
@@ -37,8 +37,17 @@ struct Entry {
 /// What the table knows about a request.
 pub(super) struct Session<'a> {
     pub(super) home: Option<&'a Endpoint>,
-    pub(super) needs_cookie: bool,
+    pub(super) binding: Option<Binding>,
 }
+
+impl Session<'_> {
+    const NONE: Self = Self { home: None, binding: None };
+}
+
+/// A note of the exchange: the value of a learned session that moves if the next server responds well. Forwarding may change the
+/// header that it came from.
+#[derive(Clone)]
+struct MovingSession(Vec<u8>);
 
 impl SessionTable {
     pub(super) fn new(
@@ -70,49 +79,75 @@ impl SessionTable {
         request: &Request,
         keeps_session: Keeps<'_>,
     ) -> Session<'a> {
-        let kept = |entry: usize| {
-            let endpoint = endpoints.all().get(self.entries.get(entry)?.endpoint)?;
-            keeps_session(endpoint).then_some(endpoint)
-        };
-        let is_ambiguous =
-            |entry: usize| self.entries.get(entry).is_some_and(|entry| entry.is_ambiguous);
         match &self.method {
             Method::Cookie(sticky) => {
-                let target = sticky.find(request.headers());
-                if target.is_none() && endpoints.is_resolving() {
-                    // The cookie may name an address that this peer does not know yet.
-                    return Session {
-                        home: None,
-                        needs_cookie: !sticky.is_present(request.headers()),
-                    };
+                let headers = request.headers();
+                let target = sticky.find(headers);
+                // The cookie may name an address that this peer does not know yet.
+                if target.is_none() && endpoints.is_resolving() && sticky.is_present(headers) {
+                    return Session::NONE;
                 }
-                let home = target.and_then(|target| kept(target.index));
-                let is_current =
-                    target.is_some_and(|target| target.current && !is_ambiguous(target.index));
-                Session { home, needs_cookie: home.is_none() || !is_current }
+                let home = target.and_then(|it| self.endpoint(endpoints, it.index));
+                let home = home.filter(|home| keeps_session(home));
+                let is_current = home.is_some()
+                    && target.is_some_and(|it| it.current && !self.is_ambiguous(it.index));
+                Session { home, binding: (!is_current).then(|| sticky.binding(headers)) }
             }
-            Method::Learn(learned) => {
-                let home = learned.value(request).and_then(|value| {
-                    let keeps = |entry| kept(entry).is_some();
-                    let candidate = |entry: usize| endpoints.all().get(entry);
-                    let is_preferred = |entry| {
-                        candidate(entry)
-                            .is_some_and(|one| endpoints.is_hash_target(one, keeps_session))
-                    };
-                    let is_possible = |entry| {
-                        keeps(entry) && candidate(entry).is_some_and(Endpoint::accepts_new_sessions)
-                    };
-                    let entry = learned
-                        .choose(&value, &keeps, &is_preferred)
-                        .or_else(|| learned.choose(&value, &keeps, &is_possible))?;
-                    let home = kept(entry)?;
-                    if is_ambiguous(entry) {
-                        learned.choose(&value, &|_| false, &|entry| entry == home.index);
-                    }
-                    Some(home)
-                });
-                Session { home, needs_cookie: false }
+            Method::Learn(learned) => self
+                .find_learned(learned, endpoints, request, keeps_session)
+                .unwrap_or(Session::NONE),
+        }
+    }
+
+    fn find_learned<'a>(
+        &self,
+        learned: &LearnedSessions,
+        endpoints: &'a Endpoints,
+        request: &Request,
+        keeps_session: Keeps<'_>,
+    ) -> Option<Session<'a>> {
+        let value = learned.value(request)?;
+        let keeps = |entry| self.endpoint(endpoints, entry).is_some_and(keeps_session);
+        let candidate = |entry: usize| endpoints.all().get(entry);
+        let is_preferred =
+            |entry| candidate(entry).is_some_and(|it| endpoints.is_hash_target(it, keeps_session));
+        let is_possible =
+            |entry| keeps(entry) && candidate(entry).is_some_and(Endpoint::accepts_new_sessions);
+        let entry = match learned.find(&value, &keeps) {
+            Place::At(entry) => entry,
+            Place::New => learned
+                .choose(&value, &keeps, &is_preferred)
+                .or_else(|| learned.choose(&value, &keeps, &is_possible))?,
+            Place::Leaving => {
+                let entry = learned
+                    .first_choice(&value, &is_preferred)
+                    .or_else(|| learned.first_choice(&value, &is_possible))?;
+                request.exchange().record().notes.insert(MovingSession(value.into_owned()));
+                return Some(Session { home: candidate(entry), binding: Some(Binding::MOVE) });
             }
+        };
+        let home = self.endpoint(endpoints, entry)?;
+        if self.is_ambiguous(entry) {
+            learned.rebind(&value, home.index);
+        }
+        Some(Session { home: Some(home), binding: None })
+    }
+
+    fn endpoint<'a>(&self, endpoints: &'a Endpoints, entry: usize) -> Option<&'a Endpoint> {
+        endpoints.all().get(self.entries.get(entry)?.endpoint)
+    }
+
+    fn is_ambiguous(&self, entry: usize) -> bool {
+        self.entries.get(entry).is_some_and(|entry| entry.is_ambiguous)
+    }
+
+    /// Whether the request belongs to a session of one of the endpoints.
+    pub(super) fn has_session(&self, request: &Request) -> bool {
+        match &self.method {
+            Method::Cookie(sticky) => sticky.find(request.headers()).is_some(),
+            Method::Learn(learned) => learned
+                .value(request)
+                .is_some_and(|value| matches!(learned.find(&value, &|_| true), Place::At(_))),
         }
     }
 
@@ -123,14 +158,24 @@ impl SessionTable {
         }
     }
 
-    /// Learns from the headers of a response, or returns the cookie that it needs.
-    pub(super) fn bind(&self, ticket: Ticket<'_>, headers: &HeaderMap) -> Option<HeaderValue> {
+    /// Learns from a response, or returns the cookie that it needs.
+    pub(super) fn bind(
+        &self,
+        ticket: Ticket<'_>,
+        request: &Request,
+        response: &Response,
+    ) -> Option<HeaderValue> {
         let index = ticket.endpoint.index;
         match &self.method {
-            Method::Cookie(sticky) if ticket.needs_cookie => sticky.cookie(index),
-            Method::Cookie(_) => None,
+            Method::Cookie(sticky) => sticky.issue(index, ticket.binding?, response),
             Method::Learn(learned) => {
-                learned.learn_from_response(headers, &self.entries.get(index)?.name);
+                if ticket.binding.is_some_and(|binding| binding.is_allowed_by(response)) {
+                    let moving = request.exchange().record().notes.remove::<MovingSession>();
+                    if let Some(MovingSession(value)) = moving {
+                        learned.rebind(&value, index);
+                    }
+                }
+                learned.learn_from_response(response.headers(), &self.entries.get(index)?.name);
                 None
             }
         }

@@ -33,7 +33,7 @@ fn pick(
     let affinity = service.affinity(&endpoints, &request, &|_| false);
     let choice = endpoints.choose(affinity, &|_| false).ok()?;
     let endpoint = choice.ticket.endpoint.clone();
-    let response = service.finish(&endpoints, choice, Response::new(Body::Empty));
+    let response = service.finish(&endpoints, choice, &request, Response::new(Body::Empty));
     Some((endpoint, response.headers().get(header::SET_COOKIE).cloned()))
 }
 
@@ -253,7 +253,7 @@ fn a_request_counts_until_its_response_ends() {
     let (endpoints, load) = (service.endpoints.peek(), server(&service, "http://127.0.0.1").load);
     for (body, in_flight) in [(Body::from("x"), 1), (Body::Empty, 0)] {
         let choice = endpoints.choose(Default::default(), &|_| false).unwrap();
-        let _response = service.finish(&endpoints, choice, Response::new(body));
+        let _response = service.finish(&endpoints, choice, &request("/").0, Response::new(body));
         assert_eq!(load.in_flight(), in_flight);
     }
 }

@@ -1,0 +1,162 @@
+//! Changes the health of an endpoint together with that of the endpoints that could replace it.
+//!
+//! Probes see a shared fault, such as that of a database, at different times. In between, one endpoint would seem down and another
+//! up, and sessions would move for nothing. So before a verdict applies, the endpoints that are still in the old state are probed
+//! too, and all changes then apply at once.
+//!
+//! Differs: Traefik applies each result as it comes.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::checker::{Checker, Finding};
+use super::{Health, Probed};
+
+/// How long a verdict waits for the other probes. A server that works responds sooner.
+const WAIT: Duration = Duration::from_secs(1);
+/// How much longer a failure waits while no other probe has passed, because a shared fault may make them all hang.
+const FURTHER_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The checkers of all load balancers below a parent service, whose endpoints can replace each other.
+pub(crate) struct Group(Box<[Arc<Checker>]>);
+
+impl Group {
+    /// The checkers belong to the group until it is dropped.
+    pub(crate) fn new(checkers: impl Iterator<Item = Arc<Checker>>) -> Arc<Self> {
+        let mut checkers: Vec<_> = checkers.collect();
+        checkers.sort_unstable_by_key(Arc::as_ptr);
+        checkers.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        let group = Arc::new(Self(checkers.into()));
+        for checker in &group.0 {
+            let mut groups = checker.groups.lock();
+            groups.retain(|group| group.strong_count() > 0);
+            groups.push(Arc::downgrade(&group));
+        }
+        group
+    }
+
+    pub(crate) fn checkers(&self) -> &[Arc<Checker>] {
+        &self.0
+    }
+}
+
+/// An endpoint's part in a comparison.
+#[derive(Default)]
+pub(super) struct Membership {
+    comparison: Mutex<Weak<Comparison>>,
+    /// A comparison waits for a probe that has not started yet.
+    pub(super) needs_probe: AtomicBool,
+}
+
+/// Collects findings, and applies them when it is dropped. So none is lost if a new configuration stops the checker meanwhile.
+struct Comparison {
+    findings: Mutex<Vec<Finding>>,
+    tally: watch::Sender<Tally>,
+}
+
+#[derive(Default)]
+struct Tally {
+    pending: usize,
+    has_passed: bool,
+}
+
+impl Drop for Comparison {
+    fn drop(&mut self) {
+        let findings = self.findings.get_mut();
+        // Requests run meanwhile, so nothing is logged between the changes.
+        let changes: Vec<_> = findings.iter().map(Finding::apply).collect();
+        for (finding, has_changed) in findings.iter().zip(changes) {
+            finding.report(has_changed);
+        }
+    }
+}
+
+/// Handles the result of a probe, or an owner's verdict. `finding` is `None` while `rise` or `fall` needs more probes.
+pub(super) async fn conclude(
+    checker: &Checker,
+    health: &Health,
+    has_passed: bool,
+    finding: Option<Finding>,
+) {
+    let mut change = finding;
+    // Nothing is known yet to compare an endpoint's first result with.
+    let is_change = health.is_down() == has_passed && health.checked().is_some();
+    if let Some(finding) = change.take_if(|_| !is_change) {
+        finding.report(finding.apply());
+    }
+    let membership = &health.progress.membership;
+    membership.needs_probe.store(false, Relaxed);
+    let running = membership.comparison.lock().upgrade();
+    match (running, change) {
+        (Some(comparison), change) => contribute(comparison, membership, has_passed, change).await,
+        (None, Some(change)) => compare(checker, health, change).await,
+        (None, None) => {}
+    }
+}
+
+/// Adds a result to the comparison that another endpoint has begun. With a change, it waits until that applies.
+async fn contribute(
+    comparison: Arc<Comparison>,
+    membership: &Membership,
+    has_passed: bool,
+    change: Option<Finding>,
+) {
+    let has_change = change.is_some();
+    comparison.findings.lock().extend(change);
+    comparison.tally.send_modify(|tally| {
+        tally.pending = tally.pending.saturating_sub(1);
+        tally.has_passed |= has_passed;
+    });
+    if !has_change {
+        *membership.comparison.lock() = Weak::new();
+        return;
+    }
+    let mut tally = comparison.tally.subscribe();
+    drop(comparison);
+    // This fails, and so returns, once the comparison is dropped.
+    drop(tally.wait_for(|_| false).await);
+}
+
+async fn compare(checker: &Checker, health: &Health, change: Finding) {
+    let comparison =
+        Arc::new(Comparison { findings: vec![change].into(), tally: watch::Sender::default() });
+    *health.progress.membership.comparison.lock() = Arc::downgrade(&comparison);
+    let was_down = health.is_down();
+    for other in related_endpoints(checker) {
+        if other.health.is_down() == was_down && other.health.checked().is_some() {
+            enlist(&other.health, &comparison);
+        }
+    }
+    let mut tally = comparison.tally.subscribe();
+    drop(timeout(WAIT, tally.wait_for(|tally| tally.pending == 0)).await);
+    if !was_down {
+        let wait = checker.timeout().min(FURTHER_WAIT_MAX);
+        drop(timeout(wait, tally.wait_for(|tally| tally.pending == 0 || tally.has_passed)).await);
+    }
+}
+
+/// The endpoints of `checker`, and those of the services that share a parent with it.
+fn related_endpoints(checker: &Checker) -> Vec<Probed> {
+    let groups: Vec<_> = checker.groups.lock().iter().filter_map(Weak::upgrade).collect();
+    let others = groups.iter().flat_map(|group| group.checkers()).map(Arc::as_ref);
+    let others = others.filter(|other| !std::ptr::eq(*other, checker));
+    others.chain([checker]).flat_map(Checker::endpoints).collect()
+}
+
+/// Asks for a probe of an endpoint, unless it is part of a comparison already, or nobody probes it.
+fn enlist(health: &Health, comparison: &Arc<Comparison>) {
+    let membership = &health.progress.membership;
+    let mut current = membership.comparison.lock();
+    if current.strong_count() > 0 || !health.progress.is_watched() {
+        return;
+    }
+    comparison.tally.send_modify(|tally| tally.pending += 1);
+    *current = Arc::downgrade(comparison);
+    membership.needs_probe.store(true, Relaxed);
+    health.progress.wake();
+}

@@ -1,0 +1,56 @@
+//! Knows which services of this process issue which sticky cookies.
+//!
+//! A value that a service does not know may name a server that was removed, or a server of another service whose cookie has the
+//! same name. Only the first kind may be overwritten.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+
+use parking_lot::Mutex;
+
+/// How many [`Claim`]s there are, by the hashes of a cookie and of its service. Old and new plans exist side by side.
+static CLAIMS: Mutex<BTreeMap<[u64; 2], usize>> = Mutex::new(BTreeMap::new());
+
+/// Registers the values of one service's cookie, until it is dropped.
+pub(super) struct Claim {
+    /// The hash of what makes a browser replace a cookie: its name, domain and path.
+    identity: u64,
+    service: u64,
+    cookies: Box<[u64]>,
+}
+
+impl Claim {
+    pub(super) fn new(identity: [&str; 3], service: &str, values: &[String]) -> Self {
+        let identity = hash(identity);
+        let service = hash(service);
+        let cookies: Box<[_]> = values.iter().map(|it| hash((identity, it.as_str()))).collect();
+        let mut claims = CLAIMS.lock();
+        for cookie in &cookies {
+            *claims.entry([*cookie, service]).or_default() += 1;
+        }
+        Self { identity, service, cookies }
+    }
+
+    /// Whether another service issues this cookie with `value`.
+    pub(super) fn is_foreign(&self, value: &str) -> bool {
+        let cookie = hash((self.identity, value));
+        let claims = CLAIMS.lock();
+        claims.range([cookie, 0]..=[cookie, u64::MAX]).any(|([_, owner], _)| *owner != self.service)
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut claims = CLAIMS.lock();
+        for cookie in &self.cookies {
+            let key = [*cookie, self.service];
+            if let Some(count @ 2..) = claims.remove(&key) {
+                claims.insert(key, count - 1);
+            }
+        }
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
