@@ -58,6 +58,7 @@ mod past_rules;
 mod plugins;
 mod probes;
 mod problems;
+mod protocols;
 mod proxy;
 mod ready;
 mod real_peers;

@@ -2,6 +2,7 @@
 //! holds for each pair of client and upstream protocol, and on the noisy client's own connection too.
 
 mod client;
+mod silent_clients;
 mod transfers;
 mod upstream;
 

@@ -140,15 +140,21 @@ impl RequestHandler {
         &self.entry
     }
 
+    /// With a reference to the exchange, if the body is under the default `readTimeout`.
     #[inline]
-    fn request_body(&self, body: Body, parts: &Parts, exchange: &Arc<Exchange>) -> Body {
+    fn request_body(
+        &self,
+        body: Body,
+        parts: &Parts,
+        exchange: &Arc<Exchange>,
+    ) -> (Body, Option<Arc<Exchange>>) {
         let body = self.entry.pipeline.guard(body);
         let extends =
             self.entry.extends_read_timeout && !matches!(body, Body::Empty | Body::Full(_));
-        match self.connection.read_timeout.filter(|_| extends) {
-            Some(timeout) => upload_progress::extend_timeout(body, parts, exchange, timeout),
-            None => body,
-        }
+        let Some(timeout) = self.connection.read_timeout.filter(|_| extends) else {
+            return (body, None);
+        };
+        (upload_progress::extend_timeout(body, parts, exchange, timeout), Some(exchange.clone()))
     }
 
     /// Answers a request. Errors become responses here, and nowhere else.
@@ -170,7 +176,7 @@ impl RequestHandler {
             }
             Some(_) => Observation::none(),
         };
-        let body = self.request_body(observation.count_request(body), &parts, &exchange);
+        let (body, upload) = self.request_body(observation.count_request(body), &parts, &exchange);
         // The gate opens after the complete plan is stored, so it is read before the plan.
         let is_partial = self.entry.gate.is_partial();
         let routing = match ours {
@@ -214,6 +220,9 @@ impl RequestHandler {
             } else if let Some(route) = &route {
                 route.value.outcomes.succeeded();
                 observation.succeeded(route);
+            }
+            if let Some(exchange) = &upload {
+                upload_progress::end_timeout(exchange, &response);
             }
             if let Some(value) = alt_svc {
                 response.headers_mut().append(ALT_SVC, value.clone());

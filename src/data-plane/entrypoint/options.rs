@@ -101,7 +101,8 @@ pub struct LifeCycle {
 #[serde(rename_all = "camelCase", default)]
 pub struct RespondingTimeouts {
     /// Timeout for reading a whole request, including its body; also for a PROXY header or `ClientHello`. Default: 60 s,
-    /// which restarts with each 30 kB of the body, or any data of a gRPC stream. Differs: Traefik never extends the default.
+    /// which restarts with each 30 kB of the body, or any data of a gRPC request, and ends when a 2xx response begins.
+    /// Differs: Traefik never extends the default.
     #[schemars(with = "Duration", extend("default" = "1m0s"))]
     pub read_timeout: Option<Duration>,
     /// Timeout for writing a whole response, from the end of the request headers. Default: 0, no limit.

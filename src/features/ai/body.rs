@@ -5,9 +5,7 @@ use std::io::{self, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use ::http::header::{
-    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, RETRY_AFTER,
-};
+use ::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, RETRY_AFTER};
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use bytes::Bytes;
 use http_body::Body as _;
@@ -215,8 +213,8 @@ pub(crate) async fn model(request: &mut Request) -> Result<String, ProxyError> {
 
 /// Gives a request another body, and has its answer come in a form that can be read.
 pub(crate) fn forward(request: &mut Request, body: Bytes) {
+    pontoon_http::accept_encoding::request_plain_response(request);
     let headers = request.headers_mut();
-    headers.remove(ACCEPT_ENCODING);
     headers.remove(EXPECT);
     if let Some(length) = headers.get_mut(CONTENT_LENGTH) {
         *length = body.len().into();

@@ -49,6 +49,7 @@ impl Middleware for Guard {
         pontoon_http::edge::ReadsBody::mark(&mut request);
         if self.rules.inspects_response_bodies() {
             request.extensions_mut().insert(KeepPlain);
+            request.extensions_mut().insert(pontoon_http::accept_encoding::Decompress);
         }
         let exchange = request.exchange().clone();
         let outcome = next.run(request).await;

@@ -1,7 +1,20 @@
-//! Reads `Accept-Encoding` (RFC 9110 §12.5.3).
+//! Reads `Accept-Encoding` (RFC 9110 §12.5.3), and lets a middleware ask for a response that it can read.
 
 use ::http::HeaderMap;
 use ::http::header::ACCEPT_ENCODING;
+
+use super::Request;
+
+/// A request extension: a middleware reads the response's body. If the request has no `Accept-Encoding` and the upstream sends
+/// gzip all the same, as an object store does, the response is decompressed. No other forwarded response is.
+#[derive(Debug, Clone, Copy)]
+pub struct Decompress;
+
+/// Asks for a response that is not compressed, whatever the client accepts.
+pub fn request_plain_response(request: &mut Request) {
+    request.headers_mut().remove(ACCEPT_ENCODING);
+    request.extensions_mut().insert(Decompress);
+}
 
 /// Whether the client lists gzip with a weight above 0. `*` does not count.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {

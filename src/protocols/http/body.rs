@@ -18,10 +18,19 @@ use super::{fields, h1};
 /// Why a body ended early. The text names the side.
 pub type BodyError = Box<dyn Error + Send + Sync>;
 
-/// The request body did not arrive within the read timeout.
+/// The request body was not read within the read timeout. An upstream that reads nothing causes that too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the body timed out: raise `respondingTimeouts.readTimeout` to allow more time")]
+#[error(
+    "the request body timed out, because the client sent it or the server read it too slowly: \
+     raise `respondingTimeouts.readTimeout` to allow more time"
+)]
 pub struct ReadTimeout;
+
+/// The first error of the type `T` among `error` and its sources.
+pub fn find_cause<T: Error + 'static>(error: &BodyError) -> Option<&T> {
+    let first: &(dyn Error + 'static) = &**error;
+    std::iter::successors(Some(first), |&error| error.source()).find_map(|it| it.downcast_ref())
+}
 
 /// What a body gives to a reader that can splice.
 pub enum Piece {

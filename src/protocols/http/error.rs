@@ -34,8 +34,8 @@ pub enum ProxyError {
     /// The client's body could not be read to its end. Differs: broken chunks are answered 400, not 500.
     #[error("reading the client's body: {0}")]
     ClientBody(String),
-    /// The client's body did not come within `readTimeout`. 504, as Traefik answers.
-    #[error("reading the client's body: {ReadTimeout}")]
+    /// The request's body was not read within `readTimeout`. 504, as Traefik answers.
+    #[error("{ReadTimeout}")]
     ClientTimeout,
     /// A rule asks for what is in the body, and that is too large or cannot be read.
     #[error("{reason}")]

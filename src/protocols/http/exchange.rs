@@ -36,6 +36,8 @@ pub struct Exchange {
     pub(crate) is_identified: AtomicBool,
     is_repeated: AtomicBool,
     has_affinity: AtomicBool,
+    /// See [`super::upload_progress::end_timeout`].
+    pub(crate) has_ended_read_timeout: AtomicBool,
     /// For interim responses, where the client understands them.
     pub informational: Option<Informational>,
     /// The name that the host is an alias of, or the host itself; only with `hostResolver.cnameFlattening`.
@@ -161,6 +163,7 @@ impl Exchange {
             is_identified: AtomicBool::new(false),
             is_repeated: AtomicBool::new(false),
             has_affinity: AtomicBool::new(false),
+            has_ended_read_timeout: AtomicBool::new(false),
             informational: None,
             flat_host: OnceLock::new(),
             trace: OnceLock::new(),

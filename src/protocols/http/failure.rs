@@ -143,6 +143,8 @@ impl Failure {
     pub fn from_body_error(error: &BodyError) -> Self {
         let kind = if error.is::<super::access::Withdrawn>() {
             FailureKind::Rejected
+        } else if super::find_cause::<super::ReadTimeout>(error).is_some() {
+            FailureKind::ClientTimeout
         } else {
             FailureKind::ConnectionLost
         };

@@ -1,6 +1,7 @@
 //! The HTTP/1, HTTP/2 and HTTP/3 servers, and the request and response types that entry points, middlewares and services
 //! share.
 
+mod aborts;
 pub mod accept_encoding;
 pub mod access;
 pub mod alias;
@@ -65,7 +66,7 @@ use std::sync::Arc;
 use ::http::uri::PathAndQuery;
 use pontoon_async_methods::async_methods;
 
-pub use body::{Body, BodyError, Piece, ReadTimeout, Source};
+pub use body::{Body, BodyError, Piece, ReadTimeout, Source, find_cause};
 
 pub(crate) use cancel_limit::CancelLimit;
 pub use token_bucket::TokenBucket;

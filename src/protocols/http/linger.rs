@@ -15,6 +15,13 @@ use crate::socket::Socket;
 
 /// How long a peer may accept nothing of what is left for it.
 pub const STALL_MAX: Duration = Duration::from_mins(5);
+/// How long an HTTP/2 or HTTP/3 client may pause while it sends an unread body after its response. Some clients lose a response
+/// that is directly followed by a reset, and browsers never complete a request whose upload is stopped while it is blocked.
+pub(crate) const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long such a client may go on sending after its response, also if the body is read.
+pub(crate) const UPLOAD_TIMEOUT: Duration = Duration::from_mins(1);
+/// How much of its unread body is discarded.
+pub(crate) const DISCARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The kernel does not signal an empty send queue, so it is polled with a backoff.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(500);

@@ -9,6 +9,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, Method, Uri, Version};
 use pontoon_base::prefetch::Region;
 
+use super::client_address::SenderTrust;
 use super::{Body, EditedHeaders, Exchange, OnUpgrade, Original, Semicolons, fields, forwarded};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
@@ -124,6 +125,13 @@ impl Request {
         self.head().scheme()
     }
 
+    /// Whether the client uses TLS: to this peer, or to a trusted proxy that says so.
+    #[inline]
+    pub fn is_client_over_tls(&self) -> bool {
+        self.exchange.connection.tls.is_some()
+            || (self.exchange.sender_trust != SenderTrust::None && self.scheme() == "https")
+    }
+
     /// The head before any middleware, for one that declares [`super::Needs::ORIGINAL`]. Otherwise it may be the current one.
     pub fn original(&self) -> Original<'_> {
         self.exchange.original().unwrap_or_else(|| self.head())
@@ -150,7 +158,7 @@ impl Request {
         }
     }
 
-    /// A copy of the head with `body`, for a fallback, a mirror or an error page: it cannot upgrade the client's connection, and
+    /// A copy of the head with `body`, for a mirror or an error page: it cannot upgrade the client's connection, and
     /// its edits are its own. No cache is selected for it.
     #[must_use]
     pub fn with_body(&self, body: Body) -> Self {
@@ -178,7 +186,7 @@ mod tests {
     use super::*;
     use crate::{Connection, KeepForwardedFor, SuppressInterim};
 
-    /// Where `headers` had taken `X-Forwarded-For` away, mirrors and the second service of `failover` got the client's
+    /// Where `headers` had taken `X-Forwarded-For` away, mirrors got the client's
     /// address all the same.
     #[test]
     fn a_copy_does_not_tell_the_clients_address_either() {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use ::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use ::http::request::Parts;
 use ::http::uri::{Authority, PathAndQuery};
-use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, uri};
+use ::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, uri};
 use http_body::Body as _;
 use pontoon_base::core_local;
 use pontoon_http::attempts::{Attempt, Outcome, ServerId};
@@ -430,10 +430,8 @@ impl Server {
             let probed = Box::pin(empty_body::probe(body)).await;
             probed.map_err(|error| ProxyError::client_body(&error))?;
         }
-        let is_first = !outgoing.is_prepared;
         self.prepare(outgoing)?;
-        let Outgoing { request, upgrade, unpacks, started, interruption, allows_repeat, .. } =
-            outgoing;
+        let Outgoing { request, upgrade, started, interruption, allows_repeat, .. } = outgoing;
         let defers_forwarded = request.defers_forwarded;
         let (parts, body, exchange) = request.parts_mut();
         let (client, started) = (Some(&exchange.connection), *started);
@@ -465,9 +463,6 @@ impl Server {
             passes: exchange.connection.passes,
         };
         let span = self.span(parts);
-        if is_first {
-            *unpacks = gzip::offer(&parts.method, &mut parts.headers);
-        }
         let answer = self.send_once(parts, body, &way, lease).await.map_err(|failed| {
             *interruption = failed.interruption;
             failed.error
@@ -488,7 +483,10 @@ impl Server {
             if response.status() == StatusCode::NO_CONTENT {
                 response.headers_mut().remove(CONTENT_LENGTH);
             }
-            return Ok(if *unpacks { gzip::decompressed(response) } else { response });
+            if gzip::is_decompression_requested(parts) {
+                return Ok(gzip::decompressed(response));
+            }
+            return Ok(response);
         };
         self.check_upgrade(upgrade.as_ref(), response.headers())?;
         self.start_tunnel(parts, response, upgraded)
@@ -642,15 +640,15 @@ fn join(base: &str, target: &str) -> String {
 
 /// Makes `Content-Length` say what the body is: middlewares may have changed it. HTTP/1 does so by itself.
 fn set_length(parts: &mut Parts, body: &Body) {
-    let headers = &mut parts.headers;
     match body.size_hint().exact() {
-        Some(0) if matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) => {
-            headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        Some(0) if headers::declares_empty_body(parts) => {
+            parts.headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         Some(0) | None => {
-            headers.remove(CONTENT_LENGTH);
+            parts.headers.remove(CONTENT_LENGTH);
         }
         Some(length) => {
+            let headers = &mut parts.headers;
             let told = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
             if told.and_then(|told| told.parse().ok()) != Some(length) {
                 headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
@@ -661,6 +659,8 @@ fn set_length(parts: &mut Parts, body: &Body) {
 
 #[cfg(test)]
 mod tests {
+    use ::http::Method;
+
     use super::*;
     use crate::Options;
 
@@ -712,7 +712,9 @@ mod tests {
     #[test]
     fn the_length_is_that_of_the_body() {
         for (method, told, body, expected) in [
-            (Method::GET, Some("0"), Body::Empty, None),
+            (Method::GET, None, Body::Empty, None),
+            (Method::GET, Some("0"), Body::Empty, Some("0")),
+            (Method::GET, Some("3"), Body::Empty, None),
             (Method::POST, None, Body::Empty, Some("0")),
             (Method::POST, Some("99"), Body::from("abc"), Some("3")),
             (Method::PUT, Some("3"), Body::from("abc"), Some("3")),

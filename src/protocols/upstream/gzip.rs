@@ -1,14 +1,18 @@
-//! Transparent gzip, as in Go's transport: if the client sends no `Accept-Encoding`, the upstream is offered gzip, and its
-//! response is decompressed for the client.
+//! Decompresses the responses that the proxy reads itself: those to its own requests, and those that a middleware asks for.
+//!
+//! Differs: Traefik also asks for gzip on behalf of a client without `Accept-Encoding`, and decompresses the response. That
+//! changes a stored gzip object under its `ETag`, and removes the `Content-Length` of other files.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, RANGE};
+use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::{Buf, Bytes};
 use flate2::{Decompress, FlushDecompress, Status};
 use http_body::{Body as HttpBody, Frame};
+use pontoon_http::accept_encoding;
 use pontoon_http::{Body, BodyError, Response};
 
 /// The most that is decompressed at once, which bounds memory at any compression ratio.
@@ -16,17 +20,29 @@ const CHUNK_BYTES_MAX: usize = 16 * 1024;
 /// The largest window that there is (RFC 1951: 32 KiB).
 const WINDOW_BITS: u8 = 15;
 
-/// Offers gzip if the client has no `Accept-Encoding`. If this returns true, pass the response to [`decompressed`].
+/// Offers gzip in a request of the proxy itself. If this returns true, pass the response to [`decompressed`].
 pub(super) fn offer(method: &Method, headers: &mut HeaderMap) -> bool {
-    let names = |name| headers.get(name).is_some_and(|value| !value.is_empty());
-    if names(ACCEPT_ENCODING) || names(RANGE) || *method == Method::HEAD {
-        return false;
+    let is_offered = allows_decompression(method, headers);
+    if is_offered {
+        headers.append(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    headers.append(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-    true
+    is_offered
 }
 
-/// Decompresses the response to a request for which only the proxy offered gzip.
+/// Whether a middleware needs the response to a client's request [`decompressed`].
+#[inline]
+pub(super) fn is_decompression_requested(request: &Parts) -> bool {
+    request.extensions.get::<accept_encoding::Decompress>().is_some()
+        && allows_decompression(&request.method, &request.headers)
+}
+
+/// Whether the request names no encoding, and gets a whole body.
+fn allows_decompression(method: &Method, headers: &HeaderMap) -> bool {
+    let has = |name| headers.get(name).is_some_and(|value| !value.is_empty());
+    !has(ACCEPT_ENCODING) && !has(RANGE) && *method != Method::HEAD
+}
+
+/// Decompresses `response` if it is encoded with gzip.
 pub(super) fn decompressed(mut response: Response) -> Response {
     let encoding = response.headers().get(CONTENT_ENCODING);
     let is_packed = encoding.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));

@@ -246,13 +246,16 @@ impl Lease {
     ) -> Result<Response<Body>, Failure> {
         let exchange = exchange.filter(|_| matches!(body, Body::Client(_) | Body::Stream(_)));
         let replay = Replay::new(&mut body, KEPT_BYTES_MAX, held::Lease::default);
-        let (upload, ended) = Upload::new(body, &self.slot);
+        let (upload, mut ended) = Upload::new(body, &self.slot);
         let mut awaited = CancelGuard::new(self.slot);
         self.status.note_request();
         let sent = self.sender.try_send_request(request(parts, upload));
-        let upload = ended.map(|ended| upload_end(ended, &replay, exchange));
-        let mut failed = match with_response_timeout(head_timeout, upload, sent).await {
-            Ok(Ok(response)) => return Ok(response.map(|body| bodies::download(body, awaited))),
+        let upload = ended.as_mut().map(|ended| upload_end(ended, &replay, exchange));
+        let result = with_response_timeout(head_timeout, upload, sent).await;
+        let mut failed = match result {
+            Ok(Ok(response)) => {
+                return Ok(response.map(|body| bodies::download(body, awaited, ended)));
+            }
             Ok(Err(failed)) => failed,
             Err(error) => return Err(Failure { error, body: None }),
         };
@@ -285,14 +288,14 @@ fn request(parts: &Parts, body: Upload) -> Request<Upload> {
 
 /// Waits until the request body has ended, or has timed out while the server was not reading.
 async fn upload_end(
-    mut ended: oneshot::Receiver<BodyError>,
+    ended: &mut oneshot::Receiver<BodyError>,
     replay: &Replay,
     exchange: Option<&Exchange>,
 ) -> Result<(), BodyError> {
     let mut timer = Timer::default();
     timer.set(stalled_upload::deadline(exchange));
     poll_fn(|cx| {
-        if let Poll::Ready(ended) = Pin::new(&mut ended).poll(cx) {
+        if let Poll::Ready(ended) = Pin::new(&mut *ended).poll(cx) {
             return Poll::Ready(ended.map_or(Ok(()), Err));
         }
         while timer.poll(cx).is_ready() {

@@ -1,7 +1,8 @@
 //! Removes hop-by-hop headers (RFC 9110, 7.6.1) as Go's `ReverseProxy` does.
 
 use ::http::header::{CONNECTION, CONTENT_LENGTH, Entry, HOST, TE, UPGRADE};
-use ::http::{HeaderMap, HeaderName, HeaderValue};
+use ::http::request::Parts;
+use ::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use bytes::Bytes;
 use pontoon_http::ProxyError;
 
@@ -28,6 +29,15 @@ pub(super) fn clean_request(headers: &mut HeaderMap) -> Result<Option<HeaderValu
         headers.insert(UPGRADE, protocol.clone());
     }
     Ok(upgrade)
+}
+
+/// Whether a request with an empty body is sent with `Content-Length: 0`.
+///
+/// Differs: Traefik removes that header from methods such as GET and DELETE, although the client may have signed it.
+#[inline]
+pub(super) fn declares_empty_body(request: &Parts) -> bool {
+    matches!(request.method, Method::POST | Method::PUT | Method::PATCH)
+        || request.headers.get(CONTENT_LENGTH).is_some_and(|length| length == "0")
 }
 
 /// Removes what was meant for us from a final response.

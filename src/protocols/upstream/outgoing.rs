@@ -20,8 +20,6 @@ pub struct Outgoing {
     pub(super) is_prepared: bool,
     /// The protocol that the client wants to switch to.
     pub(super) upgrade: Option<HeaderValue>,
-    /// We have asked for gzip, the client has not.
-    pub(super) unpacks: bool,
     /// The target without the path of a server, where one was put before it.
     pub(super) target: Option<Box<Uri>>,
     /// Of the last attempt.
@@ -95,7 +93,6 @@ impl Outgoing {
             started: Instant::now(),
             is_prepared: false,
             upgrade: None,
-            unpacks: false,
             target: None,
             interruption: None,
             repeats: None,

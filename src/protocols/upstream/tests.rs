@@ -480,9 +480,8 @@ async fn what_is_no_http_is_told_from_silence() {
     }
 }
 
-/// As Go's transport: who names no encoding gets a text that every client can read, whatever the server packs.
 #[tokio::test]
-async fn gzip_is_between_us_and_the_server_unless_the_client_names_an_encoding() {
+async fn gzip_is_never_offered_and_decompressed_only_for_a_middleware() {
     use std::io::Write as _;
 
     let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -492,16 +491,20 @@ async fn gzip_is_between_us_and_the_server_unless_the_client_names_an_encoding()
     let head =
         format!("HTTP/1.1 200 OK\r\ncontent-encoding: gzip\r\ncontent-length: {length}\r\n\r\n");
     let answer = [head.as_bytes(), &packed].concat();
-    for (encoding, expected) in [(None, b"some text".as_slice()), (Some("br, gzip"), &packed)] {
+    for (encoding, is_read) in [(None, false), (None, true), (Some("br, gzip"), true)] {
         let mut builder = ::http::Request::get("/");
         if let Some(encoding) = encoding {
             builder = builder.header("accept-encoding", encoding);
         }
+        if is_read {
+            builder = builder.extension(pontoon_http::accept_encoding::Decompress);
+        }
         let (head, response) = answered(&answer, builder).await;
-        let asked = format!("Accept-Encoding: {}\r\n", encoding.unwrap_or("gzip"));
-        assert!(head.contains(&asked), "{head}");
+        assert_eq!(head.lines().find_map(|line| line.strip_prefix("Accept-Encoding: ")), encoding);
         let (parts, body) = response.unwrap().into_parts();
-        assert_eq!(parts.headers.contains_key("content-encoding"), encoding.is_some());
+        let is_plain = is_read && encoding.is_none();
+        assert_eq!(parts.headers.contains_key("content-encoding"), !is_plain);
+        let expected = if is_plain { b"some text".as_slice() } else { &packed };
         let body = http_body_util::BodyExt::collect(body).await.unwrap().to_bytes();
         assert_eq!(body, expected);
     }

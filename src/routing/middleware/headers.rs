@@ -79,7 +79,8 @@ pub struct Headers {
     pub(crate) ssl_proxy_headers: BTreeMap<String, String>,
     /// Deprecated and ignored: use `redirectRegex`.
     pub(crate) ssl_force_host: bool,
-    /// `max-age` of `Strict-Transport-Security` (HSTS), in seconds. Default: not sent.
+    /// `max-age` of `Strict-Transport-Security` (HSTS), in seconds. Default: not sent. Differs: a trusted proxy's
+    /// `X-Forwarded-Proto: https` counts as TLS, which Traefik accepts only after a redirect middleware or with `sslProxyHeaders`.
     pub(crate) sts_seconds: Option<i64>,
     /// Adds `includeSubDomains` to HSTS. Default: false.
     pub(crate) sts_include_subdomains: bool,

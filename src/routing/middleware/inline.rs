@@ -40,7 +40,7 @@ impl Origin {
         let exchange = request.exchange();
         Self {
             client: exchange.client(),
-            over_tls: exchange.connection.tls.is_some(),
+            over_tls: request.is_client_over_tls(),
             attribution: OnceCell::new(),
         }
     }

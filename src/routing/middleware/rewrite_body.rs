@@ -8,12 +8,13 @@ use std::task::{Context, Poll, ready};
 
 use ::http::HeaderMap;
 use ::http::header::{
-    ACCEPT_ENCODING, ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, LAST_MODIFIED,
+    ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, LAST_MODIFIED,
 };
 use bytes::Bytes;
 use http_body::Frame;
 use pontoon_async_methods::async_methods;
 use pontoon_base::{log_throttle, wildcard};
+use pontoon_http::accept_encoding::request_plain_response;
 use pontoon_http::edge::ReadsBody;
 use pontoon_http::{Body, BodyError, ProxyError, Request, Response};
 use pontoon_options::options;
@@ -135,8 +136,7 @@ impl Rewriter {
 #[async_methods]
 impl Middleware for Rewriter {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        // The upstream client then requests gzip itself, and decompresses it.
-        request.headers_mut().remove(ACCEPT_ENCODING);
+        request_plain_response(&mut request);
         ReadsBody::mark(&mut request);
         let tags = ClientTags::of(&request);
         let mut response = next.run(request).await?;

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use ::http::header::ACCEPT_ENCODING;
 use ::http::{Method, StatusCode};
 use pontoon_ai_formats::Failure;
 use pontoon_http::{Request, Response};
@@ -96,7 +95,7 @@ async fn list_models(
     mut request: Request,
     next: Next<'_>,
 ) -> Result<Response, Halt> {
-    request.headers_mut().remove(ACCEPT_ENCODING);
+    pontoon_http::accept_encoding::request_plain_response(&mut request);
     let mut response = next.run(request).await?;
     if response.status() == StatusCode::OK {
         models.filter_listing(&mut response).await?;

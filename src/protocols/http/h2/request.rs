@@ -2,7 +2,7 @@
 //!
 //! A malformed request fails only its own stream. The request target is parsed as in HTTP/1.1.
 
-use ::http::header::{COOKIE, HOST};
+use ::http::header::{AUTHORIZATION, COOKIE, EXPECT, HOST};
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use bytes::Bytes;
@@ -113,7 +113,6 @@ impl Fields {
                     return Err(Malformed::DuplicateHeader);
                 }
             }
-            // As in Go, the server is not told: the 100 does not come from there.
             HeaderKind::Expect if value.as_bytes().eq_ignore_ascii_case(b"100-continue") => {
                 self.expects = true;
                 return Ok(());
@@ -153,6 +152,10 @@ impl Fields {
         }
         let target = target(path.as_bytes(), &method)?;
         let mut headers = self.headers;
+        // As in Go, the 100 comes from the proxy, so the server is told only if a signature needs the header.
+        if self.expects && is_expect_signed(&headers) {
+            headers.insert(EXPECT, HeaderValue::from_static("100-continue"));
+        }
         // It wins over `Host`, as in Go.
         if let Some(authority) = self.authority.filter(|authority| !authority.is_empty()) {
             headers.insert(HOST, authority);
@@ -173,6 +176,13 @@ fn target(path: &[u8], method: &Method) -> Result<Uri, Malformed> {
     }
     let path = h1::origin_form(&Bytes::copy_from_slice(path));
     path.map(Uri::from).ok_or(Malformed::InvalidPath)
+}
+
+/// Whether `Expect` is in the list of signed headers, as AWS Signature Version 4 or RFC 9421 writes it.
+fn is_expect_signed(headers: &HeaderMap) -> bool {
+    let lists = headers.get_all(AUTHORIZATION).iter().chain(headers.get_all("signature-input"));
+    let is_separator = |byte: &u8| b" \",;=".contains(byte);
+    lists.flat_map(|list| list.as_bytes().split(is_separator)).any(|name| name == b"expect")
 }
 
 /// Lines of headers. Clients send one `Cookie` in several (RFC 9113, 8.2.3).
@@ -216,6 +226,18 @@ mod tests {
         let mut fields: Vec<_> = GET.into_iter().filter(|(known, _)| *known != name).collect();
         fields.extend(more);
         read(&fields, 500)
+    }
+
+    #[test]
+    fn expect_is_passed_on_only_if_it_is_signed() {
+        for (signature, is_kept) in [
+            (("authorization", "AWS4-HMAC-SHA256 SignedHeaders=expect;host, Signature=1"), true),
+            (("signature-input", r#"a=("@method" "expect");created=1"#), true),
+            (("authorization", "AWS4-HMAC-SHA256 SignedHeaders=host, Signature=1"), false),
+        ] {
+            let request = with(&[("expect", "100-continue"), signature]).unwrap();
+            assert_eq!(request.parts.headers.contains_key(EXPECT), is_kept, "{signature:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! One HTTP/2 stream: awaits the handler's response and sends it.
 
-use std::error::Error as StdError;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,12 +19,7 @@ use super::request::Rejection;
 use super::shared::Shared;
 use super::upload::Upload;
 use crate::interim::Interim;
-use crate::{Body, BodyError, ReadTimeout, Response, plain_text, reason};
-
-/// How long a client may pause while sending an unread body after its response, and how long it may take in total. Some
-/// clients lose a response that is directly followed by a reset.
-const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
+use crate::{Body, BodyError, Response, aborts, find_cause, linger, plain_text, reason};
 
 /// What has come of a request that was polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +179,7 @@ impl<F: Future<Output = Response>> Stream<F> {
             }
         }
         if !self.is_sent() && self.timer.poll(cx).is_ready() {
-            debug!(reason = %ReadTimeout, "response abandoned");
+            aborts::log_write_timeout();
             return Progress::Failed(Code::INTERNAL_ERROR);
         }
         if let ResponseState::Sending(sending) = &mut self.answer {
@@ -227,7 +221,7 @@ impl<F: Future<Output = Response>> Stream<F> {
     /// Called once the response is queued. A client that is still uploading may continue for a while, because some upstreams
     /// respond before they read.
     fn on_response_sent(&mut self, shared: &mut Shared) {
-        self.answer = ResponseState::Sent(coarse_now() + LINGER_TIMEOUT);
+        self.answer = ResponseState::Sent(coarse_now() + linger::UPLOAD_TIMEOUT);
         if self.upload.is_open {
             self.upload.sync_with_reader(self.id, shared);
             if !self.upload.is_read() {
@@ -241,7 +235,7 @@ impl<F: Future<Output = Response>> Stream<F> {
     pub(super) fn on_upload_progress(&mut self) {
         if let ResponseState::Sent(until) = self.answer {
             // While somebody reads it, a pause may be the reader's.
-            let pause = coarse_now() + LINGER_IDLE_TIMEOUT;
+            let pause = coarse_now() + linger::UPLOAD_IDLE_TIMEOUT;
             self.timer.set(Some(if self.upload.is_read() { until } else { until.min(pause) }));
         }
     }
@@ -278,10 +272,7 @@ impl OutgoingBody {
             let frame = match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return Progress::Pending,
                 Poll::Ready(Some(Ok(frame))) => frame,
-                Poll::Ready(Some(Err(error))) => {
-                    debug!(%error, "response aborted");
-                    return Progress::Failed(code(&error));
-                }
+                Poll::Ready(Some(Err(error))) => return Progress::Failed(reset_code(&error)),
                 Poll::Ready(None) => {
                     shared.put_data(id, Bytes::new(), true, true);
                     return Progress::Completed;
@@ -307,18 +298,16 @@ impl OutgoingBody {
     }
 }
 
-/// An upstream's reset keeps its code, unless the client would take it for a complete response or for leave to retry.
-fn code(error: &BodyError) -> Code {
-    let mut cause: Option<&(dyn StdError + 'static)> = Some(&**error);
-    while let Some(error) = cause {
-        let reset = error.downcast_ref::<::h2::Error>().filter(|error| error.is_reset());
-        if let Some(code) = reset.and_then(::h2::Error::reason).map(|reason| Code(reason.into()))
-            && code != Code::NO_ERROR
-            && code != Code::REFUSED_STREAM
-        {
-            return code;
-        }
-        cause = error.source();
+/// The code that resets a stream whose response has failed with `error`. An upstream's own reset keeps its code, unless the client
+/// would take it for a complete response or for leave to retry. gRPC clients do not reconnect after a CANCEL, so they must not
+/// get the one with which the proxy has reset the upstream's stream.
+fn reset_code(error: &BodyError) -> Code {
+    let reset = find_cause::<::h2::Error>(error).filter(|it| it.is_reset() && it.is_remote());
+    let code = reset.and_then(::h2::Error::reason).map(|reason| Code(reason.into()));
+    if let Some(code) = code.filter(|code| ![Code::NO_ERROR, Code::REFUSED_STREAM].contains(code)) {
+        debug!(%error, "the upstream has reset its response");
+        return code;
     }
+    aborts::log_failed_body(error);
     Code::INTERNAL_ERROR
 }

@@ -18,6 +18,7 @@ use super::flow::ReceiveWindow;
 use super::frame::{Code, ProtocolError};
 use super::shared::Shared;
 use crate::interim::Interim;
+use crate::linger::DISCARDED_BYTES_MAX;
 use crate::{BodyError, ReadTimeout};
 
 /// Bytes of a request's body that a client may send ahead: enough for about 150 Mbit/s at a round-trip time of 100 ms.
@@ -26,8 +27,6 @@ pub(super) const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 const WINDOW_UPDATE_MIN: usize = WINDOW_BYTES as usize / 8;
 /// Smaller pieces are copied together: each would hold the memory of all that was read with it.
 const COPIED_MAX: usize = 4096;
-/// Of a body that nobody reads, no more is taken.
-const DISCARDED_MAX: usize = 64 * 1024 * 1024;
 
 /// Why a request body ended prematurely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -230,7 +229,7 @@ impl Upload {
     /// Adds `bytes` to the stream's window, and sends a `WINDOW_UPDATE` once the increment is large enough.
     pub(super) fn update_window(&mut self, id: u32, bytes: usize, shared: &mut Shared) {
         if self.is_open
-            && self.discarded < DISCARDED_MAX
+            && self.discarded < DISCARDED_BYTES_MAX
             && let Some(room) = self.receive_window.release_capacity(bytes, shared.upload_step())
         {
             shared.output.put_window(id, room);
@@ -277,7 +276,7 @@ impl Upload {
 
     /// Whether too much of an unread body was discarded.
     pub(super) fn exceeds_discard_limit(&self) -> bool {
-        self.discarded >= DISCARDED_MAX
+        self.discarded >= DISCARDED_BYTES_MAX
     }
 }
 

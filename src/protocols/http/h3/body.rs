@@ -4,22 +4,30 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use ::http::HeaderMap;
+use ::http::header::EXPECT;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use pontoon_base::timer::Timer;
+use tokio::sync::oneshot;
 
-use super::frames::{self, Error, Head, Incoming, Section};
+use super::frames::{self, Error, Head, Section};
+use super::incoming::Incoming;
 use super::{Shared, code, head};
 use crate::interim::Interim;
 use crate::{Body, BodyError, ReadTimeout, h1};
 
+/// Completes when a body is read whose client waits for a 100 (Continue). It fails if the body is dropped before.
+pub(super) type BodyWanted = oneshot::Receiver<()>;
+
 /// The body of request `id`, subject to the read timeout. `length` is its `Content-Length`.
 pub(super) async fn request_body(
     incoming: Incoming,
+    headers: &HeaderMap,
     length: Option<u64>,
     shared: Arc<Shared>,
     id: u64,
-) -> Result<Body, Error> {
+) -> Result<(Body, Option<BodyWanted>), Error> {
     let mut timer = Timer::default();
     timer.set_after(shared.settings.read_timeout);
     let interim = shared.interims.for_stream(id);
@@ -32,6 +40,7 @@ pub(super) async fn request_body(
         section,
         timer,
         interim,
+        wanted: None,
     };
     // Who has no body says so along with the head: then the server is not told of one.
     let ended = std::future::poll_fn(|cx| match body.poll_next(cx) {
@@ -39,7 +48,14 @@ pub(super) async fn request_body(
         Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
         Poll::Pending => Poll::Ready(Ok(false)),
     });
-    Ok(if ended.await? { Body::Empty } else { Body::stream(body) })
+    if ended.await? {
+        return Ok((Body::Empty, None));
+    }
+    let expects =
+        headers.get(EXPECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+    let (sender, wanted) = expects.then(oneshot::channel).unzip();
+    body.wanted = sender;
+    Ok((Body::stream(body), wanted))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +79,7 @@ struct RequestBody {
     timer: Timer,
     /// Tells of other time limits.
     interim: Interim,
+    wanted: Option<oneshot::Sender<()>>,
 }
 
 impl RequestBody {
@@ -72,6 +89,7 @@ impl RequestBody {
             self.state = match (ready!(self.incoming.with(|it| it.poll_head(cx)))?, self.state) {
                 (None, _) => {
                     self.check_end()?;
+                    self.incoming.end();
                     State::Ended
                 }
                 (Some(Head { kind: frames::DATA, length }), State::Between) => {
@@ -132,6 +150,7 @@ impl RequestBody {
     /// Tells the client what is wrong with its body.
     fn fail(&mut self, error: &Error) {
         self.state = State::Ended;
+        self.incoming.end();
         match error {
             Error::Gone => {}
             Error::Request(code, _) => self.incoming.with(|it| it.stop(*code)),
@@ -160,6 +179,14 @@ impl HttpBody for RequestBody {
         // First, so that a sender who never pauses does not escape.
         if self.state != State::Ended && self.timer.poll(cx).is_ready() {
             return Poll::Ready(Some(Err(ReadTimeout.into())));
+        }
+        // A stream that was stopped reads like one that has ended.
+        if self.incoming.is_closed(cx) {
+            return Poll::Ready(Some(Err("the request has already completed".into())));
+        }
+        if let Some(wanted) = self.wanted.take() {
+            // An error means that the response has begun.
+            wanted.send(()).unwrap_or(());
         }
         let polled = ready!(RequestBody::poll_frame(&mut self, cx));
         if let Err(error) = &polled {

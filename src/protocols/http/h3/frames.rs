@@ -1,13 +1,10 @@
 //! Reads the frames of a client's stream incrementally (RFC 9114, 7). Only field sections are buffered, up to a limit.
 
-use std::convert::Infallible;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
-use parking_lot::{Mutex, MutexGuard};
 use quinn::{ReadError, RecvStream, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -104,9 +101,14 @@ impl<S: Chunks> FrameReader<S> {
         Self { stream, chunk: Bytes::new(), partial: Vec::new(), left: 0 }
     }
 
-    /// Throws away what comes; ready at the end of the stream.
-    fn poll_skip(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Discards what comes, and adds its size to `discarded_bytes`. Ready at the end of the stream.
+    pub(super) fn poll_skip(
+        &mut self,
+        cx: &mut Context<'_>,
+        discarded_bytes: &mut usize,
+    ) -> Poll<()> {
         loop {
+            *discarded_bytes = discarded_bytes.saturating_add(self.chunk.len());
             self.chunk = Bytes::new();
             if !matches!(ready!(self.poll_chunk(cx)), Ok(true)) {
                 return Poll::Ready(());
@@ -200,65 +202,6 @@ impl<S: Chunks> FrameReader<S> {
         }
         section.share = None;
         Poll::Ready(Ok(std::mem::take(&mut section.bytes).into()))
-    }
-}
-
-/// The stream of a request, while its body is read and after. What nobody reads is thrown away until the client has the
-/// response, and only then it is told to stop: some clients forget a response that comes behind that, others look at it only
-/// when all is sent.
-#[derive(Clone)]
-pub(super) struct Incoming(Arc<Mutex<State>>);
-
-struct State {
-    frames: FrameReader,
-    unread: bool,
-    /// Of who waits to throw away.
-    waker: Option<Waker>,
-}
-
-impl Incoming {
-    pub(super) fn new(stream: RecvStream) -> Self {
-        let frames = FrameReader::new(stream);
-        Self(Arc::new(Mutex::new(State { frames, unread: false, waker: None })))
-    }
-
-    /// Reads; never across an await, and by one task at a time.
-    pub(super) fn with<T>(&self, read: impl FnOnce(&mut FrameReader) -> T) -> T {
-        read(&mut self.lock().frames)
-    }
-
-    /// Marks the request body as having no reader.
-    pub(super) fn abandon(&self) {
-        let mut state = self.lock();
-        state.unread = true;
-        if let Some(waker) = state.waker.take() {
-            waker.wake();
-        }
-    }
-
-    /// Throws away what is left unread; never ends.
-    pub(super) async fn discard(&self) -> Infallible {
-        poll_fn(|cx| {
-            let mut state = self.lock();
-            if !state.unread {
-                state.waker = Some(cx.waker().clone());
-            } else if state.frames.poll_skip(cx).is_ready() {
-                state.unread = false;
-            }
-            Poll::Pending
-        })
-        .await
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-}
-
-impl Drop for State {
-    fn drop(&mut self) {
-        // Nobody wants the rest, which is no error (RFC 9114, 4.1).
-        self.frames.stop(code::NO_ERROR);
     }
 }
 

@@ -16,6 +16,7 @@ mod frames;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod head;
+mod incoming;
 mod pause;
 mod qpack;
 mod stream;

@@ -3,22 +3,24 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use ::http::request::Parts;
-use ::http::{Method, StatusCode};
+use ::http::{HeaderMap, Method, StatusCode};
 use bytes::Bytes;
 use http_body::Body as _;
 use pontoon_base::timer::Timer;
 use quinn::{RecvStream, SendStream, VarInt};
 use tracing::debug;
 
-use super::frames::{self, Error, Incoming, Section};
+use super::body::BodyWanted;
+use super::frames::{self, Error, Section};
+use super::incoming::{CloseGuard, Incoming};
 use super::turns::WriteScheduler;
 use super::{Shared, body, code, head, varint};
 use crate::h2;
 use crate::interim::Interim;
-use crate::{Body, Informational, ReadTimeout, Response, pinned, plain_text};
+use crate::{Body, Informational, Response, aborts, find_cause, pinned, plain_text};
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub(super) enum Outcome {
     Cancelled,
 }
 
-/// Handles one request, from its first byte until the client has acknowledged the whole response.
+/// Handles one request, from its first byte until the client has acknowledged the whole response and ended its body.
 pub(super) async fn serve_request<S, F>(
     shared: Arc<Shared>,
     service: Arc<S>,
@@ -41,6 +43,7 @@ where
     F: Future<Output = Response>,
 {
     let incoming = Incoming::new(receive);
+    let _close_guard = CloseGuard(&incoming);
     let id = send.id().into();
     let mut reply =
         ResponseStream { stream: send, turns: &shared.turns, reset: Some(code::INTERNAL_ERROR) };
@@ -60,17 +63,17 @@ where
         if let Some(deadline) = interim.take_write_deadline() {
             timer.set(deadline.into());
         }
-        timer.poll(cx)
+        timer.poll(cx).map(|()| aborts::log_write_timeout())
     });
     let (response, is_head) = match read {
-        Ok((parts, body)) => {
+        Ok((parts, body, wanted)) => {
             let is_head = parts.method == Method::HEAD;
             let informational = Some(Informational::Http2(interim.clone()));
             // Boxed, so that its memory goes with it.
             let response = pinned(|| service(parts, body, informational));
             let response = tokio::select! {
                 biased;
-                response = reply.wait(response, &interim) => match response {
+                response = reply.wait(response, &interim, wanted) => match response {
                     Ok(response) => response,
                     Err(_stopped) => return Outcome::Cancelled,
                 },
@@ -89,16 +92,14 @@ where
             shared.pause.resumed().await;
             reply.send(response, is_head).await
         } => if let Err(failure) = sent {
-            debug!(%failure, "response aborted");
+            failure.log();
             return Outcome::Completed;
         },
         _ = stopped.as_mut() => return Outcome::Completed,
-        () = late => {
-            debug!(reason = %ReadTimeout, "response abandoned");
-            return Outcome::Completed;
-        }
+        () = late => return Outcome::Completed,
         never = incoming.discard() => match never {},
     }
+    incoming.linger().await;
     // What has not arrived would be lost with the connection.
     tokio::select! {
         biased;
@@ -118,7 +119,7 @@ async fn read(
     shared: &Arc<Shared>,
     incoming: &Incoming,
     id: u64,
-) -> Result<(Box<Parts>, Body), Error> {
+) -> Result<(Box<Parts>, Body, Option<BodyWanted>), Error> {
     let request = match read_head(shared, incoming).await {
         Ok(request) => request,
         Err(error) => {
@@ -130,7 +131,9 @@ async fn read(
         }
     };
     let head::Request { parts, length } = request;
-    Ok((parts, body::request_body(incoming.clone(), length, shared.clone(), id).await?))
+    let (body, wanted) =
+        body::request_body(incoming.clone(), &parts.headers, length, shared.clone(), id).await?;
+    Ok((parts, body, wanted))
 }
 
 async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Request, Error> {
@@ -181,6 +184,36 @@ enum Failure {
     Body(crate::BodyError),
 }
 
+impl Failure {
+    fn log(&self) {
+        match self {
+            Self::Body(error) if !matches!(find_cause(error), Some(Error::Gone)) => {
+                aborts::log_failed_body(error);
+            }
+            Self::Body(_) | Self::Client(_) => debug!(failure = %self, "response aborted"),
+        }
+    }
+}
+
+/// Whether the client gets its 100 (Continue) now. An upstream may accept the request without one, and still want the body.
+fn is_continue_due(
+    wanted: &mut Option<BodyWanted>,
+    response: &Poll<Response>,
+    cx: &mut Context<'_>,
+) -> bool {
+    let Some(receiver) = wanted else { return false };
+    let polled = Pin::new(receiver).poll(cx);
+    if polled.is_ready() {
+        *wanted = None;
+    }
+    match response {
+        Poll::Pending => matches!(polled, Poll::Ready(Ok(()))),
+        Poll::Ready(response) => {
+            response.status().is_success() && !matches!(polled, Poll::Ready(Err(_)))
+        }
+    }
+}
+
 impl ResponseStream<'_> {
     /// Reports an invalid request to the client.
     fn reject(mut self, shared: &Shared, error: &Error) -> Outcome {
@@ -202,11 +235,15 @@ impl ResponseStream<'_> {
         &mut self,
         mut response: Pin<Box<F>>,
         interim: &Interim,
+        mut wanted: Option<BodyWanted>,
     ) -> Result<Response, quinn::WriteError> {
         loop {
             let mut early = Vec::new();
             let polled = poll_fn(|cx| {
                 let polled = response.as_mut().poll(cx);
+                if is_continue_due(&mut wanted, &polled, cx) {
+                    interim.send(StatusCode::CONTINUE, &HeaderMap::new());
+                }
                 early = interim.take();
                 if polled.is_pending() && early.is_empty() {
                     return Poll::Pending;

@@ -467,6 +467,19 @@ async fn an_early_answer_comes_before_the_order_to_stop() {
     assert_eq!(send.stopped().await.unwrap(), Some(code::NO_ERROR));
 }
 
+#[tokio::test]
+async fn a_client_that_expects_it_gets_100_once_its_body_is_read() {
+    let (_server, connection) = raw(settings()).await;
+    let go_on = super::head::response(StatusCode::CONTINUE, &HeaderMap::new());
+    for (path, is_read) in [("/read", true), ("/echo", true), ("/", false)] {
+        let (mut send, mut receive) = connection.open_bi().await.unwrap();
+        send.write_all(&head(&[(":path", path), ("expect", "100-continue")])).await.unwrap();
+        let mut start = vec![0; go_on.len()];
+        receive.read_exact(&mut start).await.unwrap();
+        assert_eq!(start == go_on, is_read, "{path}");
+    }
+}
+
 /// Chromium forgot responses that the page had not read when the connection was closed right behind them.
 #[tokio::test]
 async fn a_connection_stays_for_a_moment_after_its_last_response() {

@@ -2,14 +2,15 @@
 
 use std::task::{Context, Poll};
 
+use ::http::header;
 use ::http::request::Parts;
-use ::http::{Method, header};
 use http_body::Body as _;
 use pontoon_http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
 use pontoon_http::socket::Socket;
 use pontoon_http::{Body, Connection as Client, HeaderCase, forwarded};
 
 use super::Error;
+use crate::headers::declares_empty_body;
 use crate::outbound::AbsoluteForm;
 
 /// Writes a request, and tracks what remains to be sent.
@@ -96,8 +97,7 @@ impl RequestWriter {
         for (name, value) in &parts.headers {
             let ours = *name == header::HOST
                 || *name == header::CONTENT_LENGTH
-                || *name == header::TRANSFER_ENCODING
-                || (*name == header::EXPECT && !self.held);
+                || *name == header::TRANSFER_ENCODING;
             if ours {
                 continue;
             }
@@ -115,12 +115,8 @@ impl RequestWriter {
             BodyEncoder::Chunked | BodyEncoder::UntilClose => {
                 out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
             }
-            BodyEncoder::Done => {
-                let has_body = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH);
-                if has_body {
-                    put_length(out, 0);
-                }
-            }
+            BodyEncoder::Done if declares_empty_body(parts) => put_length(out, 0),
+            BodyEncoder::Done => {}
         }
         out.extend_from_slice(b"\r\n");
     }

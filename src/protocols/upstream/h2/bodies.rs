@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
-use pontoon_http::{Body, BodyError};
+use pontoon_http::{Body, BodyError, ReadTimeout};
 use tokio::sync::oneshot;
 
 use super::SEND_BUFFER;
@@ -66,9 +66,15 @@ impl HttpBody for Upload {
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 Some(Err(error)) => {
-                    // Nobody waits for it if the response has begun.
+                    // The server would take CANCEL for the client's decision.
+                    let reason = if error.is::<ReadTimeout>() {
+                        ::h2::Reason::INTERNAL_ERROR
+                    } else {
+                        ::h2::Reason::CANCEL
+                    };
+                    // Nobody waits for it if the response has ended.
                     drop(self.ended.take().map(|ended| ended.send(error)));
-                    return Poll::Ready(Some(Err(::h2::Reason::CANCEL.into())));
+                    return Poll::Ready(Some(Err(reason.into())));
                 }
                 None => return Poll::Ready(None),
             };
@@ -107,15 +113,21 @@ struct Truncated;
 struct Download {
     body: Incoming,
     awaited: CancelGuard,
+    /// Has the error of the request's body, if that has caused the stream's reset.
+    upload_end: Option<oneshot::Receiver<BodyError>>,
 }
 
 /// The body of a response, which holds its stream until it ends.
-pub(super) fn download(body: Incoming, mut awaited: CancelGuard) -> Body {
+pub(super) fn download(
+    body: Incoming,
+    mut awaited: CancelGuard,
+    upload_end: Option<oneshot::Receiver<BodyError>>,
+) -> Body {
     if body.is_end_stream() {
         awaited.end();
         return Body::Empty;
     }
-    Body::stream(Download { body, awaited })
+    Body::stream(Download { body, awaited, upload_end })
 }
 
 impl HttpBody for Download {
@@ -132,7 +144,9 @@ impl HttpBody for Download {
             last => last.map(|last| last.map_err(Into::into)),
         };
         self.awaited.end();
-        Poll::Ready(polled)
+        Poll::Ready(polled).map_err(|reset| {
+            self.upload_end.take().and_then(|mut end| end.try_recv().ok()).unwrap_or(reset)
+        })
     }
 
     fn is_end_stream(&self) -> bool {

@@ -54,7 +54,7 @@ impl Security {
     }
 
     pub(super) fn is_over_tls(&self, request: &Request) -> bool {
-        request.exchange().connection.tls.is_some()
+        request.is_client_over_tls()
             || self.tls_proxy_headers.iter().any(|(name, value)| {
                 request.headers().get(name).is_some_and(|given| given == value.as_str())
             })

@@ -21,7 +21,7 @@ use crate::h1::head::{RequestHead, parse_length};
 use crate::h1::incoming::{Incoming, Interim, ReadError};
 use crate::socket::Socket;
 use crate::splice;
-use crate::{Body, Drain, Informational, Piece, Response, date, linger, upgrade};
+use crate::{Body, Drain, Informational, Piece, Response, aborts, date, linger, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;
@@ -228,6 +228,7 @@ impl<IO: Socket> Connection<'_, IO> {
     fn on_deadline(&mut self) -> Result<bool, CloseReason> {
         let now = Instant::now();
         if self.session.write_deadline.is_some_and(|deadline| deadline <= now) {
+            aborts::log_write_timeout();
             return Err(CloseReason::TimedOut);
         }
         if self.read_deadline.is_none_or(|deadline| deadline > now) {
@@ -380,7 +381,8 @@ impl<IO: Socket> Connection<'_, IO> {
                 if *encoder != BodyEncoder::Done && (hopes || self.wire.has_capacity()) {
                     match encoder.poll_put(cx, &mut self.wire, body) {
                         Poll::Ready(Ok(_)) => continue,
-                        Poll::Ready(Err(_)) => {
+                        Poll::Ready(Err(error)) => {
+                            aborts::log_failed_body(&error);
                             if hopes {
                                 // The client gets what there is, as without a look ahead.
                                 drop(self.wire.poll_flush(cx));

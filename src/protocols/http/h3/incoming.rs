@@ -1,0 +1,159 @@
+//! The receiving half of a request stream, which the request and the reader of its body share.
+//!
+//! An unread body is discarded, also after the response and within the limits of HTTP/2. Only then is the client told to stop:
+//! some clients forget a response that follows that, and others look at the response only once they have sent everything.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::timer::{Timer, coarse_now};
+use quinn::RecvStream;
+
+use super::code;
+use super::frames::FrameReader;
+use crate::linger::{DISCARDED_BYTES_MAX, UPLOAD_IDLE_TIMEOUT, UPLOAD_TIMEOUT};
+
+#[derive(Clone)]
+pub(super) struct Incoming(Arc<Mutex<State>>);
+
+struct State {
+    frames: FrameReader,
+    stage: Stage,
+    discarded_bytes: usize,
+    /// Wakes the request when the reader has finished.
+    request: Option<Waker>,
+    /// Wakes the reader when the request has finished.
+    reader: Option<Waker>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Reading,
+    Discarding,
+    Ended,
+    /// The request is over, although the body has not ended.
+    Closed,
+}
+
+/// Stops the stream when it is dropped, even if the body still has a reader.
+pub(super) struct CloseGuard<'a>(pub(super) &'a Incoming);
+
+impl Incoming {
+    pub(super) fn new(stream: RecvStream) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            frames: FrameReader::new(stream),
+            stage: Stage::Reading,
+            discarded_bytes: 0,
+            request: None,
+            reader: None,
+        })))
+    }
+
+    /// Reads; never across an await, and by one task at a time.
+    pub(super) fn with<T>(&self, read: impl FnOnce(&mut FrameReader) -> T) -> T {
+        read(&mut self.lock().frames)
+    }
+
+    /// Whether the request is over. Otherwise the reader is woken when it is.
+    pub(super) fn is_closed(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.lock();
+        register(&mut state.reader, cx);
+        state.stage == Stage::Closed
+    }
+
+    /// Marks the request body as having no reader.
+    pub(super) fn abandon(&self) {
+        self.finish_reading(Stage::Discarding);
+    }
+
+    /// Marks the request body as read to its end, or stopped.
+    pub(super) fn end(&self) {
+        self.finish_reading(Stage::Ended);
+    }
+
+    /// Discards what is left unread; never ends.
+    pub(super) async fn discard(&self) -> Infallible {
+        poll_fn(|cx| {
+            self.lock().discard(cx);
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Waits, after the response, until the body has ended or exceeds a limit.
+    pub(super) async fn linger(&self) {
+        let mut timer = Timer::default();
+        let mut until = None;
+        let mut seen_bytes = None;
+        poll_fn(|cx| {
+            let mut state = self.lock();
+            state.discard(cx);
+            if state.stage == Stage::Ended || state.discarded_bytes >= DISCARDED_BYTES_MAX {
+                return Poll::Ready(());
+            }
+            let now = coarse_now();
+            let until = *until.get_or_insert(now + UPLOAD_TIMEOUT);
+            if state.stage == Stage::Reading {
+                // While somebody reads it, a pause may be the reader's.
+                timer.set(Some(until));
+            } else if seen_bytes != Some(state.discarded_bytes) {
+                seen_bytes = Some(state.discarded_bytes);
+                timer.set(Some(until.min(now + UPLOAD_IDLE_TIMEOUT)));
+            }
+            timer.poll(cx)
+        })
+        .await;
+    }
+
+    fn finish_reading(&self, next: Stage) {
+        let mut state = self.lock();
+        if state.stage != Stage::Reading {
+            return;
+        }
+        state.stage = next;
+        if let Some(request) = state.request.take() {
+            request.wake();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock()
+    }
+}
+
+impl State {
+    fn discard(&mut self, cx: &mut Context<'_>) {
+        match self.stage {
+            Stage::Reading => register(&mut self.request, cx),
+            Stage::Discarding => {
+                if self.frames.poll_skip(cx, &mut self.discarded_bytes).is_ready() {
+                    self.stage = Stage::Ended;
+                }
+            }
+            Stage::Ended | Stage::Closed => {}
+        }
+    }
+}
+
+impl Drop for CloseGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        // Nobody wants the rest, which is no error (RFC 9114, 4.1).
+        state.frames.stop(code::NO_ERROR);
+        if state.stage == Stage::Reading {
+            state.stage = Stage::Closed;
+            if let Some(reader) = state.reader.take() {
+                reader.wake();
+            }
+        }
+    }
+}
+
+fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
+    if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+        *waker = Some(cx.waker().clone());
+    }
+}
