@@ -18,6 +18,7 @@ ATTEMPTS = 4
 PASSIVE_FAILURES = 3
 CONNECT_TIMEOUT = PROBE_TIMEOUT = "250ms"
 PROBE_INTERVAL = "500ms"
+QUIET_PROBE_INTERVAL = "10s"
 EJECTION_TIME = SLOW_START_TIME = "10s"
 
 
@@ -50,9 +51,12 @@ class Site:
     retries: bool = False
     # Removes a server after PASSIVE_FAILURES server errors.
     checks_passively: bool = False
+    # Probes HEALTH_PATH every QUIET_PROBE_INTERVAL.
+    probes: bool = False
 
     def __str__(self) -> str:
-        options = {"sticky": self.sticky, "retry": self.retries, "passive check": self.checks_passively}
+        checks = {"passive check": self.checks_passively, "health check": self.probes}
+        options = {"sticky": self.sticky, "retry": self.retries, **checks}
         return ", ".join(name for name, is_set in options.items() if is_set) or "defaults"
 
 
@@ -77,6 +81,9 @@ def haproxy(setup: Setup) -> str:
         # Probes are only for the return of a server, since a successful one resets the count of errors.
         lines += [f"default-server check inter 1h fastinter {EJECTION_TIME} downinter {EJECTION_TIME} rise 1"]
         lines += [f"default-server observe layer7 error-limit {PASSIVE_FAILURES} on-error mark-down"]
+    if setup.site.probes:
+        lines += [f"option httpchk GET {HEALTH_PATH}"]
+        lines += [f"default-server check inter {QUIET_PROBE_INTERVAL} fall 1 rise 1"]
     if tuning := setup.tuning:
         lines += [f"balance {setup.strategy}", f"retries {ATTEMPTS - 1}", "option redispatch 1"]
         lines += [f"timeout connect {CONNECT_TIMEOUT}", f"timeout server {tuning.response_timeout_ms}ms"]
@@ -150,6 +157,8 @@ class Document:
         if setup.site.checks_passively:
             check = {"maxFailedAttempts": PASSIVE_FAILURES, "failureWindow": EJECTION_TIME}
             self.balancer["passiveHealthCheck"] = check
+        if setup.site.probes:
+            self.balancer["healthCheck"] = {"path": HEALTH_PATH, "interval": QUIET_PROBE_INTERVAL}
         if not (tuning := setup.tuning):
             return
         self.balancer["strategy"] = setup.strategy
@@ -217,6 +226,7 @@ class Proxy:
 PONTOON = Proxy("Pontoon", pontoon, "pontoon.yml", ("--configFile",), "version", ("wrr", "p2c", "leasttime"))
 PROXIES = {
     "pontoon": PONTOON,
+    "0.4.0": replace(PONTOON, title="0.4.0", commit="013e397"),
     "0.3.0": replace(PONTOON, title="0.3.0", commit="b62b4d8"),
     # Its balancer has only Traefik's options.
     "0.2.0": replace(PONTOON, title="0.2.0", commit="90f36d9", configure=traefik),

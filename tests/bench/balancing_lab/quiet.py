@@ -18,6 +18,8 @@ JITTER_SECONDS = 0.15
 USERS = 6
 # Long enough for a request of each user.
 ROUND_SECONDS = USERS * INTERVAL_SECONDS
+# Longer than the interval of the probes, so that each outage is noticed.
+OUTAGE_SECONDS = 12
 
 
 def spaced(generator: random.Random, requests: list[Request]) -> Schedule:
@@ -63,6 +65,14 @@ async def temporary_stop(servers: list[Server], record: Record) -> None:
     await servers[0].start()
 
 
+async def shared_outages(servers: list[Server], record: Record) -> None:
+    for _ in range(3):
+        for seconds, has_database in [(ROUND_SECONDS + INTERVAL_SECONDS, False), (OUTAGE_SECONDS, True)]:
+            await sleep(seconds)
+            for server in servers:
+                server.has_database = has_database
+
+
 # The keep-alive is gunicorn's default.
 scenario = partial(Scenario, fault=no_fault, servers=2, keep_alive_seconds=2)
 SCENARIOS = {
@@ -106,5 +116,11 @@ SCENARIOS = {
         fault=temporary_stop,
         traffic=users_in_turn,
         site=Site(sticky=True, retries=True),
+    ),
+    "shared-outage": scenario(
+        "quiet: six users on two servers, which both give 500 three times for 12 s; probes every 10 s",
+        fault=shared_outages,
+        traffic=users_in_turn,
+        site=Site(sticky=True, probes=True),
     ),
 }

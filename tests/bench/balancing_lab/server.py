@@ -29,7 +29,7 @@ COLD_RESPONSE_SECONDS = 0.6
 
 
 class Server:
-    """Responds with the request's path. HEALTH_PATH succeeds whenever the server is reachable, and is not counted.
+    """Responds with the request's path. HEALTH_PATH succeeds unless the database is down, and is not counted.
 
     A session is valid only at the server that has started it, also after a restart.
     """
@@ -39,6 +39,8 @@ class Server:
         # By path.
         self.received: Counter[str] = Counter()
         self.status = 200
+        # Without it, every path gives 500.
+        self.has_database = True
         self.response_seconds = 0.01
         self.concurrency_max = math.inf
         self.requests_per_connection = math.inf
@@ -82,7 +84,7 @@ class Server:
                 self._busy.add(writer)
                 await reader.readexactly(content_length(head))
                 path = head.decode().split(" ", 2)[1]
-                status, fields = (200, "") if path == HEALTH_PATH else await self._respond(path, head)
+                status, fields = await self._respond(path, head)
                 if self._is_black_hole:
                     await asyncio.Event().wait()
                 if writer.is_closing():
@@ -107,7 +109,11 @@ class Server:
 
     async def _respond(self, path: str, head: bytes) -> tuple[int, str]:
         """Returns the status, and header lines."""
+        if path == HEALTH_PATH:
+            return 200 if self.has_database else 500, ""
         self.received[path] += 1
+        if not self.has_database:
+            return 500, ""
         session = re.search(r"\bsession=([^;\r]+)", head.decode())
         if session and session[1] not in (NEW_SESSION, self.address):
             return int(LOGGED_OUT), f"Set-Cookie: session={NEW_SESSION}\r\n"
