@@ -11,6 +11,7 @@ use tracing::error;
 
 use super::Entries;
 use super::file::inline;
+use super::file::named_files::NamedFiles;
 use super::labels::alike::{holders, other_name};
 use super::labels::constraints::{About, Constraint};
 use super::labels::extras::flag;
@@ -143,8 +144,8 @@ pub(super) struct Catalog<'a> {
 struct Known {
     listed: Listed,
     problems: Vec<String>,
-    /// Its labels name files, whose contents may change.
-    names_files: bool,
+    /// The files that its labels name.
+    files: NamedFiles,
 }
 
 impl<'a> Catalog<'a> {
@@ -184,8 +185,8 @@ impl<'a> Catalog<'a> {
         }
         let mut read = 0;
         for (name, listed) in all {
-            let same = |known: &Known| known.listed == listed && !known.names_files;
-            if self.known.get(&name).is_some_and(same) {
+            let same = |known: &mut Known| known.listed == listed && known.files.are_unchanged();
+            if self.known.get_mut(&name).is_some_and(same) {
                 continue;
             }
             self.read(name, listed);
@@ -205,7 +206,7 @@ impl<'a> Catalog<'a> {
             labels::log_problems(self.what, &name, &listed.labels, &problems);
         }
         self.merged.put(&name, configuration);
-        self.known.insert(name, Known { listed, problems, names_files: inlined.any });
+        self.known.insert(name, Known { listed, problems, files: inlined.files });
     }
 }
 

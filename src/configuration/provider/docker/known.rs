@@ -10,6 +10,7 @@ use super::locality::{self, Network, Topology};
 use super::rules::{Around, Rules};
 use crate::Entries;
 use crate::file::inline;
+use crate::file::named_files::NamedFiles;
 use crate::labels::alike::{holders, other_name};
 use crate::labels::extras::Extras;
 use crate::labels::log_problems;
@@ -55,8 +56,8 @@ impl Output {
 /// The result of parsing a container.
 struct Parsed {
     problems: Vec<String>,
-    /// Its labels name files, whose contents may change.
-    names_files: bool,
+    /// The files that its labels name.
+    files: NamedFiles,
     /// Its address may be that of another container.
     follows_others: bool,
 }
@@ -119,8 +120,9 @@ impl<'a> Known<'a> {
         let gone = self.containers.keys().filter(|id| !all.contains_key(*id));
         let gone: Vec<_> = gone.map(|id| (id.clone(), None)).collect();
         let all = all.into_iter().map(|(id, container)| (id, Some(container)));
-        let files = self.parsed.iter().filter(|(_, parsed)| parsed.names_files);
-        let files: Vec<String> = files.map(|(id, _)| id.clone()).collect();
+        let parsed = self.parsed.iter_mut();
+        let files = parsed.filter_map(|(id, it)| (!it.files.are_unchanged()).then(|| id.clone()));
+        let files: Vec<String> = files.collect();
         self.update(gone.into_iter().chain(all), files).await;
     }
 
@@ -250,7 +252,7 @@ impl<'a> Known<'a> {
         }
         self.put(id, Some(replica).filter(|it| !it.objects.is_empty()));
         self.parsed
-            .insert(id.to_owned(), Parsed { problems, names_files: inlined.any, follows_others });
+            .insert(id.to_owned(), Parsed { problems, files: inlined.files, follows_others });
     }
 
     fn mark_local_servers(&self, id: &str, replica: &mut Replica) {

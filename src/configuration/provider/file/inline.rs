@@ -15,11 +15,9 @@ const SIZE_MAX: u64 = 4 << 20;
 #[derive(Default)]
 pub(crate) struct Inlined {
     pub problems: Vec<String>,
-    /// There was a name of a file.
-    pub any: bool,
     /// The paths that remain because their files are unreadable.
     pub unread: Vec<String>,
-    pub(super) files: NamedFiles,
+    pub files: NamedFiles,
 }
 
 impl Inlined {
@@ -28,9 +26,8 @@ impl Inlined {
         if !value.is_path() {
             return Ok(());
         }
-        self.any = true;
         let read = read(value.as_str());
-        self.files.note(value.as_str(), read.as_deref().ok());
+        self.files.note(value.as_str(), read.as_deref());
         *value = FileOrContent(read?);
         Ok(())
     }

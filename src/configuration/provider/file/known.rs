@@ -1,11 +1,9 @@
 //! The cache of parsed files. Only files that may have changed are read again, and only their objects are merged again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use pontoon_base::clock;
 use pontoon_config::decode;
@@ -16,14 +14,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::fingerprint::Fingerprint;
 use super::last_known_good::StandIn;
 use super::named_files::NamedFiles;
 use super::{Place, Source, read, source_positions};
 use crate::Entries;
 use crate::invalid_objects::{self, shown};
 
-/// A file that was modified this recently may change again without a new modification time.
-const MTIME_GRANULARITY: Duration = Duration::from_secs(1);
 /// How long a file is empty before that counts.
 pub(super) const EMPTY_SETTLE: Duration = Duration::from_secs(1);
 /// Once this many active entries have changed, the cached files are searched for equal ones to share.
@@ -100,33 +97,14 @@ pub(super) struct Scan {
     pub(super) unknown: bool,
 }
 
-/// The metadata that changes when a file does.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Fingerprint {
-    device: u64,
-    inode: u64,
-    size: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
-}
-
-impl Fingerprint {
-    /// `None` if the metadata is unavailable, or the file has only just changed.
-    fn of(path: &Path) -> Option<Self> {
-        let metadata = fs::metadata(path).ok()?;
-        let modified = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-        let age = clock::now().checked_sub(modified)?;
-        (age > MTIME_GRANULARITY).then(|| Self {
-            device: metadata.dev(),
-            inode: metadata.ino(),
-            size: metadata.size(),
-            modified: (metadata.mtime(), metadata.mtime_nsec()),
-            changed: (metadata.ctime(), metadata.ctime_nsec()),
-        })
-    }
-}
-
 impl File {
+    /// Whether it, and all files that it names, are as they were when it was parsed.
+    fn is_current(&mut self, fingerprint: Option<Fingerprint>) -> bool {
+        fingerprint.is_some()
+            && self.fingerprint == fingerprint
+            && self.named.as_mut().is_some_and(NamedFiles::are_unchanged)
+    }
+
     fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.certificates.is_empty()
     }
@@ -230,8 +208,7 @@ impl FileCache {
         }
         for path in &paths {
             let fingerprint = Fingerprint::of(path);
-            let known = self.files.get(path);
-            if fingerprint.is_none() || known.is_none_or(|file| file.fingerprint != fingerprint) {
+            if !self.files.get_mut(path).is_some_and(|file| file.is_current(fingerprint)) {
                 self.read(path, fingerprint);
             }
         }
@@ -290,21 +267,19 @@ impl FileCache {
             renderings.log(path, source.template.as_ref().unwrap_or(rendered), rendered);
         }
         let text = Sha256::digest(&source.rendered).into();
-        // Only then does the file's metadata show every change.
-        let fingerprint_with = |named: &NamedFiles| {
-            fingerprint.filter(|_| source.template.is_none() && named.is_empty())
-        };
+        // A template may render another text although its file is unchanged.
+        let fingerprint = if source.template.is_none() { fingerprint } else { None };
         if let Some(file) = self.files.get_mut(path).filter(|file| file.text == text)
-            && let Some(named) = file.named.as_ref().filter(|named| named.are_unchanged())
+            && file.named.as_mut().is_some_and(NamedFiles::are_unchanged)
         {
-            (file.fingerprint, file.template) = (fingerprint_with(named), seen);
+            (file.fingerprint, file.template) = (fingerprint, seen);
             return Ok(());
         }
         let read = read::parse(&source)?.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
         let mut file = File { good: true, text, template: seen, ..File::default() };
         let found = read.warnings.iter().chain(&read.mistakes);
         file.problems = found.map(decode::Error::line).collect();
-        file.fingerprint = fingerprint_with(&read.named);
+        file.fingerprint = fingerprint;
         let (mut entries, mut certificates) = (Vec::new(), Vec::new());
         let known = self.files.get(path);
         let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
@@ -334,9 +309,7 @@ impl FileCache {
         let line = |(key, _): &(Arc<str>, Value)| lines.get(&**key).copied().unwrap_or(0);
         file.lines = entries.iter().map(line).collect();
         (file.entries, file.certificates) = (entries.into(), certificates.into());
-        // After an error, the result also depends on the file's previous contents.
-        let is_valid = file.problems.len() == read.warnings.len() && read.unread.is_empty();
-        (file.named, file.unread) = (is_valid.then_some(read.named), read.unread.into());
+        (file.named, file.unread) = (Some(read.named), read.unread.into());
         self.put(path, file, Instant::now());
         Ok(())
     }
@@ -479,6 +452,7 @@ impl FileCache {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
     use proptest::prelude::*;
@@ -621,6 +595,23 @@ mod tests {
             write(name, text);
             assert_eq!([is_parsed(), is_parsed()], [true, false], "{name}");
         }
+    }
+
+    #[test]
+    fn a_missing_file_is_no_reason_to_parse_again_until_it_appears() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, users) = (directory.path().join("app.yml"), directory.path().join("users"));
+        let middleware = serde_json::json!({"basicAuth": {"usersFile": users}});
+        fs::write(&path, format!("http: {{middlewares: {{staff: {middleware} }} }}")).unwrap();
+        let mut known = FileCache::default();
+        // Only parsing sets the lines again.
+        let mut scan = || {
+            let problems = known.scan(&Source::File(path.clone())).unwrap().problems.len();
+            (problems, std::mem::take(&mut known.files.get_mut(&path).unwrap().lines).len())
+        };
+        assert_eq!([scan(), scan()], [(1, 1), (1, 0)]);
+        fs::write(&users, "ann:{SHA}x\n").unwrap();
+        assert_eq!(scan(), (0, 1));
     }
 
     /// A new leader with an invalid file must not remove the routes of all peers.

@@ -7,16 +7,18 @@
 //! their requests get 404, and reach no other router. In a directory, an unusable file keeps its last valid content, and the
 //! other files are applied. If it has none, no change is applied, as in Traefik.
 //!
-//! Certificate files are polled every 5 s, not only when the configuration file changes. While they are missing or do not match,
-//! the objects that reference them stay unchanged. A file counts as empty only after a second, because writing in place truncates
-//! it first. A peer that starts in a cluster keeps the active objects that its unreadable files may define.
+//! The metadata of certificate files is polled every 5 s, not only when the configuration file changes. While they are missing or
+//! do not match, the objects that reference them stay unchanged. A file counts as empty only after a second, because writing in
+//! place truncates it first. A peer that starts in a cluster keeps the active objects that its unreadable files may
+//! define.
 
 mod credentials;
+mod fingerprint;
 pub(super) mod inline;
 mod known;
 mod last_known_good;
 mod model_files;
-mod named_files;
+pub(super) mod named_files;
 pub mod options;
 mod read;
 mod rule_files;

@@ -107,7 +107,9 @@ impl Reader<'_> {
     fn read(&mut self, path: &str) -> Result<String, String> {
         // A pipe or a device would be waited for.
         if !machine::path(path).is_file() {
-            return Err(format!("{path}: it is not a regular file"));
+            let error = format!("{path}: it is not a regular file");
+            self.inlined.files.note(path, Err(&error));
+            return Err(error);
         }
         let mut file = FileOrContent(path.to_owned());
         self.inlined.content(&mut file)?;

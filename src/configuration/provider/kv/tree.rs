@@ -13,6 +13,7 @@ use tracing::error;
 use super::Pairs;
 use crate::Entries;
 use crate::file::inline;
+use crate::file::named_files::NamedFiles;
 use crate::labels::described;
 
 /// Objects that are read before other tasks of the runtime have their turn.
@@ -31,8 +32,8 @@ struct Object {
     pairs: Vec<(String, String)>,
     /// Its keys in the document.
     keys: Vec<Arc<str>>,
-    /// It names files, whose contents may change.
-    names_files: bool,
+    /// The files that it names.
+    files: NamedFiles,
     /// It is invalid, and has no previous version.
     is_mistaken: bool,
     /// Its keys do not even identify its kind.
@@ -68,9 +69,9 @@ impl Tree {
         }
         let mut read = 0;
         for (name, pairs) in found {
-            let known = self.objects.get(&name).filter(|known| !known.names_files);
-            let same = known.is_some_and(|known| {
+            let same = self.objects.get_mut(&name).is_some_and(|known| {
                 known.pairs.iter().map(|(key, value)| (key, value)).eq(pairs.iter().copied())
+                    && known.files.are_unchanged()
             });
             if same {
                 continue;
@@ -95,7 +96,7 @@ impl Tree {
         known.is_unknown = known.is_mistaken && !is_known;
         known.pairs = pairs;
         let inlined = inline::contents(&mut configuration);
-        known.names_files = inlined.any;
+        known.files = inlined.files;
         for problem in problems.iter().chain(&inlined.problems).filter(|_| changed) {
             let outcome = match (stays, known.is_unknown) {
                 (true, _) => "; the object keeps its last valid version",
