@@ -1,5 +1,6 @@
 //! Routing: rules, matchers, and the tables that find the route of a request or of a TCP connection.
 
+mod host_filter;
 mod matcher;
 mod model_reader;
 pub mod options;
@@ -10,6 +11,8 @@ pub mod tcp;
 #[doc(hidden)]
 pub mod testing;
 mod timeouts;
+
+pub use host_filter::HostFilter;
 
 pub use model_reader::ModelReader;
 

@@ -3,8 +3,8 @@
 use pontoon_http::pattern::Pattern;
 
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::Target;
 use crate::rule::Tree;
+use crate::{HostFilter, Target};
 
 /// Without `cnameFlattening` the flattened host is empty, so what matches the empty text matches every request.
 #[derive(Debug)]
@@ -35,6 +35,11 @@ impl HostRegexp {
     /// For templates of v2.
     pub(super) fn new(pattern: Pattern) -> Self {
         Self(pattern)
+    }
+
+    pub(crate) fn filter(&self) -> HostFilter {
+        // As in Traefik, an expression that matches the empty text matches every host.
+        if self.0.is_match("") { HostFilter::ANY } else { HostFilter::regexp(&self.0) }
     }
 
     pub(super) fn matches(&self, target: &Target<'_>) -> bool {

@@ -13,13 +13,14 @@ mod widened;
 pub use outline::Outline;
 pub(super) use parser::Precision;
 pub(super) use tree::Tree;
+pub(super) use widened::required_suffix;
 
 use std::fmt;
 
 use pontoon_config::reason::{About, Kind, Reason};
 
-use super::Target;
 use super::matcher::{Definition, Matcher, MatcherError};
+use super::{HostFilter, Target};
 
 /// Limit of a rule's text.
 const TEXT_BYTES_MAX: usize = 256 * 1024;
@@ -236,6 +237,24 @@ impl Rule {
             }
         });
         hosts
+    }
+
+    /// The hosts that it takes besides the exact ones of [`Self::hosts`].
+    pub fn host_filters(&self) -> Vec<HostFilter> {
+        let is_about_host =
+            |it: &Matcher| matches!(it, Matcher::Host(_) | Matcher::HostRegexp(_)).then_some(());
+        if self.tree.required(&is_about_host).is_none() {
+            return vec![HostFilter::ANY];
+        }
+        let mut filters = Vec::new();
+        self.tree.visit_positive(&mut |matcher| {
+            if let Matcher::HostRegexp(regexp) = matcher {
+                filters.push(regexp.filter());
+            } else if let Matcher::Host(host) = matcher {
+                filters.extend(HostFilter::wildcard(&host.0));
+            }
+        });
+        filters
     }
 
     /// Whether only requests for one of [`Self::hosts`] can match.

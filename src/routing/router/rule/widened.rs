@@ -51,6 +51,12 @@ fn domain<M: Asks>(matcher: &str, pattern: &str, syntax: Syntax) -> Option<Tree<
     ]))
 }
 
+/// What every host that matches a regular expression ends with, in lower case; empty if that is unknown.
+pub(crate) fn required_suffix(pattern: &str) -> String {
+    let ends = ends(pattern.trim_start_matches("(?i)"), Syntax::V3);
+    ends.map(|it| it.suffix.to_ascii_lowercase()).unwrap_or_default()
+}
+
 fn literal<M: Asks>(matcher: &str, argument: &str) -> Option<Tree<M>> {
     M::find(matcher, Syntax::V3).filter(|_| argument.is_ascii())?.build(&[argument.into()]).ok()
 }

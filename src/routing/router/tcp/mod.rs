@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use pontoon_config::host_pattern::HostPattern;
 
+use super::HostFilter;
 use super::options::length_of;
 use super::rule::{Precision, RuleError, Syntax, Tree, parse};
 use matcher::Matcher;
@@ -73,6 +74,25 @@ impl Rule {
             | Matcher::Alpn(_) => {}
         });
         names
+    }
+
+    /// The servers that it takes besides the exact ones of [`Self::server_names`].
+    pub fn host_filters(&self) -> Vec<HostFilter> {
+        let is_about_name = |it: &Matcher| {
+            matches!(it, Matcher::HostSni(_) | Matcher::HostSniRegexp(_)).then_some(())
+        };
+        if self.tree.required(&is_about_name).is_none() {
+            return vec![HostFilter::ANY];
+        }
+        let mut filters = Vec::new();
+        self.tree.visit_positive(&mut |matcher| {
+            filters.extend(match matcher {
+                Matcher::HostSni(pattern) => HostFilter::wildcard(pattern),
+                Matcher::HostSniRegexp(pattern) => Some(HostFilter::regexp(pattern)),
+                Matcher::ClientIp(_) | Matcher::Alpn(_) => None,
+            });
+        });
+        filters
     }
 
     /// Whether only connections for one of [`Self::server_names`] can match.
