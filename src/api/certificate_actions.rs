@@ -1,5 +1,8 @@
 //! Renews, revokes and deletes the certificates of resolvers, and replaces account keys.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -15,11 +18,15 @@ use pontoon_control::tls::acme::propose;
 use pontoon_feature::api::Describe;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
+use pontoon_tls::Pair;
+use pontoon_tls::issued::{Candidate, Listing};
+use pontoon_tls::selection::Selector;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
 use super::parts::{ApiState, RequestHead};
+use super::write::certificate_warning;
 use super::{certificates, json_response};
 
 /// Longest wait for the leader's result; after it, the response is 202.
@@ -34,6 +41,27 @@ pub(super) struct CertificateChange {
     resolver: String,
     id: String,
     revision: Revision,
+    /// Of a deletion: the hosts that are left without a valid certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
+}
+
+/// The stored certificates, except for one.
+struct Without<'a> {
+    inventory: &'a Inventory,
+    pair: &'a Arc<Pair>,
+}
+
+impl Listing for Without<'_> {
+    fn listing(&self, name: &str) -> Vec<Candidate> {
+        let mut all = Listing::listing(self.inventory, name);
+        all.retain(|it| !Arc::ptr_eq(&it.pair, self.pair));
+        all
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.inventory.addresses()
+    }
 }
 
 /// A revocation or a key rollover.
@@ -74,7 +102,8 @@ impl ApiState {
         let (key, value) = state::renewal_wanted(&resolver, &id, now);
         batch.entry(key, Some(value));
         let revision = self.commit_once(batch, &inventory, head).await?;
-        Ok(json_response(StatusCode::ACCEPTED, &CertificateChange { resolver, id, revision }))
+        let change = CertificateChange { resolver, id, revision, warnings: None };
+        Ok(json_response(StatusCode::ACCEPTED, &change))
     }
 
     /// The leader orders nothing for a name that a valid certificate covers.
@@ -111,7 +140,20 @@ impl ApiState {
         };
         batch.delete_certificate(&resolver, &id);
         let revision = self.commit_once(batch, &inventory, head).await?;
-        Ok(json_response(StatusCode::OK, &CertificateChange { resolver, id, revision }))
+        let hosts = self.dependent_hosts(&inventory, &key_of(&resolver, &id));
+        let warnings = certificate_warning(&hosts).map(|warning| vec![warning]);
+        Ok(json_response(StatusCode::OK, &CertificateChange { resolver, id, revision, warnings }))
+    }
+
+    /// The hosts whose only valid certificate is the stored one with this key.
+    fn dependent_hosts(&self, inventory: &Inventory, key: &str) -> BTreeSet<String> {
+        let Some(certificate) = inventory.certificates().get(key) else { return BTreeSet::new() };
+        let compiled = self.parts.readiness.view.load().compiled.clone();
+        let before = certificates::selector(&compiled, inventory);
+        let others = Without { inventory, pair: &certificate.pair };
+        let after = Selector { issued: Some(&others), ..before };
+        let hosts = compiled.tls_hosts().users(before, &certificate.pair);
+        hosts.filter(|it| before.is_valid(it) && !after.is_valid(it)).map(str::to_owned).collect()
     }
 
     pub(super) async fn revoke(&self, head: &RequestHead, name: &str) -> Result<Response, Problem> {

@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
-use pontoon_acme::inventory::Inventory;
+use pontoon_acme::customers::is_needed;
+use pontoon_acme::inventory::{Certificate, Inventory};
 use pontoon_acme::state::{Record, key_of, place_of};
 use pontoon_acme::status::Delay;
 use pontoon_base::{date, hex};
+use pontoon_compile::Compiled;
 use pontoon_tls::Pair;
+use pontoon_tls::selection::Selector;
 use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -43,6 +46,33 @@ pub(super) fn life_left(life: Option<(i64, i64)>, now: i64) -> i64 {
 /// Seconds since 1970.
 pub(super) fn now() -> i64 {
     i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX)
+}
+
+/// What handshakes get now, from this copy of the stored certificates.
+pub(super) fn selector<'a>(compiled: &'a Compiled, inventory: &'a Inventory) -> Selector<'a> {
+    inventory.selector(&compiled.handshake_certificates().configured, now().cast_unsigned())
+}
+
+/// Whether the expiry of a stored certificate matters: a router's host gets it, or it is wanted or allowed.
+pub(super) fn is_in_use(compiled: &Compiled, inventory: &Inventory, stored: &Certificate) -> bool {
+    let selector = selector(compiled, inventory);
+    let hosts = compiled.tls_hosts();
+    if hosts.has_named_user(selector, &stored.pair) {
+        return true;
+    }
+    // The leader's note counts only together with this peer's own view, because it may be outdated.
+    let is_unused = inventory.order(&stored.key).is_some_and(|record| record.unused_since > 0)
+        && hosts.users(selector, &stored.pair).next().is_none();
+    !is_unused && is_needed(inventory, stored, selector.now.cast_unsigned())
+}
+
+/// Whether a configured certificate is the default one, or is chosen for one of its names.
+pub(super) fn is_presented(selector: Selector<'_>, pair: &Pair) -> bool {
+    let chosen = pair.names.iter().filter_map(|name| selector.find(name));
+    // A certificate may be configured more than once.
+    chosen
+        .chain(selector.default())
+        .any(|it| it.not_after == pair.not_after && it.leaf() == pair.leaf())
 }
 
 /// A certificate, or an order for one.
@@ -280,14 +310,6 @@ fn organization(name: &X509Name<'_>) -> String {
 /// By which a certificate is found.
 pub(super) fn fingerprint(pair: &Pair) -> Option<String> {
     Some(hex::lower(&Sha256::digest(pair.leaf()?)))
-}
-
-/// When a certificate begins and ends, in seconds since 1970.
-pub(super) fn life(pair: &Pair) -> Option<(i64, i64)> {
-    let leaf = pair.leaf()?;
-    let (_, parsed) = X509Certificate::from_der(&leaf).ok()?;
-    let validity = parsed.validity();
-    Some((validity.not_before.timestamp(), validity.not_after.timestamp()))
 }
 
 fn details(pair: &Pair) -> Option<IssuedCertificate> {

@@ -234,11 +234,65 @@ pub(crate) fn to_json(stored: &Stored, mut edit: impl FnMut(&str, &mut Value)) -
     Value::Object(root)
 }
 
-/// Applies a merge patch to the document.
+/// Applies a merge patch to the document. A list of certificates replaces all of them, but a map changes only those it names.
 pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Desired, Problem> {
     let mut document = to_json(stored, |_, _| {});
     merge_patch(&mut document, patch);
-    entries(&parse(&document.to_string().into(), Format::Json)?)
+    let Some(named) = named_certificates(patch) else {
+        return entries(&parse(&document.to_string().into(), Format::Json)?);
+    };
+    let sections = document.as_object_mut().into_iter().flatten();
+    for (_, section) in sections.filter(|(name, _)| name.eq_ignore_ascii_case("tls")) {
+        if let Some(kinds) = section.as_object_mut() {
+            kinds.retain(|kind, _| !kind.eq_ignore_ascii_case("certificates"));
+        }
+    }
+    let mut wanted = entries(&parse(&document.to_string().into(), Format::Json)?)?;
+    let certificates = stored.iter().filter(|(key, _)| key.starts_with(CERTIFICATES));
+    wanted.extend(certificates.map(|(key, entry)| (key.to_string(), entry.bytes.to_bytes())));
+    for (name, change) in named {
+        patch_certificate(&mut wanted, name, change)?;
+    }
+    Ok(wanted)
+}
+
+/// `tls.certificates` of a patch, if it is a map by name.
+pub(crate) fn named_certificates(patch: &Value) -> Option<&Map<String, Value>> {
+    member(member(patch, "tls")?, "certificates")?.as_object()
+}
+
+/// The names of options are case-insensitive.
+fn member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut members = object.as_object()?.iter();
+    members.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+fn patch_certificate(wanted: &mut Desired, name: &str, change: &Value) -> Result<(), Problem> {
+    let invalid = |message: &str| {
+        Problem::invalid(&[FieldError::new(format!("tls.certificates.{name}"), message)])
+    };
+    if name.is_empty() || name.contains('@') {
+        return Err(invalid("the name of a certificate cannot be empty or contain `@`"));
+    }
+    let key = entry_key("tls/certificates", name);
+    let before = wanted.remove(&key);
+    if change.is_null() {
+        return Ok(());
+    }
+    if !change.is_object() {
+        return Err(invalid("expected an object with `certFile` and `keyFile`, or null"));
+    }
+    let mut value: Value =
+        before.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+    merge_patch(&mut value, change);
+    let object = Object {
+        section: "tls".to_owned(),
+        kind: "certificates".to_owned(),
+        name: name.to_owned(),
+        key,
+    };
+    wanted.extend(object.decode(&value.to_string().into(), Format::Json)?);
+    Ok(())
 }
 
 /// Reads a merge patch. Its depth is limited by the JSON parser.
@@ -409,6 +463,27 @@ mod tests {
         assert_eq!(difference.deleted, ["http/routers/a"]);
         assert_eq!(difference.set.keys().collect::<Vec<_>>(), ["http/routers/b"]);
         assert!(difference.created.is_empty());
+    }
+
+    #[test]
+    fn a_patch_by_name_keeps_the_other_certificates() {
+        let pair = r#"{"certFile":"c","keyFile":"k"}"#;
+        let keys = ["tls/certificates/000000", "tls/certificates/old", "tls/certificates/shop"];
+        let before = stored(&keys.map(|key| (key, pair)));
+        let difference = |certificates: Value| {
+            let after = patched(&before, &json!({"tls": {"certificates": certificates}}))?;
+            Ok::<_, Problem>(Difference::new(&before, &after))
+        };
+        let change = json!({"a/b": {"certFile": "n"}, "old": null, "shop": {"certFile": "d"}});
+        let changed = difference(change).unwrap();
+        assert_eq!(changed.deleted, ["tls/certificates/old"]);
+        assert_eq!(changed.set.keys().collect::<Vec<_>>(), ["tls/certificates/a%2Fb", keys[2]]);
+        assert_eq!(changed.set[keys[2]], r#"{"certFile":"d","keyFile":"k"}"#);
+        assert!(difference(json!({})).unwrap().is_empty());
+        for wrong in [json!({"certFile": "c"}), json!({"a@file": {}}), json!({"a": {"cert": "c"}})]
+        {
+            assert_eq!(difference(wrong).unwrap_err().status(), 422);
+        }
     }
 
     #[test]

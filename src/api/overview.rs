@@ -1,6 +1,5 @@
 //! `/api/overview`: counters.
 
-use pontoon_acme::customers::is_needed;
 use pontoon_acme::inventory::Inventory;
 use pontoon_compile::{Status, Streams};
 use pontoon_control::plan::follow::ActivePlan;
@@ -62,12 +61,16 @@ pub(super) fn of(now: &ActivePlan, inventory: &Inventory, facts: &StartupInfo) -
     let report = &now.compiled.report;
     let Streams { tcp, udp, .. } = &*report.streams;
     let time = certificates::now();
-    let configured =
-        now.compiled.listed_certificates.iter().filter_map(|pair| certificates::life(pair));
-    let configured = configured.map(|(start, end)| certificates::status(start, end, time));
+    let selector = certificates::selector(&now.compiled, inventory);
+    let configured = now.compiled.listed_certificates.iter().map(|pair| {
+        let status = certificates::status(pair.not_before, pair.not_after, time);
+        let is_alarming = status != "enabled" && certificates::is_presented(selector, pair);
+        if is_alarming { status } else { "enabled" }
+    });
     let stored = inventory.certificates().values().map(|one| {
         let status = certificates::status(one.not_before, one.pair.not_after, time);
-        let is_alarming = status != "enabled" && is_needed(inventory, one, time.cast_unsigned());
+        let is_alarming =
+            status != "enabled" && certificates::is_in_use(&now.compiled, inventory, one);
         if is_alarming { status } else { "enabled" }
     });
     let certificates = count(configured.chain(stored).map(|status| match status {

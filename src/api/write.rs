@@ -19,10 +19,10 @@ use pontoon_cluster::{
     Applied, Command, Document, Expected, Idempotency, Operation, PatchDocument, PutDocument,
     Refusal, Reply, RestoreAuthor, Revision,
 };
-use pontoon_compile::Source;
-use pontoon_compile::losses::{Clues, Loss, between};
+use pontoon_compile::losses::{Clues, between};
 use pontoon_compile::named_files::named_files;
 use pontoon_compile::validation::{Verdict, trial};
+use pontoon_compile::{Source, certificate_losses};
 use pontoon_control::plan::orphaned_states;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
@@ -30,6 +30,7 @@ use pontoon_http::url::redact_in_text;
 use pontoon_sets::edits::{self, Edits};
 use serde_json::json;
 
+use self::losses::Losses;
 use self::permission::ProposedChange;
 use self::response::WriteOutcome;
 use super::condition::{Condition, check};
@@ -39,6 +40,7 @@ use super::placeholders::changes_secret;
 use super::watch::PROVIDER;
 use super::{idempotency, secrets};
 
+pub(super) use self::losses::certificate_warning;
 pub use self::response::WriteResult;
 
 /// Attempts to write the whole document while others write, too.
@@ -82,7 +84,20 @@ struct Checked {
     metadata: Edits,
     /// The keys of existing objects that get another owner.
     transferred: Vec<String>,
-    warnings: Vec<String>,
+    warnings: Warnings,
+}
+
+/// What the author of a write should know.
+struct Warnings {
+    /// About the hosts that lose their certificate. It is separate, because it does not change the status of a deletion.
+    certificates: Option<String>,
+    others: Vec<String>,
+}
+
+impl Warnings {
+    fn into_list(self) -> Vec<String> {
+        self.certificates.into_iter().chain(self.others).collect()
+    }
 }
 
 impl ApiState {
@@ -238,10 +253,10 @@ impl ApiState {
         for _ in 0..ATTEMPTS_MAX {
             check(pending.condition.expected(now.revision)?, now.revision)?;
             let wanted = document::patched(&now.entries, &patch)?;
-            let wanted = document::keep_names(
-                self.with_secrets(pending.head, wanted, &now.entries)?,
-                &now.entries,
-            );
+            let mut wanted = self.with_secrets(pending.head, wanted, &now.entries)?;
+            if document::named_certificates(&patch).is_none() {
+                wanted = document::keep_names(wanted, &now.entries);
+            }
             let difference = Difference::new(&now.entries, &wanted);
             let checked =
                 self.check_direct(pending.head, &now.entries, difference, &Strict::Changed).await?;
@@ -403,10 +418,12 @@ impl ApiState {
             probes: &[],
         };
         let mut warnings = self.check_change(&change, strict).await?;
-        warnings.extend(difference.set.keys().chain(&difference.deleted).filter_map(|key| {
-            let (path, set) = (document::path_of(key), pontoon_sets::owner(stored, key)?);
-            Some(format!("{path} belongs to the set `{set}`, whose next apply undoes this"))
-        }));
+        warnings.others.extend(difference.set.keys().chain(&difference.deleted).filter_map(
+            |key| {
+                let (path, set) = (document::path_of(key), pontoon_sets::owner(stored, key)?);
+                Some(format!("{path} belongs to the set `{set}`, whose next apply undoes this"))
+            },
+        ));
         let metadata = edits::release(stored, difference.created.iter().chain(&difference.deleted));
         Ok(Checked { difference, metadata, transferred: Vec::new(), warnings })
     }
@@ -416,7 +433,7 @@ impl ApiState {
         &self,
         change: &ProposedChange<'_>,
         strict: &Strict<'_>,
-    ) -> Result<Vec<String>, Problem> {
+    ) -> Result<Warnings, Problem> {
         self.permit(change)?;
         let difference = change.difference;
         let templates = secrets::reject_templates(&self.masker(None), &difference.set)?;
@@ -446,7 +463,7 @@ impl ApiState {
             }
         }
         if let Strict::Set(_) = strict {
-            losses::refuse_unless_forced(change.head, &lost)?;
+            losses::refuse_unless_forced(change.head, &lost.routers)?;
         }
         verdict.warnings.extend(templates);
         verdict.warnings.extend(permission::uses_of_limited_sets(change));
@@ -454,7 +471,7 @@ impl ApiState {
         if let Some(cluster) = self.parts.store.cluster() {
             verdict.warnings.extend(owners::unknown_owners(cluster, &difference.set));
         }
-        Ok(verdict.warnings)
+        Ok(Warnings { certificates: lost.certificates, others: verdict.warnings })
     }
 
     /// The verdict on a document that replaces the one that is there.
@@ -464,7 +481,9 @@ impl ApiState {
             let set = wanted.iter().map(|(key, bytes)| (key.as_str(), Some(&**bytes)));
             Source::default().with(set)
         };
-        Ok(self.validate(prepare, keys, Clues::default()).await?.0)
+        let (mut verdict, lost) = self.validate(prepare, keys, Clues::default()).await?;
+        verdict.warnings.extend(lost.certificates);
+        Ok(verdict)
     }
 
     /// Compiles on a thread that may be busy for long.
@@ -473,7 +492,7 @@ impl ApiState {
         prepare: impl FnOnce() -> Source + Send + 'static,
         keys: Vec<String>,
         clues: Clues,
-    ) -> Result<(Verdict, Vec<Loss>), Problem> {
+    ) -> Result<(Verdict, Losses), Problem> {
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
         let work = move || {
             let mut sources = (*now.sources).clone();
@@ -493,7 +512,8 @@ impl ApiState {
             for warning in &mut verdict.warnings {
                 *warning = redact_in_text(warning).into_owned();
             }
-            (verdict, lost)
+            let hosts = certificate_losses::between(&now.compiled, &after);
+            (verdict, Losses { routers: lost, certificates: certificate_warning(&hosts) })
         };
         tokio::task::spawn_blocking(work).await.map_err(|_error| {
             let detail = "the document could not be compiled; nothing was stored";

@@ -157,6 +157,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 api.json(&Call::new("DELETE", format!("/api/certificates/{}", escape(name))))?;
             let (id, resolver) = (text(&answer, "id"), text(&answer, "resolver"));
             output::line(&format!("{id} is deleted from the resolver `{resolver}`"));
+            output::caveats(&answer);
         }
         Command::Rollover { resolver, api } => {
             let answer = api.json(&Call::new(

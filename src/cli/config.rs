@@ -161,6 +161,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Delete { path, write } => {
             let answer = write.call(Call::new("DELETE", place(Some(path))))?;
             if answer.status == 204 {
+                if let Some(Ok(text)) = answer.headers.get("pontoon-warning").map(|it| it.to_str())
+                {
+                    output::note(&format!("warning: {text}"));
+                }
                 output::line(&format!("- {}", segments(path).join(".")));
                 return Ok(ExitCode::SUCCESS);
             }

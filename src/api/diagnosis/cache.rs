@@ -12,7 +12,7 @@ use pontoon_startup::Startup;
 use super::finding::Findings;
 use super::{certificates, sites};
 use crate::ControlPlane;
-use crate::certificates::{life, now, warning_time};
+use crate::certificates::{now, warning_time};
 use crate::health::Health;
 
 /// How long the text of a finding may name a retry that has passed, or a day too many.
@@ -45,9 +45,10 @@ impl Cache {
             return;
         }
         let (pairs, mut certificates) = (&compiled.listed_certificates, Findings::default());
-        certificates::inspect(pairs, &inventory, &mut certificates);
+        certificates::inspect(compiled, &inventory, &startup, &mut certificates);
         let stored = inventory.certificates().values().map(|it| (it.not_before, it.pair.not_after));
-        let mut end = next_change(pairs.iter().filter_map(|pair| life(pair)).chain(stored), time);
+        let configured = pairs.iter().map(|pair| (pair.not_before, pair.not_after));
+        let mut end = next_change(configured.chain(stored), time);
         if !certificates.listed.is_empty() {
             end = end.min(time + TEXT_TTL_SECONDS);
         }

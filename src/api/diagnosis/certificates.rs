@@ -1,68 +1,66 @@
 //! Certificates that expire soon, or cannot be obtained.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use pontoon_acme::customers::is_needed;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, place_of};
 use pontoon_acme::status::impaired;
 use pontoon_base::date;
+use pontoon_compile::Compiled;
+use pontoon_startup::Startup;
 use pontoon_tls::Pair;
+use pontoon_tls::selection::Selector;
 
 use super::finding::{Finding, Findings, Severity};
-use crate::certificates::{fingerprint, life, now, status};
+use crate::certificates::{fingerprint, is_in_use, is_presented, now, selector, status};
 
 const DAY: i64 = 24 * 3600;
+const EXPIRING: &str = "certificate_expiring";
 pub(crate) const PREMATURE: &str = "certificate_premature";
 pub(crate) const CA_HINT: &str = "Check the CA's status, its URL and the leader's network.";
 
+/// What replaces a certificate before it expires.
+#[derive(Clone, Copy)]
+enum Renewal<'a> {
+    /// It is configured.
+    Manual,
+    By(&'a str),
+    Failing(&'a Record),
+    /// This peer does not have its resolver.
+    MissingResolver(&'a str),
+}
+
 /// Looks at what is served, and at what is on order.
-pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Findings) {
-    let time = now();
+pub(super) fn inspect(
+    compiled: &Compiled,
+    inventory: &Inventory,
+    startup: &Startup,
+    findings: &mut Findings,
+) {
+    let selector = selector(compiled, inventory);
+    let time = selector.now;
+    for pair in compiled.listed_certificates.iter() {
+        inspect_configured(selector, pair, findings);
+    }
     let mut failing: BTreeMap<_, _> =
         inventory.unsettled().filter(|(_, it)| it.is_failing()).collect();
-    // Another one for the same names may have taken its place.
-    let mut newest: BTreeMap<&[String], &Arc<Pair>> = BTreeMap::new();
-    for pair in pairs {
-        let known = newest.entry(&pair.names).or_insert(pair);
-        if known.not_after < pair.not_after {
-            *known = pair;
+    for stored in inventory.certificates().values() {
+        let failed = failing.remove(&stored.key);
+        let status = status(stored.not_before, stored.pair.not_after, time);
+        if (failed.is_none() && status == "enabled") || !is_in_use(compiled, inventory, stored) {
+            continue;
         }
-    }
-    let is_replaced = |pair: &Pair| {
-        let stored =
-            pair.names.iter().take(1).flat_map(|name| inventory.listing(name)).map(|it| &it.pair);
-        let mut others = stored.chain(newest.get(&*pair.names).copied());
-        others.any(|other| other.names == pair.names && other.not_after > pair.not_after)
-    };
-    let configured = newest.values().filter_map(|pair| Some((*pair, life(pair)?.0, None)));
-    let stored = inventory.certificates().values().map(|it| (&it.pair, it.not_before, Some(it)));
-    for (pair, start, stored) in configured.chain(stored) {
-        if stored.is_none() && start > time && is_preferred(pairs, pair, time) {
-            findings.push(premature(pair, start));
-        }
-        let key = stored.map(|it| &it.key);
-        let (failed, status) =
-            (key.and_then(|key| failing.remove(key)), status(start, pair.not_after, time));
-        let matters = || match stored {
-            Some(certificate) => is_needed(inventory, certificate, time.cast_unsigned()),
-            None => !is_replaced(pair),
+        let is_rejected = status == "expired" || stored.is_revoked();
+        let severity = if is_rejected { Severity::Bad } else { Severity::Warn };
+        let resolver = stored.place().0;
+        let renewal = match &failed {
+            Some(record) => Renewal::Failing(record),
+            None if startup.certificates_resolvers.contains_key(&resolver) => {
+                Renewal::By(&resolver)
+            }
+            None => Renewal::MissingResolver(&resolver),
         };
-        if (failed.is_some() || status != "enabled") && matters() {
-            let is_rejected = status == "expired" || stored.is_some_and(|it| it.is_revoked());
-            let severity = if is_rejected { Severity::Bad } else { Severity::Warn };
-            findings.add(severity, "certificate_expiring", || {
-                let order = key.map(|key| (place_of(key).0, failed.unwrap_or_default()));
-                served(
-                    severity,
-                    pair,
-                    start,
-                    pair.not_after,
-                    order.as_ref().map(|(resolver, it)| (&**resolver, it)),
-                )
-            });
-        }
+        findings.add(severity, EXPIRING, || expiring(severity, &stored.pair, renewal));
     }
     for (key, record) in &failing {
         // `ca_unavailable` stands for all names that only wait for a CA.
@@ -84,10 +82,29 @@ pub(super) fn inspect(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut
     }
 }
 
-/// Of those with the same names, the first one is served until it expires.
-fn is_preferred(pairs: &[Arc<Pair>], pair: &Arc<Pair>, time: i64) -> bool {
-    let first = pairs.iter().find(|it| it.names == pair.names && it.not_after > time);
-    first.is_some_and(|first| Arc::ptr_eq(first, pair))
+fn inspect_configured(selector: Selector<'_>, pair: &Pair, findings: &mut Findings) {
+    let status = status(pair.not_before, pair.not_after, selector.now);
+    let is_premature = pair.not_before > selector.now;
+    if (status == "enabled" && !is_premature) || !is_presented(selector, pair) {
+        return;
+    }
+    if is_premature {
+        findings.push(premature(pair, pair.not_before));
+    } else if status == "expired" {
+        findings.add(Severity::Bad, EXPIRING, || expiring(Severity::Bad, pair, Renewal::Manual));
+    } else if !has_successor(selector, pair) {
+        findings.add(Severity::Warn, EXPIRING, || expiring(Severity::Warn, pair, Renewal::Manual));
+    }
+}
+
+/// Whether a certificate for the same names, which is not valid yet, takes over in time.
+fn has_successor(selector: Selector<'_>, pair: &Pair) -> bool {
+    let then = Selector { now: pair.not_after, ..selector };
+    pair.names.first().and_then(|name| then.find(name)).is_some_and(|next| {
+        next.names == pair.names
+            && (selector.now..=then.now).contains(&next.not_before)
+            && status(next.not_before, next.not_after, then.now) == "enabled"
+    })
 }
 
 fn premature(pair: &Pair, start: i64) -> Finding {
@@ -126,13 +143,8 @@ pub(crate) fn retry_hint(record: &Record) -> String {
     format!("{advice}{}", next.unwrap_or_default())
 }
 
-fn served(
-    severity: Severity,
-    pair: &Pair,
-    start: i64,
-    end: i64,
-    order: Option<(&str, &Record)>,
-) -> Finding {
+fn expiring(severity: Severity, pair: &Pair, renewal: Renewal<'_>) -> Finding {
+    let (start, end) = (pair.not_before, pair.not_after);
     let name = pair.names.first().cloned().unwrap_or_else(|| pair.common_name());
     let (left, life) = ((end - now()) / DAY, (end - start) / DAY);
     let left = match end - now() {
@@ -142,23 +154,29 @@ fn served(
     };
     let what = |text: &str| format!("The certificate of {name} {text}");
     let ends = if end <= now() { "has expired" } else { "expires soon" };
-    let (title, detail, hint, since) = match order {
-        Some((_, record)) if record.is_failing() => {
+    let (title, detail, hint, since) = match renewal {
+        Renewal::Failing(record) => {
             let detail = format!("{left} {}", record.last_error);
             (what("cannot be renewed"), detail, retry_hint(record), failed_at(record))
         }
-        Some((resolver, _)) => {
+        Renewal::MissingResolver(resolver) => {
+            let detail = format!("{left} Its resolver {resolver} is no longer configured.");
+            let hint =
+                "Restore the resolver, or name another one in the router's `tls.certResolver`.";
+            (what(ends), detail, hint.to_owned(), None)
+        }
+        Renewal::By(resolver) => {
             let hint = format!(
                 "The resolver {resolver} should renew it; if it does not, check the leader's log."
             );
             (what(ends), left, hint, None)
         }
-        None => {
+        Renewal::Manual => {
             let detail = format!("{left} No resolver renews it.");
             (what(ends), detail, "Replace it with a new one.".to_owned(), None)
         }
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();
-    let finding = Finding::new(severity, "certificates", &fingerprint, "certificate_expiring");
+    let finding = Finding::new(severity, "certificates", &fingerprint, EXPIRING);
     Finding { since, hosts: pair.names.clone(), ..finding.with_text(title, detail, hint) }
 }

@@ -1,6 +1,7 @@
 //! What a write says of the working routers that it would cost: a set is refused, and other writes warn.
+//! All writes warn of hosts that lose their certificate.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use http::StatusCode;
 use percent_encoding::percent_decode;
@@ -11,6 +12,16 @@ use pontoon_config::entry_key::entry_key;
 use pontoon_feature::api::problem::Problem;
 
 use crate::parts::RequestHead;
+
+/// How many hosts a warning names.
+const HOSTS_MAX: usize = 20;
+
+/// What a write would cost.
+pub(super) struct Losses {
+    pub(super) routers: Vec<Loss>,
+    /// See [`certificate_warning`].
+    pub(super) certificates: Option<String>,
+}
 
 /// Only the client has seen the files. It uses a header, because 0.3.0 rejects unknown parameters.
 pub(super) fn clues(head: &RequestHead) -> Clues {
@@ -39,4 +50,20 @@ pub(super) fn warn(lost: &[Loss], verdict: &mut Verdict) {
             verdict.warnings.push(format!("router `{}` is disabled by this: {error}", route.name));
         }
     }
+}
+
+/// The warning about hosts that lose their valid certificate, if there are any.
+pub(crate) fn certificate_warning(hosts: &BTreeSet<String>) -> Option<String> {
+    if hosts.is_empty() {
+        return None;
+    }
+    let named: Vec<&str> = hosts.iter().take(HOSTS_MAX).map(String::as_str).collect();
+    let mut list = named.join(", ");
+    if hosts.len() > HOSTS_MAX {
+        list = format!("{list} and {} more", hosts.len() - HOSTS_MAX);
+    }
+    Some(format!(
+        "this takes the valid certificate of {list} away, so clients get an error until a resolver or \
+         `tls.certificates` provides another one"
+    ))
 }

@@ -17,6 +17,9 @@ use crate::document::Write;
 use crate::json_response;
 use crate::parts::{ApiState, RequestHead};
 
+/// Carries the warning about certificates in a response without a body.
+const WARNING: &str = "pontoon-warning";
+
 /// What a write has changed, or what it would change.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -33,6 +36,9 @@ pub struct WriteResult {
     pub(super) durable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warnings: Option<Vec<String>>,
+    /// The warning about certificates, if there is no other.
+    #[serde(skip)]
+    pub(super) warning_header: Option<HeaderValue>,
     /// The revision whose watch decides on this write. If nothing has changed, it is that of an earlier write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) watch: Option<Revision>,
@@ -60,9 +66,14 @@ pub(super) struct WriteOutcome {
 
 impl WriteOutcome {
     pub(super) fn done(applied: Applied, checked: Checked, before: Revision) -> Self {
+        let warning_header = match &checked.warnings.certificates {
+            Some(text) if checked.warnings.others.is_empty() => HeaderValue::from_str(text).ok(),
+            Some(_) | None => None,
+        };
         let result = WriteResult {
             changes: changes::of_difference(&checked.difference, &checked.transferred),
-            warnings: Some(checked.warnings).filter(|warnings| !warnings.is_empty()),
+            warnings: Some(checked.warnings.into_list()).filter(|warnings| !warnings.is_empty()),
+            warning_header,
             ..WriteResult::default()
         };
         Self { result, applied: Some(applied), before: Some(before) }
@@ -79,7 +90,7 @@ impl ApiState {
                 &checked.difference,
                 &checked.transferred,
             ),
-            warnings: Some(checked.warnings),
+            warnings: Some(checked.warnings.into_list()),
             ..WriteResult::default()
         };
         WriteOutcome { result, applied: None, before: None }
@@ -130,7 +141,11 @@ impl ApiState {
         headers.insert("pontoon-term", HeaderValue::from(applied.term));
         match write {
             Write::DeleteObject(_) => {
-                if head.query.get("wait").is_none() && result.warnings.is_none() {
+                let needs_body = result.warnings.is_some() && result.warning_header.is_none();
+                if head.query.get("wait").is_none() && !needs_body {
+                    if let Some(warning) = result.warning_header {
+                        headers.insert(WARNING, warning);
+                    }
                     headers.remove(header::CONTENT_TYPE);
                     *response.status_mut() = StatusCode::NO_CONTENT;
                     *response.body_mut() = pontoon_http::Body::Empty;

@@ -23,7 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::permission::ProposedChange;
 use super::{
-    Checked, PendingWrite, Strict, WriteOutcome, accepted, dry_run, revision_of, with_metadata,
+    Checked, PendingWrite, Strict, Warnings, WriteOutcome, accepted, dry_run, revision_of,
+    with_metadata,
 };
 use crate::condition::check;
 use crate::document::{self, Desired, Difference, Object, Stored, name_of, path_of};
@@ -135,7 +136,8 @@ impl ApiState {
             transferred: &[],
             probes: &[],
         };
-        warnings.extend(self.check_change(&change, &Strict::Changed).await?);
+        let mut found = self.check_change(&change, &Strict::Changed).await?;
+        warnings.append(&mut found.others);
         let mut metadata = Edits::new();
         if let Some(set) = set.filter(|_| !difference.is_empty()) {
             self.mark_if_limited(head, stored, set, &mut metadata);
@@ -144,6 +146,7 @@ impl ApiState {
                 path_of(&key)
             ));
         }
+        let warnings = Warnings { others: warnings, ..found };
         Ok(Checked { difference, metadata, transferred: Vec::new(), warnings })
     }
 }

@@ -237,7 +237,7 @@ impl ApiState {
             probes: write.watch.as_ref().map_or(&[], |watch| &watch.probes),
         };
         let mut warnings = self.check_change(&change, &write.strict).await?;
-        warnings.extend(transferred.iter().filter_map(|key| {
+        warnings.others.extend(transferred.iter().filter_map(|key| {
             Some(format!("{} leaves the set `{}`", path_of(key), pontoon_sets::owner(stored, key)?))
         }));
         Ok(Checked { difference, metadata, transferred, warnings })

@@ -1,5 +1,6 @@
 //! Selects the certificates that the leader has to check, so that a decision does not scan all of them.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -64,8 +65,9 @@ impl Agenda {
             if old.is_some() && old != new {
                 self.uncovered = None;
             }
-            // An expired one is kept only until its successor arrives.
-            let siblings = new.into_iter().flatten().flat_map(|name| self.inventory.listing(name));
+            // An expired one is kept only until its successor arrives, and a wildcard may have gained or lost its hosts.
+            let names = old.into_iter().chain(new).flatten();
+            let siblings = names.flat_map(|name| self.inventory.covering(name));
             self.changed.extend(siblings.map(|it| it.key.clone()));
         }
         self.changed.append(&mut before.changed_orders(&self.inventory));
@@ -81,8 +83,14 @@ impl Agenda {
         }
         let before = std::mem::replace(&mut self.configured, configured);
         let groups = before.wanted.symmetric_difference(&self.configured.wanted);
-        let names: BTreeSet<&str> =
-            groups.flat_map(|(_, names)| names).map(String::as_str).collect();
+        let [old, new] = [&before.hosts, &self.configured.hosts];
+        let hosts = old.difference(new).chain(new.difference(old));
+        let provided = before.others.symmetric_difference(&self.configured.others);
+        let names = groups.flat_map(|(_, names)| names).chain(hosts).chain(provided);
+        let names: BTreeSet<&str> = names.map(String::as_str).collect();
+        if !old.has_filters_of(new) {
+            self.changed.extend(self.inventory.certificates().keys().cloned());
+        }
         self.changed.extend(
             names.iter().flat_map(|name| self.inventory.covering(name)).map(|it| it.key.clone()),
         );
@@ -170,6 +178,9 @@ impl Agenda {
             inventory: &self.inventory,
             wanted: &self.wanted,
             provided: &self.configured.others,
+            configured: &self.configured.configured,
+            hosts: &self.configured.hosts,
+            served_wildcards: RefCell::default(),
             policies: &self.policies,
             paused: &self.paused,
             now,
@@ -274,6 +285,25 @@ mod tests {
         assert!(checked(&both, Some(NOW)).is_empty());
         assert_eq!(checked(&both, None), ["a.test"], "its renewal is next");
         assert_eq!(checked(&wanting(&["a.test"]), Some(NOW)), ["a.test", "b.test"]);
+    }
+
+    #[tokio::test]
+    async fn a_new_host_brings_its_certificate_back_into_use() {
+        let (book, mut agenda) = (Memory::new(), agenda());
+        book.add("le", "wildcard", &issued(&["*.test"], 2080)).await;
+        let mut unused_since = |names: &[&str]| {
+            let mut hosts = pontoon_tls::hosts::Hosts::default();
+            for name in names {
+                hosts.add_name((*name).to_owned());
+            }
+            let asked = book::Asked { hosts: Arc::new(hosts), ..book::Asked::default() };
+            agenda.follow(book.inventory(), Arc::new(asked));
+            let records = agenda.decide(&BTreeMap::new(), NOW).records;
+            records.into_values().flatten().next().map(|record| record.unused_since)
+        };
+        assert_eq!(unused_since(&[]), Some(NOW));
+        assert_eq!(unused_since(&["a.test"]), Some(0));
+        assert_eq!(unused_since(&[]), Some(NOW));
     }
 
     #[tokio::test]

@@ -11,6 +11,8 @@ use pontoon_async_methods::async_methods;
 use pontoon_state::Revision;
 use pontoon_state::command::{Expected, Operation, PatchDocument, WriteRecords};
 use pontoon_state::records::{Kind, Write};
+use pontoon_tls::hosts::Hosts;
+use pontoon_tls::selection::Configured;
 use tokio::sync::watch;
 
 use super::inventory::{Certificate, Inventory};
@@ -26,12 +28,25 @@ const BATCH_BYTES: usize = 1 << 20;
 pub struct BookError(pub String);
 
 /// The certificates that the configuration requires.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Asked {
     /// Resolver and names of each, the main name first.
     pub wanted: BTreeSet<(String, Vec<String>)>,
     /// The names of valid certificates that are served and come from no resolver.
     pub others: BTreeSet<String>,
+    /// All certificates that come from no resolver.
+    pub configured: Arc<Configured>,
+    /// The hosts whose certificates are kept, whatever resolver their routers name.
+    pub hosts: Arc<Hosts>,
+}
+
+impl PartialEq for Asked {
+    fn eq(&self, other: &Self) -> bool {
+        self.wanted == other.wanted
+            && self.others == other.others
+            && Arc::ptr_eq(&self.configured, &other.configured)
+            && self.hosts == other.hosts
+    }
 }
 
 /// The state that all peers share. A leader's writes carry its term, so that a deposed leader can do no harm.

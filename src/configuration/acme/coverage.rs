@@ -1,9 +1,13 @@
 //! Compares the stored certificates with what is wanted: which names, from which resolver and CA.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use pontoon_state::records::Kind;
+use pontoon_tls::hosts::Hosts;
+use pontoon_tls::selection::Configured;
 
 use super::inventory::{Certificate, Inventory};
 use super::policy::Policy;
@@ -22,6 +26,11 @@ pub(crate) struct Coverage<'a> {
     pub wanted: &'a Wanted,
     /// Names of valid certificates that come from no resolver.
     pub provided: &'a BTreeSet<String>,
+    /// The certificates that come from no resolver.
+    pub configured: &'a Configured,
+    pub hosts: &'a Hosts,
+    /// The results of [`Self::is_served`], by the certificate's key and the wildcard.
+    pub served_wildcards: RefCell<BTreeMap<(Arc<str>, String), bool>>,
     /// The policies of the resolvers that work on this peer.
     pub policies: &'a BTreeMap<String, Policy>,
     /// Until when resolvers cannot order from any of their CAs.
@@ -37,7 +46,7 @@ pub(crate) struct Held<'a> {
     pub record: Record,
     /// The policy of its own resolver.
     pub policy: Option<&'a Policy>,
-    /// The configuration wants one of its names from its resolver.
+    /// The configuration wants one of its names from its resolver, or a router's host is served it.
     pub is_used: bool,
 }
 
@@ -53,17 +62,12 @@ impl Held<'_> {
 
     /// When another resolver takes over, if its own does not renew it.
     pub(crate) fn handover_time(&self) -> u64 {
-        self.start_of_last(3)
+        self.certificate.start_of_last(3)
     }
 
     /// When other names stop waiting for a renewal that fails.
     pub(crate) fn urgency_time(&self) -> u64 {
-        self.start_of_last(10)
-    }
-
-    fn start_of_last(&self, parts: i64) -> u64 {
-        let (start, end) = (self.certificate.not_before, self.certificate.pair.not_after);
-        u64::try_from(end.saturating_sub(end.saturating_sub(start) / parts)).unwrap_or_default()
+        self.certificate.start_of_last(10)
     }
 
     fn is_accepted_by(&self, policy: &Policy) -> bool {
@@ -75,11 +79,13 @@ impl Held<'_> {
 impl<'a> Coverage<'a> {
     pub(crate) fn held(&self, certificate: &'a Certificate) -> Held<'a> {
         let place = certificate.place();
+        let names = &certificate.pair.names;
         Held {
             certificate,
             record: self.record(&place),
             policy: self.policies.get(&place.0),
-            is_used: self.wanted.uses_any(&place.0, &certificate.pair.names),
+            is_used: self.wanted.uses_any(&place.0, names)
+                || names.iter().any(|name| self.is_served(certificate, name)),
             place,
         }
     }
@@ -142,7 +148,8 @@ impl<'a> Coverage<'a> {
         if !resolvers.is_empty() {
             return !resolvers.iter().any(|resolver| self.is_right(held, resolver, name));
         }
-        held.has_wrong_ca() || (!held.is_used && self.yields_to_on_demand(held, name))
+        let is_wanted = self.wanted.uses_any(&held.place.0, held.names());
+        held.has_wrong_ca() || (!is_wanted && self.yields_to_on_demand(held, name))
     }
 
     /// Whether a handshake should find out which resolver allows the name now.
@@ -193,7 +200,8 @@ impl<'a> Coverage<'a> {
                 && other.certificate.revision > held.certificate.revision
                 && self.is_usable(other, name)
         };
-        (is_own || is_shared()) && !self.listing(name).iter().any(is_successor)
+        ((is_own || is_shared()) && !self.listing(name).iter().any(is_successor))
+            || self.is_served(held.certificate, name)
     }
 
     /// Whether the names below a wildcard stop waiting for its order.
@@ -302,7 +310,7 @@ impl<'a> Coverage<'a> {
     }
 
     /// The working resolvers that exactly this name is wanted from.
-    fn resolvers(&self, name: &str) -> Vec<&'a str> {
+    pub(crate) fn resolvers(&self, name: &str) -> Vec<&'a str> {
         self.wanted.resolvers(name).filter(|it| self.policies.contains_key(*it)).collect()
     }
 }

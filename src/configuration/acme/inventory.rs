@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_state::map::Map;
@@ -10,7 +11,8 @@ use pontoon_state::value::Value;
 use pontoon_state::{Document, Documents, Entry, Revision};
 use pontoon_tls::Pair;
 use pontoon_tls::certificate::Stored;
-use pontoon_tls::issued::Flaws;
+use pontoon_tls::issued::{Candidate, Flaws, Listing};
+use pontoon_tls::selection::{ADDRESSES_MAX, Configured, Selector};
 use rustls_pki_types::CertificateDer;
 use tracing::error;
 
@@ -76,6 +78,12 @@ impl Certificate {
         self.pair.not_after <= i64::try_from(now).unwrap_or(i64::MAX)
     }
 
+    /// When the last of `parts` equal parts of its lifetime begins.
+    pub(crate) fn start_of_last(&self, parts: i64) -> u64 {
+        let (start, end) = (self.not_before, self.pair.not_after);
+        u64::try_from(end.saturating_sub(end.saturating_sub(start) / parts)).unwrap_or_default()
+    }
+
     /// For one of the names that it lists.
     pub fn flaws(&self, listed: &str) -> Flaws {
         Flaws {
@@ -128,6 +136,8 @@ pub struct Inventory {
     certificates: Map<Arc<str>, Arc<Certificate>>,
     /// In the order of [`Self::listing`].
     by_name: Map<Arc<str>, Arc<[Arc<Certificate>]>>,
+    /// The IP addresses among those names.
+    addresses: Map<IpAddr, ()>,
     chains: Map<Arc<str>, Issuers>,
     /// Keys of orders that fail or have no certificate.
     unsettled: Map<Arc<str>, ()>,
@@ -218,6 +228,13 @@ impl Inventory {
             let own = new.iter().filter(|new| new.pair.names.contains(name));
             let mut all: Vec<_> = others.chain(own).cloned().collect();
             all.sort_by_key(|it| (it.flaws(name), Reverse(it.pair.not_after), it.key.clone()));
+            if let Ok(address) = name.parse::<IpAddr>() {
+                if all.is_empty() {
+                    self.addresses.remove(&address);
+                } else {
+                    self.addresses.insert(address, ());
+                }
+            }
             if all.is_empty() {
                 self.by_name.remove(name.as_str());
             } else {
@@ -264,6 +281,7 @@ impl Inventory {
         let time = |seconds| i64::try_from(seconds).unwrap_or(i64::MAX);
         let stored = Stored {
             names: fields.names(),
+            not_before: time(fields.not_before),
             not_after: time(fields.not_after),
             leaf: bytes.slice_ref(fields.leaf),
             key: bytes.slice_ref(fields.key),
@@ -366,11 +384,15 @@ impl Inventory {
         self.listing(name).iter().chain(wildcards.unwrap_or_default())
     }
 
+    /// What handshakes get from these certificates and the `configured` ones at the time `now`.
+    pub fn selector<'a>(&'a self, configured: &'a Configured, now: u64) -> Selector<'a> {
+        Selector { configured, issued: Some(self), now: i64::try_from(now).unwrap_or(i64::MAX) }
+    }
+
     /// The stored certificate that a handshake for `name` gets, unless a configured one takes precedence.
     pub fn served(&self, name: &str, now: u64) -> Option<&Arc<Certificate>> {
-        self.candidates(name)
-            .min_by_key(|(it, flaws)| (it.is_expired(now), *flaws))
-            .map(|(it, _)| it)
+        let pair = self.selector(&Configured::default(), now).find(name)?;
+        self.covering(name).find(|it| Arc::ptr_eq(&it.pair, &pair))
     }
 
     /// Whether `name` has a certificate that needs no replacement.
@@ -413,6 +435,17 @@ impl Inventory {
         let stored = self.certificates.get(key_of(resolver, id).as_str());
         self.entry(&Key::Renewal { resolver, id }).map(|it| it.revision)
             > stored.map(|it| it.revision)
+    }
+}
+
+impl Listing for Inventory {
+    fn listing(&self, name: &str) -> Vec<Candidate> {
+        let all = Self::listing(self, name).iter();
+        all.map(|it| Candidate { pair: it.pair.clone(), flaws: it.flaws(name) }).collect()
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.addresses.keys().copied().take(ADDRESSES_MAX).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - [`state`] and [`packed`] are the stored formats, [`inventory`] is every peer's index of them, and [`book`] writes them.
 //! - `scheduler` makes the leader's decisions: `agenda` selects what needs a check, `coverage` compares it with what is
-//!   `wanted`, `schedule` decides what is due, and `lanes` what starts next, and at which CA.
+//!   `wanted` and with its `usage`, `schedule` decides what is due, and `lanes` what starts next, and at which CA.
 //! - [`worker`] does their I/O: `order` carries an order out, and `session` talks to the CA.
 //! - `circuit` tracks the outages and limits of each CA, and [`status`] shows them to all peers.
 //! - [`on_demand`] runs on every peer, and requests certificates during handshakes.
@@ -52,6 +52,7 @@ pub mod state;
 pub mod status;
 pub mod storage;
 mod suspects;
+mod usage;
 mod wanted;
 pub mod worker;
 

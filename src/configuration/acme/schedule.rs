@@ -30,7 +30,8 @@ const AGAIN: u64 = 24 * 3600;
 const SHORT_LIFETIME: u64 = 10 * 24 * 3600;
 /// How long the failure of an on-demand name is kept, for its backoff and its state.
 const ON_DEMAND_MEMORY: u64 = 7 * 24 * 3600;
-/// After this many failures, which take a week, an on-demand name is retried only for a visitor.
+/// After this many failures, which take a week, an on-demand name is retried only for a visitor, and an expired certificate
+/// that no rule names is given up.
 const ON_DEMAND_FAILURES_MAX: u32 = 17;
 
 /// The input of a decision. It is about a selection of the certificates, so that its cost is independent of their number.
@@ -107,6 +108,12 @@ pub(crate) fn decide(facts: &Facts<'_>) -> Decision {
 /// Whether a certificate is no longer valid, and will neither be renewed nor missed.
 fn has_ended(coverage: &Coverage<'_>, held: &Held<'_>) -> bool {
     let is_withdrawn = held.record.departed && held.certificate.is_revoked();
+    if held.record.failures >= ON_DEMAND_FAILURES_MAX
+        && held.certificate.is_expired(coverage.now)
+        && coverage.is_only_matched(held)
+    {
+        return true;
+    }
     if held.is_used || !(is_withdrawn || held.certificate.is_expired(coverage.now)) {
         return false;
     }

@@ -169,7 +169,8 @@ impl Scheduler {
         let held = coverage.inventory.at(place).map(|certificate| coverage.held(certificate));
         let has_wrong_ca = held.as_ref().is_some_and(Held::has_wrong_ca);
         let is_used = held.as_ref().is_some_and(|held| held.is_used)
-            || coverage.wanted.uses_any(&place.0, &record.names);
+            || coverage.wanted.uses_any(&place.0, &record.names)
+            || record.names.iter().any(|name| coverage.is_served_by(&place.0, name));
         let is_on_demand = resolver.permission.is_some() && !is_used;
         // For a CA that did not issue the certificate, its replacement is a new order.
         let cause = if held.is_some() && !has_wrong_ca {

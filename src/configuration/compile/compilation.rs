@@ -14,6 +14,7 @@ use super::report::{self, Report};
 use super::settings::Settings;
 use super::source::{self, Sources};
 use super::streams::{self, Streams};
+use super::tables::Routed;
 use super::{budget, change, digest, objects, routers, tables, tls};
 
 /// The result of a compilation, with the state that the next one reuses.
@@ -50,6 +51,7 @@ pub(super) struct Memory {
     tables: tables::Kept,
     digest: digest::Sum,
     advice: OnceLock<BTreeSet<Advice>>,
+    pub(super) tls_hosts: OnceLock<Arc<pontoon_tls::hosts::Hosts>>,
 }
 
 impl Memory {
@@ -168,8 +170,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     let (report, digest) = report::make(&input, &previous.report, &memory.digest);
     let generation = previous.plan.generation + 1;
     let same_streams = Arc::ptr_eq(&streams, &memory.streams);
-    let routed =
-        tables::Routed { routers: &routers, streams: &streams, tls: &tls, same_streams, same_tls };
+    let routed = Routed { routers: &routers, streams: &streams, tls: &tls, same_streams, same_tls };
     let (plan, tables) = tables::make(&routed, &sources, settings, &memory.tables, generation);
     let [certificates, listed_certificates] = certificates(&tls, same_tls.then_some(previous));
     Compiled {
@@ -192,7 +193,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
             streams,
             tables,
             digest,
-            advice: OnceLock::new(),
+            ..Memory::default()
         }),
     }
 }

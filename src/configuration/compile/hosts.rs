@@ -1,12 +1,18 @@
 //! The hosts that a router names, and what a TLS handshake for one of them gets.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use pontoon_tls::Pair;
+use pontoon_router::HostFilter;
+use pontoon_tls::hosts::{Filter, Hosts};
+use pontoon_tls::{Certificates, Pair};
 
 use super::compilation::Compiled;
-use super::source::split;
+use super::routers::compiled::Kept;
+use super::source::{INTERNAL, qualify, split};
 use super::tls::Tls;
+
+/// How many ancestors of a router are searched for TLS. Parents may form a cycle.
+const ANCESTORS_MAX: usize = 64;
 
 /// The outcome of a TLS handshake.
 pub enum Handshake {
@@ -18,7 +24,63 @@ pub enum Handshake {
     Closed,
 }
 
+#[derive(Debug)]
+struct RuleFilter(HostFilter);
+
+impl Filter for RuleFilter {
+    fn takes(&self, name: &str) -> bool {
+        self.0.takes(name)
+    }
+}
+
 impl Compiled {
+    /// What handshakes choose from.
+    pub fn handshake_certificates(&self) -> &Certificates {
+        static NONE: LazyLock<Certificates> = LazyLock::new(Certificates::default);
+        self.memory.tls.certificates.as_deref().unwrap_or(&NONE)
+    }
+
+    /// The hosts of all routers that terminate TLS. Disabled routers count, so that an error does not cost their certificates.
+    /// The first call scans all routers.
+    pub fn tls_hosts(&self) -> &Arc<Hosts> {
+        self.memory.tls_hosts.get_or_init(|| {
+            let mut hosts = Hosts::default();
+            for router in self.memory.routers.iter().filter(|it| it.provider() != INTERNAL) {
+                if let Some(rule) = &router.rule
+                    && self.terminating(router).is_some()
+                {
+                    // A child gets only requests that its parents have taken.
+                    let is_child = !router.report.options.parent_refs.is_empty();
+                    let filters = if is_child { Vec::new() } else { rule.host_filters() };
+                    add(&mut hosts, rule.hosts(), filters);
+                }
+            }
+            for router in self.memory.streams.tcp.routers.values() {
+                if router.termination().is_some() {
+                    add(&mut hosts, router.server_names(), router.host_filters());
+                }
+            }
+            Arc::new(hosts)
+        })
+    }
+
+    /// The router that terminates TLS for an HTTP router: itself, or an ancestor.
+    pub(crate) fn terminating<'a>(&'a self, router: &'a Kept) -> Option<&'a Kept> {
+        let mut open = vec![router];
+        for _ in 0..ANCESTORS_MAX {
+            let router = open.pop()?;
+            let options = &router.report.options;
+            if options.parent_refs.is_empty() && options.tls.is_some() {
+                return Some(router);
+            }
+            for parent in &options.parent_refs {
+                let copies = self.memory.routers.of(&qualify(parent, router.provider()));
+                open.extend(copies.into_iter().map(|copy| &**copy));
+            }
+        }
+        None
+    }
+
     /// The names in the rule of an HTTP router.
     pub fn hosts(&self, router: &str) -> Vec<String> {
         let rule = self.memory.routers.get(router).and_then(|it| it.rule.as_ref());
@@ -47,5 +109,15 @@ impl Compiled {
     /// For a TCP router that terminates TLS with `options`.
     pub fn tcp_handshake(&self, router: &str, options: &str, host: &str) -> Handshake {
         self.memory.tls.handshake(&Tls::qualify(options, split(router).1), host)
+    }
+}
+
+fn add(hosts: &mut Hosts, names: Vec<String>, filters: Vec<HostFilter>) {
+    // No certificate lists these, so only their filters matter.
+    for name in names.into_iter().filter(|name| name != "*" && !name.starts_with("**.")) {
+        hosts.add_name(name);
+    }
+    for filter in filters {
+        hosts.add_filter(filter.to_string(), Box::new(RuleFilter(filter)));
     }
 }

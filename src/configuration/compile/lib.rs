@@ -12,6 +12,7 @@
 
 mod advice;
 pub mod budget;
+pub mod certificate_losses;
 pub mod certificate_names;
 mod change;
 mod client_addresses;

@@ -17,7 +17,7 @@ use super::source::{INTERNAL, Sources};
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
 
-/// The entry points of the previous plan, each with the number of its routers that use non-default TLS options.
+/// The entry points of the previous plan, each with the number of its routers whose hosts handshakes need to know.
 pub(crate) type Kept = HashMap<Arc<str>, (Arc<EntryPoint>, usize)>;
 
 /// The options name for hosts whose handshakes are all rejected. No real options can have it.
@@ -160,17 +160,18 @@ impl<'a> Change<'a> {
         streams: &Streams,
     ) -> (Arc<EntryPoint>, usize) {
         let empty = (Arc::default(), 0);
-        let (before, custom_tls_count) = old.unwrap_or(&empty);
-        let count = |routers: &[&Router]| routers.iter().filter(|one| one.asks_other_tls()).count();
-        let now = (custom_tls_count + count(&self.added)).saturating_sub(count(&self.removed));
+        let (before, special_count) = old.unwrap_or(&empty);
+        let count =
+            |routers: &[&Router]| routers.iter().filter(|one| one.affects_handshakes()).count();
+        let now = (special_count + count(&self.added)).saturating_sub(count(&self.removed));
         let secure = |routers: &[&Router]| routers.iter().any(|router| router.tls().is_some());
         // The configuration of an entry point also applies to each of its addresses.
         let is_whole = self.place.whole.is_none();
-        // If all routers use the default options, no host needs an entry.
+        // If all routers use the default options and name no address, no host needs an entry.
         let is_unchanged = old.is_some()
             && is_whole
             && same_tls
-            && match (custom_tls_count, now) {
+            && match (special_count, now) {
                 (0, 0) => true,
                 _ => !secure(&self.removed) && !secure(&self.added),
             };
@@ -243,7 +244,7 @@ impl<'a> Change<'a> {
     }
 
     /// Selects the TLS options of each host. Disabled routers count too, because other routers may receive their requests.
-    fn handshakes(&self, custom_tls_count: usize) -> Arc<Tables> {
+    fn handshakes(&self, special_count: usize) -> Arc<Tables> {
         let acceptance = |name: &str| {
             // Options that cannot be built close the connections of their names.
             let known = self.tls.acceptances.get(name).cloned();
@@ -252,7 +253,7 @@ impl<'a> Change<'a> {
             })
         };
         let mut hosts: HashMap<String, Vec<&'a Text>> = HashMap::new();
-        if custom_tls_count > 0 || self.place.whole.is_some() {
+        if special_count > 0 || self.place.whole.is_some() {
             self.collect_tls_options(self.place.name, &mut hosts);
         }
         if let Some(whole) = self.place.whole {

@@ -9,6 +9,7 @@ use pontoon_config::text::Text;
 use pontoon_plan::Proving;
 use pontoon_tls::certificate::{GENERATED, generated_default};
 use pontoon_tls::options::{CertificateOptions, Options, StoreOptions};
+use pontoon_tls::selection::Configured;
 use pontoon_tls::{Acceptance, Certificates, Demand, Pair, Resumption, build};
 
 use super::certificate_names::ascii;
@@ -73,7 +74,7 @@ pub(crate) enum Agreed {
 pub(crate) struct Tls {
     pub(crate) acceptances: HashMap<Arc<str>, Arc<Acceptance>>,
     pub problems: Vec<Problem>,
-    certificates: Option<Arc<Certificates>>,
+    pub(crate) certificates: Option<Arc<Certificates>>,
     pairs: BTreeMap<String, Read>,
     pub(crate) default_pair: Option<Arc<Pair>>,
     /// The names of `defaultGeneratedCert`, the main one first.
@@ -104,7 +105,8 @@ impl Tls {
             let pairs: Vec<_> = next.named().cloned().collect();
             let (issued, names) = (settings.issued.clone(), next.default_names.clone());
             default.map(|default| {
-                Arc::new(Certificates::new(&pairs, default).with_issued(issued, names))
+                let configured = Arc::new(Configured::new(&pairs, default, names));
+                Arc::new(Certificates { configured, issued })
             })
         };
         let keep = same_pairs && same_default;
@@ -117,9 +119,11 @@ impl Tls {
         let made = self.built.get(options).filter(|made| made.acceptance.config.is_some());
         match made.zip(self.certificates.as_ref()) {
             Some((made, all)) if made.options.sni_strict => {
-                all.find(host).map_or(Handshake::UnknownName, Handshake::Serves)
+                all.selector().find(host).map_or(Handshake::UnknownName, Handshake::Serves)
             }
-            Some((_, all)) => Handshake::Serves(all.shown(host)),
+            Some((_, all)) => {
+                all.selector().shown(host).map_or(Handshake::Closed, Handshake::Serves)
+            }
             None => Handshake::Closed,
         }
     }

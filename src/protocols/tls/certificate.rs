@@ -1,11 +1,9 @@
-//! Certificates and their choice by server name.
+//! Certificates with their keys, and how rustls gets the one that [`Selector`] chooses.
 //!
 //! Traefik: TLS, "Certificate selection".
 //!
 //! Differs: a certificate with an RSA key of less than 2048 bits is refused.
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,8 +17,9 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::issued::{Candidate, Flaws, Issued, Pending};
+use super::issued::{Issued, Listing, Pending};
 use super::lazy::Lazy;
+use super::selection::{Configured, Need, Selector};
 
 /// Why a certificate cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +40,8 @@ pub struct Pair {
     /// DNS names and IP addresses of the leaf in lower case, sorted; its common name if there are none.
     pub names: Vec<String>,
     key: Key,
+    /// Unix time in seconds when the leaf begins.
+    pub not_before: i64,
     /// Unix time in seconds when the leaf ends.
     pub not_after: i64,
 }
@@ -55,6 +56,7 @@ enum Key {
 /// A certificate in DER that [`Pair::from_pem`] has accepted before it was stored.
 pub struct Stored {
     pub names: Vec<String>,
+    pub not_before: i64,
     pub not_after: i64,
     pub leaf: Bytes,
     pub key: Bytes,
@@ -62,9 +64,14 @@ pub struct Stored {
 }
 
 impl From<Stored> for Pair {
-    fn from(Stored { mut names, not_after, leaf, key, issuers }: Stored) -> Self {
+    fn from(Stored { mut names, not_before, not_after, leaf, key, issuers }: Stored) -> Self {
         names.sort_unstable();
-        Self { names, key: Key::Lazy(Arc::new(Lazy::new(leaf, key, issuers))), not_after }
+        Self {
+            names,
+            key: Key::Lazy(Arc::new(Lazy::new(leaf, key, issuers))),
+            not_before,
+            not_after,
+        }
     }
 }
 
@@ -76,7 +83,7 @@ impl Pair {
         let leaf =
             chain_der.first().ok_or(CertificateError::NoCertificate { hint: hint(chain) })?.clone();
         let key_der = private_key(key).ok_or(CertificateError::NoKey { hint: hint(key) })?;
-        let (names, not_after) = describe(&leaf)?;
+        let Description { names, not_before, not_after } = describe(&leaf)?;
         let misfit = |problem: &str| {
             CertificateError::Mismatch(format!("{problem} (certificate for {})", names.join(", ")))
         };
@@ -87,7 +94,12 @@ impl Pair {
             return Err(misfit("the key belongs to another certificate"));
         }
         let certified = CertifiedKey::new(chain_der, key);
-        Ok(Self { names, key: Key::Parsed(ArcSwap::from_pointee(certified)), not_after })
+        Ok(Self {
+            names,
+            key: Key::Parsed(ArcSwap::from_pointee(certified)),
+            not_before,
+            not_after,
+        })
     }
 
     /// A pair with the chain and the key of another, and nothing stapled.
@@ -96,9 +108,9 @@ impl Pair {
         key: Arc<dyn SigningKey>,
     ) -> Result<Self, CertificateError> {
         let leaf = chain.first().ok_or(CertificateError::NoCertificate { hint: "" })?;
-        let (names, not_after) = describe(leaf)?;
+        let Description { names, not_before, not_after } = describe(leaf)?;
         let key = Key::Parsed(ArcSwap::from_pointee(CertifiedKey::new(chain, key)));
-        Ok(Self { names, key, not_after })
+        Ok(Self { names, key, not_before, not_after })
     }
 
     /// True if it is for `name`, in lower case, by itself or by a wildcard.
@@ -134,6 +146,13 @@ impl Pair {
         let Ok((_, parsed)) = X509Certificate::from_der(&leaf) else { return String::new() };
         let name = parsed.subject().iter_common_name().next();
         name.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
+    }
+
+    /// Whether the leaf names itself as its issuer.
+    pub(super) fn is_self_signed(&self) -> bool {
+        let Some(leaf) = self.leaf() else { return false };
+        let Ok((_, parsed)) = X509Certificate::from_der(&leaf) else { return false };
+        parsed.subject().as_raw() == parsed.issuer().as_raw()
     }
 
     /// The leaf's DNS names as they are written in it, sorted.
@@ -197,11 +216,17 @@ fn is_of(leaf: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
 
 /// DNS names and IP addresses of a certificate, as in [`Pair::names`].
 pub fn names_of(leaf: &CertificateDer<'_>) -> Option<Vec<String>> {
-    describe(leaf).ok().map(|(names, _)| names)
+    describe(leaf).ok().map(|it| it.names)
 }
 
-/// Names and end of validity of a leaf.
-fn describe(leaf: &CertificateDer<'_>) -> Result<(Vec<String>, i64), CertificateError> {
+/// The names and the lifetime of a leaf.
+struct Description {
+    names: Vec<String>,
+    not_before: i64,
+    not_after: i64,
+}
+
+fn describe(leaf: &CertificateDer<'_>) -> Result<Description, CertificateError> {
     let unreadable =
         |error: &dyn std::fmt::Display| CertificateError::Unreadable(error.to_string());
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| unreadable(&error))?;
@@ -221,7 +246,12 @@ fn describe(leaf: &CertificateDer<'_>) -> Result<(Vec<String>, i64), Certificate
     }
     names.sort();
     names.dedup();
-    Ok((names, parsed.validity().not_after.timestamp()))
+    let validity = parsed.validity();
+    Ok(Description {
+        names,
+        not_before: validity.not_before.timestamp(),
+        not_after: validity.not_after.timestamp(),
+    })
 }
 
 fn ip_text(bytes: &[u8]) -> Option<String> {
@@ -237,121 +267,42 @@ pub fn provider() -> &'static Arc<CryptoProvider> {
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
 }
 
-/// Certificates by name, the one that serves it first.
-type ByName = HashMap<String, Vec<Arc<Pair>>>;
-
-/// All certificates, by the names they are for.
-#[derive(Debug)]
+/// All certificates that handshakes choose from.
+#[derive(Debug, Default)]
 pub struct Certificates {
-    /// Full names and IP addresses.
-    exact: ByName,
-    /// Wildcards by what stands behind `*.`.
-    wildcard: ByName,
-    /// Common names. As in Traefik they count, too, but hide no certificate that is really for the name.
-    common: ByName,
-    /// Presented where no name matches.
-    default: Arc<Pair>,
-    issued: Option<Arc<dyn Issued>>,
-    /// The names of `defaultGeneratedCert`, the main one first: once a certificate for them exists, it is the default.
-    default_names: Vec<String>,
+    pub configured: Arc<Configured>,
+    /// The certificates of resolvers. Each serves a name only if no configured one does as well.
+    pub issued: Option<Arc<dyn Issued>>,
 }
 
 impl Certificates {
-    /// Of two certificates for one name the first one in `pairs` serves it, until it ends.
+    /// Without those of resolvers.
     pub fn new(pairs: &[Arc<Pair>], default: Arc<Pair>) -> Self {
-        let (mut exact, mut wildcard, mut common) = (ByName::new(), ByName::new(), ByName::new());
-        for pair in pairs {
-            let name = pair.common_name().to_ascii_lowercase();
-            if !pair.names.contains(&name) {
-                common.entry(name).or_default().push(pair.clone());
-            }
-            for name in &pair.names {
-                let (names, key) = match name.strip_prefix("*.") {
-                    Some(parent) => (&mut wildcard, parent),
-                    None => (&mut exact, name.as_str()),
-                };
-                names.entry(key.to_owned()).or_default().push(pair.clone());
-            }
-        }
-        Self { exact, wildcard, common, default, issued: None, default_names: Vec::new() }
+        Self { configured: Arc::new(Configured::new(pairs, default, Vec::new())), issued: None }
     }
 
-    /// Adds the certificates of resolvers. Each serves a name only if no configured one does as well.
-    #[must_use]
-    pub fn with_issued(self, issued: Option<Arc<dyn Issued>>, default_names: Vec<String>) -> Self {
-        Self { issued, default_names, ..self }
-    }
-
-    /// The certificate for `name` (lower case, no trailing dot): exact, else one-label wildcard. One that has expired or
-    /// has [`Flaws`] serves only names without a better one.
-    pub fn find(&self, name: &str) -> Option<Arc<Pair>> {
-        self.find_at(name, now())
-    }
-
-    /// The certificate for `name`, or the one for names that have none.
-    pub fn shown(&self, name: &str) -> Arc<Pair> {
-        self.find(name).unwrap_or_else(|| self.default())
+    /// What a handshake gets now.
+    pub fn selector(&self) -> Selector<'_> {
+        let issued = self.issued.as_deref().map(|issued| issued as &dyn Listing);
+        Selector { configured: &self.configured, issued, now: now() }
     }
 
     /// Requests an on-demand certificate if `name` has no good one. `None` if there is nothing to wait for.
     pub(super) fn demand(&self, name: &str) -> Option<Pending> {
         let issued = self.issued.as_ref().filter(|issued| issued.is_on_demand())?;
-        let (now, mut can_serve) = (now(), false);
-        for candidate in self.candidates(name).filter(|it| it.pair.not_after > now) {
-            if !candidate.flaws.needs_replacement() {
-                return None;
+        match self.selector().need(name) {
+            Need::None => None,
+            Need::Replacement => {
+                // The request goes on without the handshake.
+                drop(issued.demand(name));
+                None
             }
-            can_serve = true;
+            Need::Certificate => issued.demand(name),
         }
-        // The request goes on without the handshake.
-        issued.demand(name).filter(|_| !can_serve)
     }
 
     pub(super) fn is_on_demand(&self) -> bool {
         self.issued.as_ref().is_some_and(|issued| issued.is_on_demand())
-    }
-
-    /// Names that other certificates cover are not ordered: then no certificate has them all, and one for the main name does.
-    fn default(&self) -> Arc<Pair> {
-        let Some(main) = self.default_names.first() else { return self.default.clone() };
-        let now = now();
-        let rank = |Candidate { pair, flaws }: &Candidate| {
-            let is_complete = self.default_names.iter().all(|name| pair.covers(name));
-            (pair.not_after > now, Reverse(*flaws), is_complete, pair.not_after)
-        };
-        self.candidates(main).max_by_key(rank).map_or_else(|| self.default.clone(), |it| it.pair)
-    }
-
-    fn find_at(&self, name: &str, now: i64) -> Option<Arc<Pair>> {
-        let rank = |it: &Candidate| (it.pair.not_after <= now, it.flaws);
-        let mut best: Option<Candidate> = None;
-        for candidate in self.candidates(name) {
-            if rank(&candidate) == (false, Flaws::default()) {
-                return Some(candidate.pair);
-            }
-            if best.as_ref().is_none_or(|best| rank(&candidate) < rank(best)) {
-                best = Some(candidate);
-            }
-        }
-        best.map(|it| it.pair)
-    }
-
-    /// All certificates for `name`, the preferred one first. Later ones are looked up only if they are asked for.
-    fn candidates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Candidate> {
-        let parent = name.split_once('.').map(|(_, parent)| parent);
-        let configured = |names: &'a ByName, name: &'a str| {
-            let pairs = std::iter::once(name).filter_map(|name| names.get(name)).flatten();
-            pairs.map(|pair| Candidate { pair: pair.clone(), flaws: Flaws::default() })
-        };
-        let issued = self.issued.iter().flat_map(|issued| issued.listing(name));
-        let wildcards = parent.into_iter().flat_map(move |parent| {
-            let issued = self.issued.iter().flat_map(move |it| it.listing(&format!("*.{parent}")));
-            configured(&self.wildcard, parent).chain(issued)
-        });
-        configured(&self.exact, name)
-            .chain(issued)
-            .chain(wildcards)
-            .chain(configured(&self.common, name))
     }
 }
 
@@ -369,13 +320,15 @@ pub struct Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let selector = self.certificates.selector();
         // rustls gives the name in lower case and without a trailing dot.
-        let found = hello.server_name().and_then(|name| self.certificates.find(name));
-        match found {
-            Some(pair) => Some(pair.key()),
+        let pair = match hello.server_name() {
+            Some(name) if self.strict => selector.find(name),
+            Some(name) => selector.shown(name),
             None if self.strict => None,
-            None => Some(self.certificates.default().key()),
-        }
+            None => selector.nameless(),
+        };
+        pair.map(|pair| pair.key())
     }
 }
 
@@ -411,9 +364,15 @@ fn make_default() -> Result<Pair, CertificateError> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::issued::{Candidate, Flaws};
+
+    fn certificates(pairs: &[Arc<Pair>]) -> Certificates {
+        Certificates::new(pairs, generated_default().unwrap())
+    }
 
     pub(crate) fn pair(names: &[&str]) -> Arc<Pair> {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
@@ -432,13 +391,12 @@ mod tests {
     #[test]
     fn an_exact_name_wins_over_a_wildcard_of_one_label() {
         let (exact, wild) = (pair(&["a.example.test"]), pair(&["*.example.test", "127.0.0.1"]));
-        let default = generated_default().unwrap();
-        let all = Certificates::new(&[wild.clone(), exact.clone()], default);
-        assert!(Arc::ptr_eq(&all.find("a.example.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(&all.find("b.example.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(&all.find("127.0.0.1").unwrap(), &wild));
-        assert!(all.find("x.b.example.test").is_none());
-        assert!(all.find("example.test").is_none());
+        let all = certificates(&[wild.clone(), exact.clone()]);
+        assert!(Arc::ptr_eq(&all.selector().find("a.example.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.selector().find("b.example.test").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.selector().find("127.0.0.1").unwrap(), &wild));
+        assert!(all.selector().find("x.b.example.test").is_none());
+        assert!(all.selector().find("example.test").is_none());
     }
 
     /// With `sniStrict` such a name was refused.
@@ -454,10 +412,10 @@ mod tests {
         let (exact, wild) = (pair(&["a.test"]), pair(&["*.b.test"]));
         let common = ["A.test", "x.b.test", "c.test"].map(named);
         let all: Vec<_> = common.iter().chain([&exact, &wild]).cloned().collect();
-        let all = Certificates::new(&all, generated_default().unwrap());
-        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(&all.find("x.b.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(&all.find("c.test").unwrap(), &common[2]));
+        let all = certificates(&all);
+        assert!(Arc::ptr_eq(&all.selector().find("a.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.selector().find("x.b.test").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.selector().find("c.test").unwrap(), &common[2]));
     }
 
     /// A file whose certificate had ended was served on, though a resolver had got a new one for its name.
@@ -474,25 +432,33 @@ mod tests {
         let (exact, wild) = (pair(&["a.test"]), pair(&["*.b.test"]));
         let ended = ["a.test", "x.b.test", "c.test"].map(|name| until(name, 2001));
         let all: Vec<_> = ended.iter().chain([&exact, &wild]).cloned().collect();
-        let all = Certificates::new(&all, generated_default().unwrap());
-        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(&all.find("x.b.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(&all.find("c.test").unwrap(), &ended[2]), "it says what is wrong");
-        // One that ended while this ran was served until some certificate changed.
-        let (first, next) = (until("a.test", 3000), until("a.test", 3001));
-        let all = Certificates::new(&[first.clone(), next.clone()], generated_default().unwrap());
-        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &first));
-        assert!(Arc::ptr_eq(&all.find_at("a.test", first.not_after).unwrap(), &next));
+        let all = certificates(&all);
+        assert!(Arc::ptr_eq(&all.selector().find("a.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.selector().find("x.b.test").unwrap(), &wild));
+        assert!(
+            Arc::ptr_eq(&all.selector().find("c.test").unwrap(), &ended[2]),
+            "it says what is wrong"
+        );
+        let (first, next) = (until("a.test", 3000), until("*.test", 3001));
+        let all = certificates(&[first.clone(), next.clone()]);
+        assert!(all.selector().serves(&first, "a.test"));
+        assert!(Selector { now: first.not_after, ..all.selector() }.serves(&next, "a.test"));
     }
 
     #[derive(Debug)]
     struct Listed(Vec<Arc<Pair>>);
 
-    impl Issued for Listed {
+    impl Listing for Listed {
         fn listing(&self, name: &str) -> Vec<Candidate> {
             let pairs = self.0.iter().filter(|pair| pair.names.iter().any(|own| own == name));
             pairs.map(|pair| Candidate { pair: pair.clone(), flaws: Flaws::default() }).collect()
         }
+        fn addresses(&self) -> Vec<IpAddr> {
+            Vec::new()
+        }
+    }
+
+    impl Issued for Listed {
         fn is_on_demand(&self) -> bool {
             false
         }
@@ -505,10 +471,16 @@ mod tests {
     #[derive(Debug)]
     struct Flawed(Vec<Candidate>, AtomicUsize);
 
-    impl Issued for Flawed {
+    impl Listing for Flawed {
         fn listing(&self, name: &str) -> Vec<Candidate> {
             self.0.iter().filter(|it| it.pair.names == [name]).cloned().collect()
         }
+        fn addresses(&self) -> Vec<IpAddr> {
+            Vec::new()
+        }
+    }
+
+    impl Issued for Flawed {
         fn is_on_demand(&self) -> bool {
             true
         }
@@ -532,11 +504,13 @@ mod tests {
                 AtomicUsize::new(0),
             ));
             for (configured, expected) in [(vec![], &exact), (vec![wildcard.clone()], &wildcard)] {
-                let all = Certificates::new(&configured, generated_default().unwrap());
-                let all = all.with_issued(Some(issued.clone()), vec!["a.test".to_owned()]);
+                let names = vec!["a.test".to_owned()];
+                let configured = Configured::new(&configured, generated_default().unwrap(), names);
+                let all =
+                    Certificates { configured: Arc::new(configured), issued: Some(issued.clone()) };
                 assert!(
-                    Arc::ptr_eq(&all.shown("a.test"), expected)
-                        && Arc::ptr_eq(&all.default(), expected)
+                    Arc::ptr_eq(&all.selector().shown("a.test").unwrap(), expected)
+                        && Arc::ptr_eq(&all.selector().default().unwrap(), expected)
                 );
                 assert!(all.demand("a.test").is_none(), "the handshake does not wait");
             }
@@ -551,10 +525,9 @@ mod tests {
                 Arc::new(Pair { not_after: 1, ..Arc::into_inner(pair(&[name])).unwrap() });
             let stored = Candidate { pair: expired.clone(), flaws: Flaws::default() };
             for (configured, stored) in [(vec![expired], vec![]), (vec![], vec![stored])] {
-                let all = Certificates::new(&configured, generated_default().unwrap());
-                let all = all
-                    .with_issued(Some(Arc::new(Flawed(stored, AtomicUsize::new(0)))), Vec::new());
-                assert!(all.demand("a.test").is_some() && all.find("a.test").is_some());
+                let mut all = certificates(&configured);
+                all.issued = Some(Arc::new(Flawed(stored, AtomicUsize::new(0))));
+                assert!(all.demand("a.test").is_some() && all.selector().find("a.test").is_some());
             }
         }
     }
@@ -563,15 +536,15 @@ mod tests {
     fn an_issued_certificate_yields_only_to_a_configured_one_that_fits_as_well() {
         let configured = [pair(&["a.test"]), pair(&["*.test"])];
         let issued = [pair(&["a.test"]), pair(&["b.test"]), pair(&["*.test", "*.c.test"])];
-        let all = Certificates::new(&configured, generated_default().unwrap());
-        let all = all.with_issued(Some(Arc::new(Listed(issued.to_vec()))), Vec::new());
+        let mut all = certificates(&configured);
+        all.issued = Some(Arc::new(Listed(issued.to_vec())));
         for (name, expected) in [
             ("a.test", &configured[0]),
             ("b.test", &issued[1]),
             ("c.test", &configured[1]),
             ("x.c.test", &issued[2]),
         ] {
-            assert!(Arc::ptr_eq(&all.shown(name), expected), "{name}");
+            assert!(Arc::ptr_eq(&all.selector().shown(name).unwrap(), expected), "{name}");
         }
     }
 
@@ -580,8 +553,9 @@ mod tests {
         let default = |issued: &[&[&str]]| {
             let issued = Listed(issued.iter().map(|names| pair(names)).collect());
             let names = vec!["a.test".to_owned(), "b.test".to_owned()];
-            let all = Certificates::new(&[], pair(&["generated.test"]));
-            all.with_issued(Some(Arc::new(issued)), names).shown("other.test").names.join(" ")
+            let configured = Arc::new(Configured::new(&[], pair(&["generated.test"]), names));
+            let all = Certificates { configured, issued: Some(Arc::new(issued)) };
+            all.selector().shown("other.test").unwrap().names.join(" ")
         };
         assert_eq!(default(&[&["b.test"]]), "generated.test");
         assert_eq!(default(&[&["b.test"], &["a.test"]]), "a.test");

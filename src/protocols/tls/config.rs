@@ -68,16 +68,17 @@ impl Acceptance {
         self.certificates.as_ref()?.demand(server_name)
     }
 
-    /// The configuration for a client that names this server. To one that names none, a certificate for `local`, the
-    /// address that it has connected to, is shown before the default one, as by Traefik.
+    /// The configuration for a client that names this server. To one that names none, a certificate for `address`, which
+    /// it has dialed, is shown before the default one, as by Traefik.
     pub(super) fn config_for(
         &self,
         server_name: Option<&str>,
-        local: IpAddr,
+        address: IpAddr,
     ) -> Option<Arc<ServerConfig>> {
         let config = self.config.as_ref()?;
         let certificates = self.certificates.as_ref().filter(|_| server_name.is_none());
-        let pair = certificates.and_then(|all| all.find(&local.to_canonical().to_string()));
+        let pair =
+            certificates.and_then(|all| all.selector().find(&address.to_canonical().to_string()));
         let Some(pair) = pair else { return Some(config.clone()) };
         let mut config = ServerConfig::clone(config);
         config.cert_resolver = Arc::new(SingleCertAndKey::from(pair.key()));
@@ -260,11 +261,9 @@ fn curve(name: &str) -> Option<NamedGroup> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificate::generated_default;
 
     fn built(options: &Options) -> Result<Arc<ServerConfig>, Error> {
-        let certificates = Certificates::new(&[], generated_default().unwrap());
-        build(options, Arc::new(certificates), &Resumption::new("default", options))
+        build(options, Arc::default(), &Resumption::new("default", options))
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! be hundreds of thousands, and they change without the configuration.
 
 use std::fmt::Debug;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +14,16 @@ use super::certificate::Pair;
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
 
 /// Where the certificates of resolvers are found.
-pub trait Issued: Debug + Send + Sync {
+pub trait Listing {
     /// Those that list exactly `name`, which may be `*.parent`; the best one comes first.
     fn listing(&self, name: &str) -> Vec<Candidate>;
 
+    /// The IP addresses that they list, up to [`ADDRESSES_MAX`](crate::selection::ADDRESSES_MAX).
+    fn addresses(&self) -> Vec<IpAddr>;
+}
+
+/// The certificates of resolvers, and the way to request more.
+pub trait Issued: Listing + Debug + Send + Sync {
     fn is_on_demand(&self) -> bool;
 
     /// Requests a certificate for `name`, which has none or needs a better one. `None` if there is nothing to wait for.

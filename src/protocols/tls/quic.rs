@@ -328,19 +328,24 @@ impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicSession for Lazy<T> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
     use rustls::{ClientConfig, RootCertStore};
     use rustls_pki_types::ServerName;
 
     use super::*;
+    use crate::options::Options;
+    use crate::selection::tests::{configured, pair};
+    use crate::{Acceptance, Certificates, Resumption, build};
 
     /// The `ClientHello` of a real client.
     fn hello(name: &'static str) -> Vec<u8> {
-        let config = ClientConfig::builder_with_provider(provider().clone())
+        let mut config = ClientConfig::builder_with_provider(provider().clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
+        config.alpn_protocols = vec![b"h3".to_vec()];
         let name = ServerName::try_from(name).unwrap();
         let version = rustls::quic::Version::V1;
         let mut client =
@@ -360,6 +365,31 @@ mod tests {
         assert_eq!(server_name(&hello("127.0.0.1")).unwrap(), None);
         assert!(is_whole(&[1, 1, 0, 0]).is_err(), "too long");
         assert!(server_name(b"no hello at all").is_err());
+    }
+
+    #[test]
+    fn behind_nat_a_client_without_a_name_gets_the_certificate_of_an_address() {
+        let pair = pair("192.0.2.2", 2020, 3000);
+        let configured = Arc::new(configured(std::slice::from_ref(&pair)));
+        let certificates = Arc::new(Certificates { configured, issued: None });
+        let options = Options::default();
+        let config = build(&options, certificates.clone(), &Resumption::new("", &options)).ok();
+        let default = Acceptance { options: "".into(), config, certificates: Some(certificates) };
+        let tables = Arc::new(Tables::new([], Arc::new(default)));
+        let handshake = Handshake {
+            common: Common::new().unwrap(),
+            tables: || tables.clone(),
+            local: [10, 0, 0, 1].into(),
+            protocol: b"h3",
+        };
+        let parameters = TransportParameters::read(Side::Server, &mut Bytes::new()).unwrap();
+        let waiting = Waiting { version: 1, parameters, hello: hello("192.0.2.2") };
+        let mut session = handshake.begin(&waiting).unwrap().session;
+        session.read_handshake(&waiting.hello).unwrap();
+        let mut response = Vec::new();
+        while session.write_handshake(&mut response).is_some() {}
+        let leaf = pair.leaf().unwrap();
+        assert!(response.windows(leaf.len()).any(|bytes| *bytes == *leaf));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use rustls::ServerConfig;
 use super::certificate::Pair;
 use super::config::Acceptance;
 use super::issued::Pending;
+use super::selection::limited_addresses;
 
 /// How to go on with a handshake.
 pub enum Choice {
@@ -31,6 +32,8 @@ pub struct Tables {
     /// By what stands behind `**.`.
     nested: HashMap<String, Arc<Acceptance>>,
     depths: Depths,
+    /// IP addresses among the names of routers.
+    addresses: Vec<IpAddr>,
     /// For all other names; `None` only in the empty plan.
     default: Option<Arc<Acceptance>>,
 }
@@ -55,6 +58,7 @@ impl Tables {
                 tables.exact.insert(host, acceptance);
             }
         }
+        tables.addresses = limited_addresses(tables.exact.keys().map(String::as_str));
         tables
     }
 
@@ -66,15 +70,17 @@ impl Tables {
         }
     }
 
-    /// Chooses by SNI (any case; `None` where the client sent none); `local` stands in for a missing name.
+    /// Chooses by SNI (any case; `None` where the client sent none). The address that the client has dialed stands in for a
+    /// missing name; `local` is that of the socket.
     pub fn choose(&self, server_name: Option<&str>, local: IpAddr) -> Choice {
+        let address = if server_name.is_some() { local } else { self.dialed(local.to_canonical()) };
         let name = match server_name {
             Some(name) => name.trim_end_matches('.').to_ascii_lowercase(),
             None if self.exact.is_empty() => String::new(),
-            None => local.to_canonical().to_string(),
+            None => address.to_string(),
         };
         let Some(acceptance) = self.find(&name) else { return Choice::Close };
-        match acceptance.config_for(server_name, local) {
+        match acceptance.config_for(server_name, address) {
             Some(config) => Choice::Accept { config, options: acceptance.options.clone() },
             None => Choice::Close,
         }
@@ -89,7 +95,7 @@ impl Tables {
     pub fn certificate(&self, host: &str) -> Option<Arc<Pair>> {
         let acceptance = self.find(host)?;
         acceptance.config.as_ref()?;
-        acceptance.certificates.as_ref().map(|all| all.shown(host))
+        acceptance.certificates.as_ref()?.selector().shown(host)
     }
 
     /// Whether a handshake may wait for an on-demand certificate.
@@ -101,6 +107,20 @@ impl Tables {
     /// See [`Acceptance::demand`].
     pub(super) fn demand(&self, server_name: &str) -> Option<Pending> {
         self.is_on_demand().then(|| self.find(server_name)?.demand(server_name))?
+    }
+
+    /// Behind NAT, the socket has another address than the one that routers and certificates name.
+    fn dialed(&self, local: IpAddr) -> IpAddr {
+        let certificates = self
+            .addresses
+            .iter()
+            .find_map(|address| self.exact.get(&address.to_string())?.certificates.as_ref());
+        let Some(selector) = certificates.map(|all| all.selector()) else { return local };
+        let name = local.to_string();
+        if self.exact.contains_key(&name) || selector.find(&name).is_some() {
+            return local;
+        }
+        selector.translated(local, &self.addresses).unwrap_or(local)
     }
 
     /// The nearest name wins: itself, then `*.`, then `**.` with the longest parent.
@@ -116,6 +136,27 @@ impl Tables {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Certificates;
+    use crate::selection::tests::{configured, pair};
+
+    #[test]
+    fn behind_nat_the_address_of_a_router_stands_in_for_that_of_the_socket() {
+        let certified = ["192.0.2.1", "192.0.2.9", "2001:db8::1", "10.0.0.3"];
+        let configured = Arc::new(configured(&certified.map(|name| pair(name, 2020, 3000))));
+        let certificates = Some(Arc::new(Certificates { configured, issued: None }));
+        let acceptance = Arc::new(Acceptance { options: "".into(), config: None, certificates });
+        let routed = ["192.0.2.5", "192.0.2.9", "2001:db8::1", "10.0.0.2"];
+        let hosts = routed.map(|name| (name.to_owned(), acceptance.clone()));
+        let tables = Tables::new(hosts, acceptance);
+        for (local, dialed) in [
+            ("10.0.0.1", "192.0.2.9"),
+            ("fd00::1", "2001:db8::1"),
+            ("10.0.0.2", "10.0.0.2"),
+            ("10.0.0.3", "10.0.0.3"),
+        ] {
+            assert_eq!(tables.dialed(local.parse().unwrap()).to_string(), dialed);
+        }
+    }
 
     #[test]
     fn the_nearest_name_says_which_options_there_are() {

@@ -50,8 +50,9 @@ pub(super) fn orders(
             orders.index(&whole.names, &planned);
         }
     }
+    let endangered = coverage.endangered();
     // Groups that may make other orders unnecessary come first.
-    let mut groups: Vec<_> = facts.uncovered.iter().collect();
+    let mut groups: Vec<_> = facts.uncovered.iter().chain(&endangered).collect();
     groups.sort_by_cached_key(|(resolver, names)| {
         let is_staging = coverage.policies.get(resolver).is_some_and(Policy::is_staging);
         (is_staging, !names.iter().any(|name| is_wildcard(name)))

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pontoon_tls::hosts::{Filter, Hosts};
+
 use super::*;
 use crate::agenda::Agenda;
 use crate::book::testing::{Memory, fake};
@@ -20,6 +22,9 @@ struct World {
     wanted: BTreeSet<(String, Vec<String>)>,
     held: BTreeMap<Place, Leaf>,
     others: BTreeSet<String>,
+    /// The hosts of routers that name no resolver.
+    hosts: Vec<String>,
+    has_catch_all: bool,
     state: State,
     renewal_infos: BTreeMap<Place, RenewalInfo>,
     is_on_demand: bool,
@@ -27,6 +32,15 @@ struct World {
     issuer: &'static str,
     is_revoked: bool,
     running: BTreeMap<Place, Vec<String>>,
+}
+
+#[derive(Debug)]
+struct CatchAll;
+
+impl Filter for CatchAll {
+    fn takes(&self, _: &str) -> bool {
+        true
+    }
 }
 
 fn names(all: &[&str]) -> Vec<String> {
@@ -46,6 +60,10 @@ impl World {
     fn wants_from(mut self, resolver: &str, all: &[&str]) -> Self {
         self.wanted.insert((resolver.to_owned(), names(all)));
         self
+    }
+
+    fn routes(self, all: &[&str]) -> Self {
+        Self { hosts: names(all), ..self }
     }
 
     /// A certificate of 90 days that is `age` days old.
@@ -107,7 +125,19 @@ impl World {
         let resolvers = [("le", CA), ("other", CA), ("private", OTHER_CA), ("staging", STAGING_CA)];
         let mut agenda =
             Agenda::new(resolvers.map(|(name, ca)| (name.to_owned(), policy(name, ca))).into());
-        let asked = Asked { wanted: self.wanted.clone(), others: self.others.clone() };
+        let mut hosts = Hosts::default();
+        for host in self.wanted.iter().flat_map(|(_, names)| names).chain(&self.hosts) {
+            hosts.add_name(host.clone());
+        }
+        if self.has_catch_all {
+            hosts.add_filter("*".to_owned(), Box::new(CatchAll));
+        }
+        let asked = Asked {
+            wanted: self.wanted.clone(),
+            others: self.others.clone(),
+            hosts: Arc::new(hosts),
+            ..Asked::default()
+        };
         agenda.follow(self.book().inventory(), Arc::new(asked));
         for (place, info) in &self.renewal_infos {
             agenda.set_renewal_info(place.clone(), info.clone());
@@ -385,13 +415,16 @@ fn an_on_demand_name_that_fails_does_not_block_the_renewal_of_the_others() {
 #[test]
 fn a_name_that_moves_is_ordered_at_once_and_only_by_its_new_resolver() {
     for resolver in ["other", "private", "staging"] {
-        for (is_on_demand, age) in [(false, 1), (true, 1), (true, 89), (false, 91)] {
+        for (is_on_demand, age) in [(false, 1), (true, 1), (true, 80), (false, 91)] {
             let world = World { is_on_demand, ..World::default() }.holds(&["a.test"], age);
             let world = world.records(&["a.test"], issued_by(CA)).wants_from(resolver, &["a.test"]);
             assert_eq!(world.ordering_resolvers(), [resolver]);
             assert_eq!(world.record(&["a.test"]).superseded, ["a.test"]);
         }
     }
+    let late = World::default().holds(&["a.test"], 89).records(&["a.test"], issued_by(CA));
+    let resolvers = late.wants_from("private", &["a.test"]).ordering_resolvers();
+    assert_eq!(resolvers, ["le", "private"], "visitors still get it shortly before its expiry");
     let both = ["a.test", "b.test"];
     let world = World::default()
         .holds(&both, 1)
@@ -513,4 +546,51 @@ fn a_failure_is_forgotten_with_the_router_that_caused_it() {
     assert_eq!(world.decide().records, BTreeMap::from([(place(&["a.test"]), None)]));
     let still = world.wants(&["a.test"]);
     assert!(still.decide().records.is_empty());
+}
+
+/// A certificate that no router has requested for 40 days.
+fn unrequested(all: &[&str], age: u64, record: Record) -> World {
+    World::default().holds(all, age).records(all, Record { unused_since: NOW - 40 * DAY, ..record })
+}
+
+#[test]
+fn a_certificate_is_renewed_while_a_host_gets_it() {
+    for listed in ["a.test", "*.test"] {
+        let world = |age| unrequested(&[listed], age, Record::default());
+        assert!(world(70).routes(&["x.y.test"]).due().is_empty());
+        assert_eq!(world(70).routes(&["a.test"]).due(), [[listed]]);
+        assert_eq!(world(70).routes(&["a.test"]).record(&[listed]).unused_since, 0);
+        assert_eq!(World { has_catch_all: true, ..world(70) }.due(), [[listed]]);
+        let expired = world(95).routes(&["a.test"]).decide();
+        assert_eq!((expired.due.len(), expired.ended.len()), (1, 0));
+    }
+    let hidden = unrequested(&["*.test"], 70, Record::default()).holds(&["a.test"], 1);
+    assert!(hidden.routes(&["a.test"]).due().is_empty(), "its only host gets another one");
+}
+
+#[test]
+fn a_catch_all_keeps_neither_a_former_customer_nor_a_domain_that_has_left() {
+    let departed = || {
+        let record = Record { departed: true, ..Record::default() };
+        World { is_on_demand: true, has_catch_all: true, ..unrequested(&["a.test"], 91, record) }
+    };
+    assert_eq!(departed().decide().ended.len(), 1);
+    assert_eq!(departed().routes(&["a.test"]).due().len(), 1, "a router names it");
+    let failing = |failures| World {
+        has_catch_all: true,
+        ..unrequested(&["a.test"], 91, failed_for("a.test", failures))
+    };
+    assert_eq!([1, 17].map(|failures| failing(failures).decide().ended.len()), [0, 1]);
+    assert!(failing(17).routes(&["a.test"]).decide().ended.is_empty());
+}
+
+#[test]
+fn a_served_name_is_ordered_without_another_that_fails() {
+    let both = ["a.test", "sold.test"];
+    let world = |failures| unrequested(&both, 70, failed_for("sold.test", failures)).routes(&both);
+    assert!(world(1).due().is_empty(), "there is time for a retry");
+    assert_eq!(world(2).due(), [["a.test"]]);
+    let retry = Record { next_try: 0, ..failed_for("sold.test", 2) };
+    let split = unrequested(&both, 70, retry).routes(&both).holds(&["a.test"], 0);
+    assert_eq!(split.due(), [["sold.test"]]);
 }

@@ -1,5 +1,6 @@
 //! A compiled router, and the parts that its route is made of.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_config::text::Text;
@@ -54,6 +55,13 @@ impl Kept {
     /// True if it takes part in conflicts between TLS options.
     pub(crate) fn asks_other_tls(&self) -> bool {
         self.tls().is_some_and(|options| *options != DEFAULT)
+    }
+
+    /// Whether handshakes need to know its hosts: it has other TLS options, or names an address, for which clients send no name.
+    pub(crate) fn affects_handshakes(&self) -> bool {
+        let hosts = || self.rule.iter().flat_map(|rule| rule.hosts());
+        self.asks_other_tls()
+            || (self.tls().is_some() && hosts().any(|host| host.parse::<IpAddr>().is_ok()))
     }
 
     /// Whether its route consists of `parts`. `None` matches a router without a route.

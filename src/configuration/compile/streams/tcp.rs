@@ -40,6 +40,16 @@ impl Router {
         self.rule.as_ref().map(|rule| rule.server_names()).unwrap_or_default()
     }
 
+    /// The servers that its rule takes without naming them.
+    pub(crate) fn host_filters(&self) -> Vec<router::HostFilter> {
+        self.rule.as_ref().map(|rule| rule.host_filters()).unwrap_or_default()
+    }
+
+    /// Its `tls`, unless it passes TLS through.
+    pub(crate) fn termination(&self) -> Option<&RouterTls> {
+        self.report.options.tls.as_ref().filter(|tls| !tls.passthrough)
+    }
+
     /// Its entry in the routing tables, and whether it applies to TLS connections.
     pub fn entry(&self, name: &Arc<str>) -> Option<(Entry<Arc<Route>>, bool)> {
         let (rule, route) = (self.rule.clone()?, self.route.clone()?);

@@ -1,6 +1,7 @@
 //! Keeps this peer's [`Inventory`] up to date, and finds certificates in it for handshakes.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::on_demand::Gate;
 use pontoon_cluster::Replica;
-use pontoon_tls::issued::{Candidate, Issued, Pending};
+use pontoon_tls::issued::{Candidate, Issued, Listing, Pending};
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -50,16 +51,17 @@ pub(super) struct Served {
     pub(super) gate: Arc<ArcSwapOption<Gate>>,
 }
 
-impl Issued for Served {
+impl Listing for Served {
     fn listing(&self, name: &str) -> Vec<Candidate> {
-        let inventory = self.index.current.load();
-        inventory
-            .listing(name)
-            .iter()
-            .map(|one| Candidate { pair: one.pair.clone(), flaws: one.flaws(name) })
-            .collect()
+        Listing::listing(&**self.index.current.load(), name)
     }
 
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.index.current.load().addresses()
+    }
+}
+
+impl Issued for Served {
     fn is_on_demand(&self) -> bool {
         self.gate.load().is_some()
     }

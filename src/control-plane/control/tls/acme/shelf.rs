@@ -113,7 +113,12 @@ impl Book for Shelf {
             now.compiled.configured_certificates().filter(|pair| pair.not_after > time).collect();
         let until = valid.iter().map(|pair| pair.not_after).min().unwrap_or(i64::MAX);
         let others = valid.iter().flat_map(|pair| pair.names.iter().cloned()).collect();
-        let mut asked = Arc::new(Asked { wanted: wanted.collect(), others });
+        let mut asked = Arc::new(Asked {
+            wanted: wanted.collect(),
+            others,
+            configured: now.compiled.handshake_certificates().configured.clone(),
+            hosts: now.compiled.tls_hosts().clone(),
+        });
         // An equal value keeps its `Arc`, so that orders are not evaluated again.
         if let Some(before) = known.as_ref().filter(|before| before.asked == asked) {
             asked = before.asked.clone();

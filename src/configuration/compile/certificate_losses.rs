@@ -1,0 +1,138 @@
+//! Finds the hosts that a change would leave without a valid certificate.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::compilation::Compiled;
+use super::hosts::Handshake;
+use super::object_report::Status;
+use super::routers::compiled::Kept;
+
+/// The hosts that get a valid certificate from `before`, and still have a router but no valid certificate in `after`.
+pub fn between(before: &Compiled, after: &Compiled) -> BTreeSet<String> {
+    let [old, new] = [before, after].map(|it| it.handshake_certificates().selector());
+    let has_same_tls = Arc::ptr_eq(&before.memory.tls, &after.memory.tls);
+    let routers: Vec<&Arc<Kept>> = if has_same_tls {
+        let changes =
+            before.memory.routers.names().differences(after.memory.routers.names(), Arc::ptr_eq);
+        changes.into_iter().filter_map(|change| change.new).collect()
+    } else {
+        after.memory.routers.iter().collect()
+    };
+    let mut named = http_handshakes(after, routers);
+    if !Arc::ptr_eq(&before.memory.streams, &after.memory.streams) {
+        named.extend(tcp_handshakes(after));
+    }
+    named.retain(|(host, handshake)| !is_valid(after, host, handshake) && old.is_valid(host));
+    let mut lost = BTreeSet::new();
+    if !named.is_empty() {
+        let failing: BTreeSet<String> = named.into_iter().map(|(host, _)| host).collect();
+        let mut earlier = http_handshakes(before, before.memory.routers.iter().collect());
+        earlier.extend(tcp_handshakes(before));
+        earlier.retain(|(host, it)| failing.contains(host) && is_valid(before, host, it));
+        lost.extend(earlier.into_iter().map(|(host, _)| host));
+    }
+    if !has_same_tls {
+        // The hosts of a pattern are known only from the certificates that they get.
+        let names = before.listed_certificates.iter().flat_map(|pair| &pair.names);
+        let is_lost = |name: &&String| {
+            old.is_valid(name) && !new.is_valid(name) && after.tls_hosts().is_filtered(name)
+        };
+        lost.extend(names.filter(is_lost).cloned());
+    }
+    lost
+}
+
+/// The hosts that these routers name, with their handshakes. Disabled routers are omitted.
+fn http_handshakes(compiled: &Compiled, routers: Vec<&Arc<Kept>>) -> Vec<(String, Handshake)> {
+    let mut found = Vec::new();
+    for router in routers.into_iter().filter(|it| it.report.status != Status::Disabled) {
+        let Some(root) = compiled.terminating(router) else { continue };
+        for host in router.rule.iter().flat_map(|rule| rule.hosts()) {
+            for entry_point in &root.report.using {
+                found.push((host.clone(), compiled.handshake(entry_point, &host)));
+            }
+        }
+    }
+    found
+}
+
+fn tcp_handshakes(compiled: &Compiled) -> Vec<(String, Handshake)> {
+    let mut found = Vec::new();
+    for (name, router) in &compiled.memory.streams.tcp.routers {
+        let Some(tls) = router.termination() else { continue };
+        for host in router.server_names() {
+            let handshake = compiled.tcp_handshake(name, &tls.options, &host);
+            found.push((host, handshake));
+        }
+    }
+    found
+}
+
+fn is_valid(compiled: &Compiled, host: &str, handshake: &Handshake) -> bool {
+    matches!(handshake, Handshake::Serves(_))
+        && compiled.handshake_certificates().selector().is_valid(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::compile;
+    use crate::testing::{compiled, settings, sources};
+
+    fn pair(name: &str) -> Value {
+        let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        json!({"certFile": made.cert.pem(), "keyFile": made.signing_key.serialize_pem()})
+    }
+
+    fn lost(edit: impl FnOnce(&mut Value)) -> Vec<String> {
+        let router =
+            |rule: &str| json!({"rule": rule, "service": "s", "entryPoints": ["websecure"]});
+        let names = ["a.test", "tcp.test", "passed.test", "x.shop.test", "unused.test"];
+        let mut configuration = json!({
+            "http": {
+                "services": {"s": {"loadBalancer": {"servers": [{"url": "http://127.0.0.1"}]}}},
+                "routers": {
+                    "a": router("Host(`a.test`) || Host(`never.test`)"),
+                    "default": router("Host(`a.default.test`)"),
+                    "shops": router(r"HostRegexp(`^[a-z]+\.shop\.test$`)"),
+                },
+            },
+            "tcp": {
+                "services": {"s": {"loadBalancer": {"servers": [{"address": "127.0.0.1:1"}]}}},
+                "routers": {
+                    "t": {"rule": "HostSNI(`tcp.test`)", "service": "s", "tls": {}},
+                    "p": {"rule": "HostSNI(`passed.test`)", "service": "s", "tls": {"passthrough": true}},
+                },
+            },
+            "tls": {
+                "certificates": names.map(pair),
+                "options": {"strict": {"sniStrict": true}},
+                "stores": {"default": {"defaultCertificate": pair("*.default.test")}},
+            },
+        });
+        let before = compiled(&configuration);
+        edit(&mut configuration);
+        let after = compile(&sources(&configuration), &settings(), &before);
+        between(&before, &after).into_iter().collect()
+    }
+
+    #[test]
+    fn only_hosts_that_keep_a_router_lose_a_certificate() {
+        assert_eq!(
+            lost(|it| it["tls"]["certificates"] = json!([])),
+            ["a.test", "tcp.test", "x.shop.test"]
+        );
+        assert!(lost(|it| *it = json!({})).is_empty());
+        assert!(lost(|it| it["tls"]["certificates"][0] = pair("*.test")).is_empty());
+    }
+
+    #[test]
+    fn a_host_can_lose_the_default_certificate() {
+        assert_eq!(lost(|it| it["tls"]["stores"] = json!({})), ["a.default.test"]);
+        let strict = json!({"options": "strict"});
+        assert_eq!(lost(|it| it["http"]["routers"]["default"]["tls"] = strict), ["a.default.test"]);
+    }
+}

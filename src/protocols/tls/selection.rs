@@ -1,0 +1,318 @@
+//! Which certificate a name gets. Handshakes, renewals, the diagnosis and the warnings of a write all ask [`Selector`].
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use super::certificate::{Pair, generated_default};
+use super::issued::{Candidate, Flaws, Listing};
+
+/// How many addresses of each source a handshake without a server name compares.
+pub const ADDRESSES_MAX: usize = 16;
+
+/// Certificates by name, the preferred one first.
+type ByName = HashMap<String, Vec<Arc<Pair>>>;
+
+/// The certificates of `tls.certificates` and of the default store, by the names they are for.
+#[derive(Debug, Default)]
+pub struct Configured {
+    /// Full names and IP addresses.
+    exact: ByName,
+    /// Wildcards by what stands behind `*.`.
+    wildcard: ByName,
+    /// Common names. As in Traefik they count, too, but hide no certificate that is really for the name.
+    common: ByName,
+    addresses: Vec<IpAddr>,
+    /// Presented where no name matches.
+    default: Option<Arc<Pair>>,
+    /// The names of `defaultGeneratedCert`, the main one first: once a certificate for them exists, it is the default.
+    default_names: Vec<String>,
+}
+
+/// Chooses among the configured certificates and those of resolvers, at one moment. Names are in lower case, without a
+/// trailing dot.
+#[derive(Clone, Copy)]
+pub struct Selector<'a> {
+    pub configured: &'a Configured,
+    pub issued: Option<&'a dyn Listing>,
+    /// Seconds since 1970.
+    pub now: i64,
+}
+
+/// Why clients would reject a certificate, the gravest reason first. Less is better.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_expired: bool,
+    is_premature: bool,
+    flaws: Flaws,
+}
+
+/// A certificate that could be served for a name.
+struct Ranked {
+    pair: Arc<Pair>,
+    rank: Rank,
+}
+
+/// Whether a name needs an on-demand order.
+pub(super) enum Need {
+    None,
+    /// Its certificate can be served meanwhile.
+    Replacement,
+    Certificate,
+}
+
+impl Configured {
+    /// Of two certificates for one name, the one that expires later is preferred. A self-signed one comes last, because it
+    /// tends to outlive those that clients trust. Otherwise the order of `pairs` decides.
+    pub fn new(pairs: &[Arc<Pair>], default: Arc<Pair>, default_names: Vec<String>) -> Self {
+        let mut all = Self { default: Some(default), default_names, ..Self::default() };
+        for pair in pairs {
+            let name = pair.common_name().to_ascii_lowercase();
+            if !pair.names.contains(&name) {
+                all.common.entry(name).or_default().push(pair.clone());
+            }
+            for name in &pair.names {
+                let (names, key) = match name.strip_prefix("*.") {
+                    Some(parent) => (&mut all.wildcard, parent),
+                    None => (&mut all.exact, name.as_str()),
+                };
+                names.entry(key.to_owned()).or_default().push(pair.clone());
+            }
+        }
+        for names in [&mut all.exact, &mut all.wildcard, &mut all.common] {
+            for rivals in names.values_mut() {
+                rivals.sort_by_cached_key(|pair| (pair.is_self_signed(), Reverse(pair.not_after)));
+            }
+        }
+        all.addresses = limited_addresses(all.exact.keys().map(String::as_str));
+        all
+    }
+}
+
+impl Selector<'_> {
+    /// The certificate for `name`: exact, else one-label wildcard. One that has expired, is not valid yet or has [`Flaws`]
+    /// serves only names without a better one. `*.parent` stands for the hosts that have no certificate of their own.
+    pub fn find(&self, name: &str) -> Option<Arc<Pair>> {
+        self.best(name).map(|it| it.pair)
+    }
+
+    /// The certificate for `name`, or the one for names that have none.
+    pub fn shown(&self, name: &str) -> Option<Arc<Pair>> {
+        self.find(name).or_else(|| self.default())
+    }
+
+    /// Whether a handshake for `name` gets exactly this certificate.
+    pub fn serves(&self, pair: &Arc<Pair>, name: &str) -> bool {
+        self.find(name).is_some_and(|found| Arc::ptr_eq(&found, pair))
+    }
+
+    /// Whether `name` gets a certificate that is for it, within its lifetime, and neither revoked nor from a staging CA.
+    pub fn is_valid(&self, name: &str) -> bool {
+        self.best(name).or_else(|| self.best_default()).is_some_and(|Ranked { pair, rank }| {
+            let flaws = Flaws { is_superseded: false, ..rank.flaws };
+            pair.covers(name) && Rank { flaws, ..rank } == Rank::default()
+        })
+    }
+
+    /// The certificate for names that have none.
+    pub fn default(&self) -> Option<Arc<Pair>> {
+        self.best_default().map(|it| it.pair)
+    }
+
+    /// The certificate for a client that names no server, if there is none for the address that it has connected to.
+    pub(super) fn nameless(&self) -> Option<Arc<Pair>> {
+        let mut addresses = self.configured.addresses.clone();
+        addresses.extend(self.issued.iter().flat_map(|issued| issued.addresses()));
+        // After a change of the public address, the certificate for the former one can no longer be renewed.
+        addresses.sort_by_cached_key(|address| {
+            Reverse(self.find(&address.to_string()).map(|pair| pair.not_after))
+        });
+        // IPv6 is rarely translated.
+        let address = self.translated(Ipv4Addr::UNSPECIFIED.into(), &addresses);
+        address.and_then(|it| self.find(&it.to_string())).or_else(|| self.default())
+    }
+
+    /// Which of `addresses` a client has most likely dialed, if NAT has turned it into `local`. `None` if none of them has a
+    /// certificate, or if the operator has chosen a default certificate for such clients.
+    pub(super) fn translated(&self, local: IpAddr, addresses: &[IpAddr]) -> Option<IpAddr> {
+        let is_generated = |pair| generated_default().is_ok_and(|it| Arc::ptr_eq(&it, &pair));
+        if addresses.is_empty() || !self.default().is_none_or(is_generated) {
+            return None;
+        }
+        let ranked = addresses.iter().filter_map(|&address| {
+            let is_expired = self.best(&address.to_string())?.rank.is_expired;
+            Some(((is_expired, address.is_ipv4() != local.is_ipv4(), scope(address)), address))
+        });
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
+    }
+
+    pub(super) fn need(&self, name: &str) -> Need {
+        let mut need = Need::Certificate;
+        for candidate in self.candidates(name).filter(|it| !it.rank.is_expired) {
+            if !candidate.rank.flaws.needs_replacement() {
+                return Need::None;
+            }
+            need = Need::Replacement;
+        }
+        need
+    }
+
+    /// Names that other certificates cover are not ordered: then no certificate has them all, and one for the main name does.
+    fn best_default(&self) -> Option<Ranked> {
+        let Configured { default, default_names, .. } = self.configured;
+        let order = |it: &Ranked| {
+            let is_complete = default_names.iter().all(|name| it.pair.covers(name));
+            (Reverse(it.rank), is_complete, it.pair.not_after)
+        };
+        let ordered = default_names.first().and_then(|it| self.candidates(it).max_by_key(order));
+        ordered.or_else(|| default.as_ref().map(|pair| self.rank_configured(pair)))
+    }
+
+    fn best(&self, name: &str) -> Option<Ranked> {
+        let mut best: Option<Ranked> = None;
+        for candidate in self.candidates(name) {
+            if candidate.rank == Rank::default() {
+                return Some(candidate);
+            }
+            if best.as_ref().is_none_or(|best| candidate.rank < best.rank) {
+                best = Some(candidate);
+            }
+        }
+        best
+    }
+
+    /// All certificates for `name`, the preferred one first. Later ones are looked up only if they are asked for.
+    fn candidates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Ranked> + 'a {
+        let configured = move |names: &'a ByName, name: &'a str| {
+            let pairs = std::iter::once(name).filter_map(|name| names.get(name)).flatten();
+            pairs.map(move |pair| self.rank_configured(pair))
+        };
+        let exact = (!name.starts_with("*.")).then_some(name).into_iter().flat_map(move |name| {
+            let issued = self.issued.iter().flat_map(move |it| it.listing(name));
+            configured(&self.configured.exact, name).chain(issued.map(|it| self.rank_issued(it)))
+        });
+        let wildcards = name.split_once('.').into_iter().flat_map(move |(_, parent)| {
+            let issued = self.issued.iter().flat_map(move |it| it.listing(&format!("*.{parent}")));
+            configured(&self.configured.wildcard, parent)
+                .chain(issued.map(|it| self.rank_issued(it)))
+        });
+        exact.chain(wildcards).chain(configured(&self.configured.common, name))
+    }
+
+    fn rank_configured(&self, pair: &Arc<Pair>) -> Ranked {
+        let rank = Rank {
+            is_expired: pair.not_after <= self.now,
+            is_premature: pair.not_before > self.now,
+            flaws: Flaws::default(),
+        };
+        Ranked { pair: pair.clone(), rank }
+    }
+
+    /// A certificate from a resolver is valid when it arrives, so it seems premature only if this machine's clock is behind.
+    fn rank_issued(&self, candidate: Candidate) -> Ranked {
+        let Candidate { pair, flaws } = candidate;
+        let rank = Rank { is_expired: pair.not_after <= self.now, is_premature: false, flaws };
+        Ranked { pair, rank }
+    }
+}
+
+/// Up to [`ADDRESSES_MAX`] of the IP addresses among `names`, public ones first.
+pub(super) fn limited_addresses<'a>(names: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
+    let mut addresses: Vec<IpAddr> = names.filter_map(|name| name.parse().ok()).collect();
+    addresses.sort_unstable_by_key(|address| (scope(*address), *address));
+    addresses.truncate(ADDRESSES_MAX);
+    addresses
+}
+
+/// From where an address can be reached.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    Public,
+    Private,
+    Loopback,
+}
+
+fn scope(address: IpAddr) -> Scope {
+    match address {
+        _ if address.is_loopback() => Scope::Loopback,
+        IpAddr::V4(it) if it.is_private() || it.is_link_local() => Scope::Private,
+        IpAddr::V6(it) if it.is_unique_local() || it.is_unicast_link_local() => Scope::Private,
+        IpAddr::V4(_) | IpAddr::V6(_) => Scope::Public,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// In 2027.
+    const NOW: i64 = 1_800_000_000;
+
+    fn parameters(name: &str, from: i32, until: i32) -> rcgen::CertificateParams {
+        let mut parameters = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+        parameters.not_before = rcgen::date_time_ymd(from, 1, 1);
+        parameters.not_after = rcgen::date_time_ymd(until, 1, 1);
+        parameters
+    }
+
+    /// Self-signed, and valid between these years.
+    pub(crate) fn pair(name: &str, from: i32, until: i32) -> Arc<Pair> {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = parameters(name, from, until).self_signed(&key).unwrap();
+        Arc::new(Pair::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap())
+    }
+
+    pub(crate) fn configured(pairs: &[Arc<Pair>]) -> Configured {
+        Configured::new(pairs, generated_default().unwrap(), Vec::new())
+    }
+
+    pub(crate) fn selector(configured: &Configured) -> Selector<'_> {
+        Selector { configured, issued: None, now: NOW }
+    }
+
+    #[test]
+    fn the_later_expiry_wins_once_that_certificate_is_valid() {
+        let pairs = [(2020, 2030), (2020, 2040), (2035, 2050), (2000, 2001)]
+            .map(|(from, until)| pair("a.test", from, until));
+        let all = configured(&pairs);
+        assert!(selector(&all).serves(&pairs[1], "a.test"));
+        let later = Selector { now: pairs[2].not_before, ..selector(&all) };
+        assert!(later.serves(&pairs[2], "a.test"));
+    }
+
+    #[test]
+    fn a_self_signed_certificate_does_not_displace_one_from_a_ca() {
+        let mut authority = parameters("ca.test", 2020, 2060);
+        authority.distinguished_name.push(rcgen::DnType::CommonName, "CA");
+        let issuer = rcgen::Issuer::new(authority, rcgen::KeyPair::generate().unwrap());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let signed = parameters("a.test", 2020, 2030).signed_by(&key, &issuer).unwrap();
+        let signed = Arc::new(Pair::from_pem(&signed.pem(), &key.serialize_pem()).unwrap());
+        let all = configured(&[pair("a.test", 2020, 2050), signed.clone()]);
+        assert!(selector(&all).serves(&signed, "a.test"));
+    }
+
+    #[test]
+    fn a_name_is_valid_only_within_the_lifetime_of_a_certificate_that_covers_it() {
+        let pairs = [pair("old.test", 2000, 2001), pair("early.test", 2040, 2050)];
+        let all = Configured::new(&pairs, pair("*.default.test", 2020, 2030), Vec::new());
+        let valid = ["old.test", "early.test", "other.test", "a.default.test"]
+            .map(|name| selector(&all).is_valid(name));
+        assert_eq!(valid, [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_client_without_a_name_gets_the_newest_public_address_before_the_generated_default() {
+        let pairs = [
+            pair("127.0.0.1", 2020, 2090),
+            pair("10.0.0.1", 2020, 2090),
+            pair("2001:db8::1", 2020, 2090),
+            pair("192.0.2.1", 2020, 2030),
+            pair("192.0.2.2", 2020, 2040),
+        ];
+        assert_eq!(selector(&configured(&pairs)).nameless().unwrap().names, ["192.0.2.2"]);
+        let chosen = Configured::new(&pairs, pair("own.test", 2020, 2030), Vec::new());
+        assert_eq!(selector(&chosen).nameless().unwrap().names, ["own.test"]);
+    }
+}
