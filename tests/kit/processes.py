@@ -52,3 +52,10 @@ def wrong_clock(offset: str) -> dict[str, str]:
     """The variables that shift a program's wall clock by `offset`, such as `-2h`. Needs libfaketime."""
     (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
     return {"LD_PRELOAD": str(library), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"}
+
+
+def adjustable_clock(file: Path) -> dict[str, str]:
+    """Like `wrong_clock`, but the offset is read from `file`, which may be replaced while the program runs."""
+    (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    source = {"FAKETIME_TIMESTAMP_FILE": str(file), "FAKETIME_NO_CACHE": "1"}
+    return {"LD_PRELOAD": str(library), "DONT_FAKE_MONOTONIC": "1", **source}
