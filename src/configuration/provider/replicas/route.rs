@@ -117,7 +117,8 @@ fn with_names_for_patterns(rule: &str) -> String {
     let mut parts = rule.split('`');
     while let Some(code) = parts.next() {
         let Some(argument) = parts.next() else { return result + code };
-        let has_dot = argument.contains("\\.") || argument.contains("[.]");
+        // In a template of the syntax v2, such as `{name:.+}.example.com`, a dot needs no escape.
+        let has_dot = ["\\.", "[.]", "}."].into_iter().any(|dot| argument.contains(dot));
         let matcher = code.trim_end().strip_suffix("Regexp(");
         match matcher.filter(|it| has_dot && (it.ends_with("Host") || it.ends_with("HostSNI"))) {
             Some(start) => result.extend([start, "(`name.example`"]),

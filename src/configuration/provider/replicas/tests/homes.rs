@@ -228,7 +228,8 @@ const TOOL: &str =
 fn a_router_without_a_host_name_spares_the_sites_of_other_hosts() {
     for order in ["", "http.routers.tool.priority=1000"] {
         let shop = |id| container(id, "shop/web", &[SHOP]);
-        let tool = container(2, "tool/web", &[TOOL, order]);
+        let tool =
+            container(2, "tool/web", &[TOOL, order, "http.routers.tool.entrypoints=web,private"]);
         let mut hosts = [host("a", &[shop(1)]), host("b", std::slice::from_ref(&tool))];
         for name in ["a", "b", "c"] {
             let merged = at(name, &hosts);
