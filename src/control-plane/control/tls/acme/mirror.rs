@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::options::Acme;
@@ -20,6 +21,8 @@ use crate::tls::stamp::Stamp;
 
 /// After a write, the next one waits this many times as long as it took. A file can have thousands of certificates.
 const REST_FACTOR: u32 = 4;
+/// A write may also be slow because the disk has stalled.
+const REST_MAX: Duration = Duration::from_secs(30);
 
 /// What was written last.
 #[derive(Default)]
@@ -54,7 +57,7 @@ pub(super) async fn run(resolvers: &Resolvers, stop: &CancellationToken) {
         let has_failed = !resolvers.write_errors.lock().is_empty();
         let (mirror, changes, reloads) = (&mirror, &mut changes, &mut reloads);
         let next = async {
-            sleep(start.elapsed() * REST_FACTOR).await;
+            sleep((start.elapsed() * REST_FACTOR).min(waits::capped(REST_MAX))).await;
             let has_news = async {
                 while changes.changed().await.is_ok() && mirror.has(&resolvers.store.inventory()) {}
             };
