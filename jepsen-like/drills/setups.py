@@ -103,13 +103,21 @@ def add_sources(world: World, host: Host) -> None:
 
 
 def add_extensions(host: Host) -> None:
-    append(host, {"certificatesResolvers": {"letsencrypt": {"acme": {**RESOLVER, "caCertificates": [CA_FILE]}}}})
+    configure(host, "certificatesResolvers", letsencrypt={"acme": {**RESOLVER, "caCertificates": [CA_FILE]}})
     append(host, {"experimental": {"plugins": {"bouncer": BOUNCER}}})
 
 
 def add_local_port(host: Host) -> None:
     host.configure("entryPoints", traefik={"address": "127.0.0.1:8080"})
     append(host, {"ping": {"entryPoint": "traefik"}})
+
+
+def configure(host: Host, section: str, **options: object) -> None:
+    """Sets options in a section that the startup configuration may not have yet."""
+    if f"{section}:" in host.read(STARTUP).splitlines():
+        host.configure(section, **options)
+    else:
+        append(host, {section: options})
 
 
 def append(host: Host, sections: dict[str, dict[str, object]]) -> None:

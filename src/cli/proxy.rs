@@ -65,7 +65,7 @@ pub(super) struct Arguments {
 enum Tls {
     None,
     Local(certificate::Files),
-    /// `starter` is the startup configuration. With `is_stateless`, the command runs it without data directory and dashboard.
+    /// `starter` is the startup configuration. With `is_stateless`, the command runs it without data directory, dashboard and local CA.
     LetsEncrypt {
         starter: String,
         is_stateless: bool,
@@ -98,6 +98,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if matches!(proxy.tls, Tls::LetsEncrypt { is_stateless: true, .. }) {
         loaded.startup.cluster = None;
         loaded.startup.api = None;
+        loaded.startup.certificates_resolvers.retain(|_, resolver| resolver.acme.is_some());
         loaded.startup.entry_points.remove(LOCAL_ENTRY_POINT);
     }
     let routes = Some(entries_of(&text).map_err(anyhow::Error::msg)?);

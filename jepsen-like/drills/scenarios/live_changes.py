@@ -22,10 +22,7 @@ SECURE = {"address": ":443", "http": {"tls": {}}}
 
 def reload(world: World, section: str, **options: object) -> None:
     for host in world.hosts:
-        if f"{section}:" in host.read(STARTUP).splitlines():
-            host.configure(section, **options)
-        else:
-            setups.append(host, {section: options})
+        setups.configure(host, section, **options)
     require(section in world.hosts[0].run("pontoon reload --all"), f"the reload has not applied `{section}`")
 
 

@@ -73,7 +73,10 @@ pub(super) fn print_local_servers(requirements: &Requirements) {
             .to_owned(),
         line: owner_line(&requirements.peer),
     });
-    print("Each peer will look for these servers on its own machine:", &Vec::from_iter(obstacles));
+    print(
+        "Each peer will look for these servers on its own machine:",
+        &obstacles.collect::<Vec<_>>(),
+    );
 }
 
 impl Machine<'_> {
@@ -217,7 +220,7 @@ fn server_obstacle(requirement: &Requirement, server: &Server, peer: &str) -> Ob
         let place = if object.ends_with("@file") {
             "in the route file on every peer"
         } else {
-            "at its source"
+            "where it is defined"
         };
         let remedy = format!(
             "Start that server here too. If only {peer} runs it, add this line to it {place}"

@@ -123,6 +123,8 @@ class Readme(Growth):
             )
 
     def type(self, machine, command, expected=""):
+        if "--print" in command:
+            self.running.pop().stop()
         if FOREGROUND.fullmatch(command):
             self.restart(machine, command)
         elif expected:
@@ -206,7 +208,7 @@ class Traefik(Growth):
         joins = re.findall(r"pontoon join pj1_\S+", output)
         output = succeed(second, joins[0])
         self.assertIn("shop.example: service shop@file uses http://127.0.0.1:3000", output)
-        self.assertNotIn("blog", output)
+        self.assertNotIn("blog.example", output)
         repair = re.search(r"(?m)^ +(owner: .*)", output)[1]
         for machine, routes in [(self.first, "dynamic"), (second, "/etc/pontoon/dynamic")]:
             machine.do(f"echo '            {repair}' >> {routes}/shop.yml")
@@ -305,10 +307,11 @@ class Commands(unittest.TestCase):
             "fine-everywhere": balancer("http://127.0.0.1:3000"),
         }
         routers = {name: {"rule": f"Host(`{name}.example`)", "service": name} for name in services}
-        routers["guarded"]["middlewares"] = ["login"]
+        routers["guarded"]["middlewares"] = ["chain"]
         services |= {"part": balancer("http://[::1]:3004"), "fine-unused": balancer("http://localhost:3005")}
         http = {"routers": routers, "services": services}
         http["middlewares"] = {"login": {"forwardAuth": {"address": "http://127.0.0.1:9091/verify"}}}
+        http["middlewares"]["chain"] = {"chain": {"middlewares": ["login"]}}
         routes = {"http": http}
         for protocol, rule in [("tcp", {"rule": "HostSNI(`*`)"}), ("udp", {})]:
             routes[protocol] = {

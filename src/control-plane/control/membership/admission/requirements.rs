@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pontoon_compile::source::{INTERNAL, split};
+use pontoon_compile::source::{INTERNAL, qualify, split};
 use pontoon_compile::{Compiled, ObjectReport};
 use pontoon_http::url::{redact, replace_login};
 use pontoon_startup::Startup;
@@ -24,6 +24,8 @@ const SITES_MAX: usize = 50;
 const LOOKUPS_MAX: usize = 64;
 /// Host-local names are in `/etc/hosts`, so a slow lookup is not one of them.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const TCP: &str = "TCP ";
+const UDP: &str = "UDP ";
 /// Options of services, middlewares and providers that name a server to connect to.
 const ADDRESS_OPTIONS: [&str; 6] =
     ["address", "baseUrl", "crowdsecLapiHost", "endpoint", "endpoints", "url"];
@@ -79,12 +81,19 @@ pub struct Server {
     pub can_have_owner: bool,
 }
 
-/// Collects the needs in the options of one object.
-struct Collector<'a> {
-    /// The name of the machine that has to meet them.
+/// What the options of one service, middleware or provider say.
+#[derive(Default)]
+struct Object<'a> {
+    /// The name of the machine that has to meet its needs.
     newcomer: &'a str,
-    is_udp: bool,
+    /// `TCP `, `UDP `, or nothing for HTTP. It begins the labels of objects, such as `TCP service db@file`.
+    protocol: &'static str,
+    provider: &'a str,
+    /// The routers that name it themselves.
+    routers: Vec<&'a Arc<str>>,
     needs: Vec<Need>,
+    /// The labels of the services and middlewares that it passes requests to.
+    parts: Vec<String>,
 }
 
 impl Requirements {
@@ -103,7 +112,7 @@ impl Requirements {
             .chain(tcp.routers.iter().map(|(name, it)| (&it.report.using, tcp_sites(name))))
             .chain(udp.routers.iter().map(|(name, it)| (&it.using, udp_sites(name))));
         for (using, sites) in routers {
-            for name in using.iter() {
+            for name in using {
                 entry_points.entry(name.to_string()).or_default().extend(sites.iter().cloned());
             }
         }
@@ -113,19 +122,20 @@ impl Requirements {
             all.push(Requirement::new(need, format!("entry point {name}"), sites));
         }
 
-        let collector = |is_udp| Collector { newcomer, is_udp, needs: Vec::new() };
-        for (name, service) in &report.services {
-            all.extend(collector(false).of_object("service", name, &service.object, &http_sites));
-        }
-        for (name, middleware) in &report.middlewares {
-            all.extend(collector(false).of_object("middleware", name, middleware, &http_sites));
-        }
-        for (name, it) in &tcp.services {
-            all.extend(collector(false).of_object("TCP service", name, &it.object, &tcp_sites));
-        }
-        for (name, service) in &udp.services {
-            all.extend(collector(true).of_object("UDP service", name, service, &udp_sites));
-        }
+        let services = report.services.iter();
+        let services =
+            services.map(|(name, it)| Object::of("", "service", name, &it.object, newcomer));
+        let middlewares = report.middlewares.iter();
+        let middlewares =
+            middlewares.map(|(name, it)| Object::of("", "middleware", name, it, newcomer));
+        all.extend(of_objects(&services.chain(middlewares).collect(), &http_sites));
+        let services = tcp.services.iter();
+        let services =
+            services.map(|(name, it)| Object::of(TCP, "service", name, &it.object, newcomer));
+        all.extend(of_objects(&services.collect(), &tcp_sites));
+        let services = udp.services.iter();
+        let services = services.map(|(name, it)| Object::of(UDP, "service", name, it, newcomer));
+        all.extend(of_objects(&services.collect(), &udp_sites));
         Self { peer: peer.to_owned(), all, omitted: 0 }
     }
 
@@ -134,12 +144,12 @@ impl Requirements {
         let providers = serde_json::to_value(&startup.providers).unwrap_or_default();
         let mut all = Vec::new();
         for (name, options) in providers.as_object().into_iter().flatten() {
-            let mut collector = Collector { newcomer: "", is_udp: false, needs: Vec::new() };
-            collector.visit(name, options);
-            collector.needs.retain(|need| need.unresolved_name().is_none());
+            let mut provider = Object::default();
+            provider.visit(name, options);
+            provider.needs.retain(|need| need.unresolved_name().is_none());
             let requirement =
                 |need| Requirement::new(need, format!("the provider {name}"), &BTreeSet::new());
-            all.extend(collector.needs.into_iter().map(requirement));
+            all.extend(provider.needs.into_iter().map(requirement));
         }
         all
     }
@@ -174,25 +184,20 @@ impl Need {
     }
 }
 
-impl Collector<'_> {
-    /// `sites_of` gives the sites of a router. An object that no router uses needs nothing.
-    fn of_object<O: Serialize>(
-        mut self,
+impl<'a> Object<'a> {
+    /// The object with its label.
+    fn of<O: Serialize>(
+        protocol: &'static str,
         kind: &str,
-        name: &Arc<str>,
-        object: &ObjectReport<O>,
-        sites_of: &dyn Fn(&str) -> Vec<String>,
-    ) -> Vec<Requirement> {
-        if !object.used_by.is_empty() {
-            self.visit("", &serde_json::to_value(&*object.options).unwrap_or_default());
-        }
-        if self.needs.is_empty() {
-            return Vec::new();
-        }
-        let sites: BTreeSet<String> =
-            object.used_by.keys().flat_map(|router| sites_of(router)).collect();
-        let requirement = |need| Requirement::new(need, format!("{kind} {name}"), &sites);
-        self.needs.into_iter().map(requirement).collect()
+        name: &'a str,
+        report: &'a ObjectReport<O>,
+        newcomer: &'a str,
+    ) -> (String, Self) {
+        let provider = split(name).1;
+        let routers = report.used_by.keys().collect();
+        let mut object = Self { newcomer, protocol, provider, routers, ..Self::default() };
+        object.visit("", &serde_json::to_value(&*report.options).unwrap_or_default());
+        (format!("{protocol}{kind} {name}"), object)
     }
 
     fn visit(&mut self, option: &str, value: &Value) {
@@ -210,16 +215,63 @@ impl Collector<'_> {
         let can_have_owner = owners.is_empty() && matches!(option, "servers" | "forwardAuth");
         for (name, member) in members {
             if ADDRESS_OPTIONS.contains(&name.as_str()) {
-                let all = member.as_array().map_or(std::slice::from_ref(member), Vec::as_slice);
-                for address in all.iter().filter_map(Value::as_str) {
-                    self.needs.extend(server(address, self.is_udp, can_have_owner));
+                for address in texts(member) {
+                    self.needs.extend(server(address, self.protocol == UDP, can_have_owner));
                 }
             } else if let ("files", "root", Some(path)) = (option, name.as_str(), member.as_str()) {
                 self.needs.push(Need::Directory { path: path.into() });
+            } else if let Some(kind) = kind_of_reference(option, name) {
+                for part in texts(member) {
+                    let part = qualify(part, self.provider);
+                    self.parts.push(format!("{}{kind} {part}", self.protocol));
+                }
             }
             self.visit(name, member);
         }
     }
+}
+
+/// The needs of the objects, by their labels, that a router uses directly or through others. `sites_of` gives a router's sites.
+fn of_objects(
+    objects: &BTreeMap<String, Object<'_>>,
+    sites_of: &dyn Fn(&str) -> Vec<String>,
+) -> Vec<Requirement> {
+    let mut users: BTreeMap<&String, BTreeSet<String>> = BTreeMap::new();
+    for (root, used) in objects.iter().filter(|(_, object)| !object.routers.is_empty()) {
+        let mut pending = vec![root];
+        let mut seen = BTreeSet::from([root]);
+        while let Some(label) = pending.pop() {
+            let Some(object) = objects.get(label) else { continue };
+            if !object.needs.is_empty() {
+                let sites = used.routers.iter().flat_map(|router| sites_of(router));
+                users.entry(label).or_default().extend(sites);
+            }
+            pending.extend(object.parts.iter().filter(|part| seen.insert(*part)));
+        }
+    }
+    let mut all = Vec::new();
+    for (label, object) in objects {
+        if let Some(sites) = users.get(label) {
+            let needs = object.needs.iter().cloned();
+            all.extend(needs.map(|need| Requirement::new(need, label.clone(), sites)));
+        }
+    }
+    all
+}
+
+/// The kind of object that the member `name` of `option` refers to, if it refers to one.
+fn kind_of_reference(option: &str, name: &str) -> Option<&'static str> {
+    match (option, name) {
+        (_, "service" | "fallback") | ("services" | "mirrors", "name") => Some("service"),
+        (_, "middlewares") => Some("middleware"),
+        _ => None,
+    }
+}
+
+/// `value` if it is a text, or the texts in it if it is a list.
+fn texts(value: &Value) -> impl Iterator<Item = &str> {
+    let all = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    all.iter().filter_map(Value::as_str)
 }
 
 /// `address` is a URL or `host:port`. `None` for an IP address that means the same on all machines.
