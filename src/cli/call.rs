@@ -164,18 +164,15 @@ impl Client {
             options.root_cas.push(FileOrContent(pem));
         }
         let transport = Transport::outbound(&options, self.route.clone())?;
-        Ok(match &self.socket {
+        if let Some(socket) = &self.socket {
             // A leading NUL selects the abstract namespace.
-            Some(socket) => {
-                Server::at_socket(Path::new(&format!("\0{}", socket.name)), transport).into()
-            }
-            None => {
-                let client = outbound::Client::with_transport(&self.base.to_string(), transport)?;
-                match self.address {
-                    Some(address) => client.bound_to(address),
-                    None => client,
-                }
-            }
+            let path = format!("\0{}", socket.name);
+            return Ok(Server::at_socket(Path::new(&path), transport).into());
+        }
+        let client = outbound::Client::with_transport(&self.base.to_string(), transport)?;
+        Ok(match self.address {
+            Some(address) => client.bound_to(address),
+            None => client,
         })
     }
 

@@ -119,7 +119,7 @@ impl Duty for Collector {
     }
 
     /// Its deletions name the revisions that they expect, so they need no fence.
-    async fn run(&self, _term: u64, stop: CancellationToken) {
+    async fn run(&self, _: u64, stop: CancellationToken) {
         let work = async {
             let mut applied = self.0.watch();
             let mut checked = [None; 3];
