@@ -97,9 +97,7 @@ class Rewrites(IngressCase):
             ingress("blocked", {"configuration-snippet": blocked}),
         )
         for host in ["server.test", "own.test"]:
-            self.assert_statuses(
-                {f"{host}/{it}": 503 for it in ["pcre/a", "unknown/a", "one", "lua", "files/a"]}
-            )
+            self.assert_statuses({f"{host}/{it}": 503 for it in ["pcre/a", "unknown/a", "one", "lua", "files/a"]})
             self.assertEqual([self.forwarded(f"{host}/{it}")[0] for it in ["", "two"]], ["/", "/three"])
         response = self.get("origin.test/", {"X-Known": "yes"})
         self.assertEqual((response.status, response.json.get("x-known")), (200, None))

@@ -43,6 +43,8 @@ class Owners(Case):
             entry_points = {"web": own, "traefik": {"address": "127.0.0.1:0"}}
             self.add_peer(providers={"file": {"filename": str(routes)}}, entryPoints=entry_points)
         self.start()
+        # A peer's port is closed until it has routes.
+        self.until(lambda: harness.call(self.peers[0].api, "GET", "/api/http/routers/only@file").status, 200)
         self.until(lambda: [self.visit("only"), self.visit("both")], ["first", "first"])
 
     def visit(self, site: str, method: str = "GET", path: str = "/") -> str | int:

@@ -240,6 +240,8 @@ class ThreeHosts(Recreating):
         old = self.listen("old")
         self.engine.run("old", 8001)
         self.start()
+        # A peer's port is closed until it has routes.
+        self.wait_for_router("shop", is_present=True)
         self.until(lambda: [self.visit(peer=peer) for peer in range(3)], ["old"] * 3)
         old.close()
         members = [self.begin("/", b"order", ANN, peer) for peer in range(3)]
