@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_state::records::Kind;
 
 use super::book;
@@ -12,7 +13,7 @@ use super::inventory::{Certificate, Inventory};
 use super::policy::Policy;
 use super::schedule::{self, Decision, Facts};
 use super::state::{Place, RenewalInfo, key_of, place_of};
-use super::wanted::{Group, Wanted, is_wildcard, wildcard_for};
+use super::wanted::{Group, Wanted, is_wildcard};
 
 /// Changed certificates in one decision.
 const CHANGED_MAX: usize = 2000;
@@ -95,8 +96,9 @@ impl Agenda {
             names.iter().flat_map(|name| self.inventory.covering(name)).map(|it| it.key.clone()),
         );
         if names.iter().any(|name| is_wildcard(name)) {
-            let is_below =
-                |name: &String| wildcard_for(name).is_some_and(|it| names.contains(it.as_str()));
+            let is_below = |name: &String| {
+                certificate_wildcard(name).is_some_and(|it| names.contains(it.as_str()))
+            };
             let below = self
                 .inventory
                 .certificates()

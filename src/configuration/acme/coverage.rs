@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_state::records::Kind;
 use pontoon_tls::hosts::Hosts;
 use pontoon_tls::selection::Configured;
@@ -12,7 +13,7 @@ use pontoon_tls::selection::Configured;
 use super::inventory::{Certificate, Inventory};
 use super::policy::Policy;
 use super::state::{Place, Record, key_of};
-use super::wanted::{Wanted, wildcard_for};
+use super::wanted::Wanted;
 
 /// Up to this many names are ordered individually as soon as their wildcard fails. More could exhaust the CA's limit for the
 /// domain.
@@ -117,7 +118,7 @@ impl<'a> Coverage<'a> {
         {
             return true;
         }
-        let Some(wildcard) = wildcard_for(name) else { return false };
+        let Some(wildcard) = certificate_wildcard(name) else { return false };
         // Handshakes get only one of the certificates with this wildcard.
         let all = self.listing(&wildcard);
         let usable =
@@ -136,14 +137,15 @@ impl<'a> Coverage<'a> {
         self.is_provided(name)
             || self.inventory.certificates().contains_key(key_of(resolver, name).as_str())
             || is_listed(name)
-            || wildcard_for(name).is_some_and(|wildcard| is_listed(&wildcard))
+            || certificate_wildcard(name).is_some_and(|wildcard| is_listed(&wildcard))
     }
 
     /// Whether a name that the certificate lists should be served by another one.
     pub(crate) fn is_superseded(&self, held: &Held<'_>, name: &str) -> bool {
         let mut resolvers = self.resolvers(name);
         if resolvers.is_empty() {
-            resolvers = wildcard_for(name).map(|it| self.resolvers(&it)).unwrap_or_default();
+            resolvers =
+                certificate_wildcard(name).map(|it| self.resolvers(&it)).unwrap_or_default();
         }
         if !resolvers.is_empty() {
             return !resolvers.iter().any(|resolver| self.is_right(held, resolver, name));
@@ -302,7 +304,7 @@ impl<'a> Coverage<'a> {
 
     fn is_provided(&self, name: &str) -> bool {
         self.provided.contains(name)
-            || wildcard_for(name).is_some_and(|it| self.provided.contains(&it))
+            || certificate_wildcard(name).is_some_and(|it| self.provided.contains(&it))
     }
 
     fn listing(&self, name: &str) -> Vec<Held<'a>> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_state::map::Map;
 use pontoon_state::records::{Kind, Records};
 use pontoon_state::value::Value;
@@ -20,7 +21,6 @@ use super::leaf::Leaf;
 use super::packed::{self, Fields, Packed};
 use super::policy;
 use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, key_of, place_of};
-use super::wanted::wildcard_for;
 
 /// A write of another kind leaves the inventory valid, and with it all that is derived from it.
 const KINDS: [Kind; 7] = [
@@ -379,8 +379,7 @@ impl Inventory {
 
     /// The certificates that list `name` or a wildcard for it.
     pub fn covering(&self, name: &str) -> impl Iterator<Item = &Arc<Certificate>> + use<'_> {
-        let wildcards =
-            name.split_once('.').map(|(_, parent)| self.listing(&format!("*.{parent}")));
+        let wildcards = certificate_wildcard(name).map(|wildcard| self.listing(&wildcard));
         self.listing(name).iter().chain(wildcards.unwrap_or_default())
     }
 
@@ -407,7 +406,7 @@ impl Inventory {
     }
 
     fn candidates(&self, name: &str) -> impl Iterator<Item = (&Arc<Certificate>, Flaws)> + use<'_> {
-        let names = std::iter::once(name.to_owned()).chain(wildcard_for(name));
+        let names = std::iter::once(name.to_owned()).chain(certificate_wildcard(name));
         names.flat_map(move |listed| {
             self.listing(&listed).iter().map(move |it| (it, it.flaws(&listed)))
         })

@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use instant_acme::RevocationReason;
 use pontoon_base::clock;
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_state::Revision;
 use pontoon_state::records::{Kind, Records, Write};
 use serde::{Deserialize, Serialize};
@@ -169,9 +170,7 @@ async fn is_renewed(context: &JobContext, resolver: &Resolver, certificate: &Cer
     let names = &certificate.pair.names;
     let is_covered = |name: &String| {
         names.contains(name)
-            || name
-                .split_once('.')
-                .is_some_and(|(_, parent)| names.contains(&format!("*.{parent}")))
+            || certificate_wildcard(name).is_some_and(|wildcard| names.contains(&wildcard))
     };
     if context.book.asked().wanted.iter().any(|(_, wanted)| wanted.iter().any(is_covered)) {
         return true;

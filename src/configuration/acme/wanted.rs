@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_config::host_pattern::{HostPattern, certificate_wildcard};
+
 /// A resolver, and the names that are wanted in one certificate, the main name first.
 pub(crate) type Group = (String, Vec<String>);
 
@@ -30,7 +32,7 @@ impl Wanted {
             };
             for name in &group.1 {
                 add(&mut wanted.exact, name.clone());
-                if let Some(wildcard) = wildcard_for(name) {
+                if let Some(wildcard) = certificate_wildcard(name) {
                     add(&mut wanted.below, wildcard);
                 }
             }
@@ -70,16 +72,12 @@ impl Wanted {
 }
 
 pub(crate) fn is_wildcard(name: &str) -> bool {
-    name.starts_with("*.")
-}
-
-/// The wildcard that covers `name`, unless it is one itself.
-pub(crate) fn wildcard_for(name: &str) -> Option<String> {
-    name.split_once('.').filter(|_| !is_wildcard(name)).map(|(_, parent)| format!("*.{parent}"))
+    matches!(HostPattern::parse(name), HostPattern::Wildcard(_))
 }
 
 /// Let's Encrypt rejects an order with a name that a wildcard of the same order covers.
 pub(crate) fn without_redundant(names: &[String]) -> Vec<String> {
-    let is_redundant = |name: &str| wildcard_for(name).is_some_and(|it| names.contains(&it));
+    let is_redundant =
+        |name: &str| certificate_wildcard(name).is_some_and(|it| names.contains(&it));
     names.iter().filter(|name| !is_redundant(name)).cloned().collect()
 }

@@ -1,5 +1,6 @@
 //! Normalizes names for certificates, and detects those that no certificate can have.
 
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::value::Domain;
 
@@ -12,7 +13,7 @@ pub(super) fn no_certificate(
     let requested =
         domains.iter().flat_map(|domain| std::iter::once(&domain.main).chain(&domain.sans));
     let names = names.iter().filter(|_| domains.is_empty());
-    let name = requested.chain(names).find(|name| name.starts_with("**."))?;
+    let name = requested.chain(names).find(|name| HostPattern::parse(name).is_nested())?;
     (!resolver.is_empty()).then(|| {
         let text = format!(
             "no certificate is requested from `{resolver}`: `{name}` is not a valid domain; list its domains in `tls.domains`"

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_router::HostFilter;
 use pontoon_tls::hosts::{Filter, Hosts};
 use pontoon_tls::{Certificates, Pair};
@@ -114,7 +115,9 @@ impl Compiled {
 
 fn add(hosts: &mut Hosts, names: Vec<String>, filters: Vec<HostFilter>) {
     // No certificate lists these, so only their filters matter.
-    for name in names.into_iter().filter(|name| name != "*" && !name.starts_with("**.")) {
+    for name in
+        names.into_iter().filter(|name| name != "*" && !HostPattern::parse(name).is_nested())
+    {
         hosts.add_name(name);
     }
     for filter in filters {

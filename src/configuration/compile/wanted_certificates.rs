@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pontoon_config::host_pattern::HostPattern;
 use pontoon_config::value::Domain;
 
 use super::certificate_names::ascii;
@@ -84,7 +85,7 @@ impl Compiled {
     /// Splits the names of one certificate, so that a local CA gets those that no public CA can validate.
     fn by_resolver(&self, named: &str, names: Vec<String>) -> Vec<Wanted> {
         // No CA signs such a name, so it would fail the whole order.
-        if names.iter().any(|name| name.trim().starts_with("**.")) {
+        if names.iter().any(|name| HostPattern::parse(name.trim()).is_nested()) {
             return Vec::new();
         }
         let (local, default) = (&self.memory.local_resolvers, &self.memory.tls.default_pair);

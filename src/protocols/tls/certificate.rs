@@ -10,6 +10,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use pontoon_base::date;
+use pontoon_config::host_pattern::certificate_wildcard;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SigningKey};
@@ -115,7 +116,7 @@ impl Pair {
 
     /// True if it is for `name`, in lower case, by itself or by a wildcard.
     pub fn covers(&self, name: &str) -> bool {
-        let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        let wildcard = certificate_wildcard(name);
         self.names.iter().any(|own| own == name || Some(own) == wildcard.as_ref())
     }
 

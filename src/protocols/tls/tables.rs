@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_base::parent_domains::Depths;
+use pontoon_config::host_pattern::{HostPattern, wildcard_parent};
 use rustls::ServerConfig;
 
 use super::certificate::Pair;
@@ -47,15 +48,16 @@ impl Tables {
     ) -> Self {
         let mut tables = Self { default: Some(default), ..Self::default() };
         for (host, acceptance) in hosts {
-            if host == "*" {
-                tables.default = Some(acceptance);
-            } else if let Some(parent) = host.strip_prefix("**.") {
-                tables.depths.add(parent);
-                tables.nested.insert(parent.to_owned(), acceptance);
-            } else if let Some(parent) = host.strip_prefix("*.") {
-                tables.wildcard.insert(parent.to_owned(), acceptance);
-            } else {
-                tables.exact.insert(host, acceptance);
+            match HostPattern::parse(&host) {
+                HostPattern::Any => tables.default = Some(acceptance),
+                HostPattern::Nested(parent) => {
+                    tables.depths.add(parent);
+                    tables.nested.insert(parent.to_owned(), acceptance);
+                }
+                HostPattern::Wildcard(parent) => {
+                    drop(tables.wildcard.insert(parent.to_owned(), acceptance))
+                }
+                HostPattern::Exact(_) => drop(tables.exact.insert(host, acceptance)),
             }
         }
         tables.addresses = limited_addresses(tables.exact.keys().map(String::as_str));
@@ -127,7 +129,7 @@ impl Tables {
     fn find(&self, name: &str) -> Option<&Arc<Acceptance>> {
         self.exact
             .get(name)
-            .or_else(|| name.split_once('.').and_then(|(_, parent)| self.wildcard.get(parent)))
+            .or_else(|| self.wildcard.get(wildcard_parent(name)?))
             .or_else(|| self.depths.above(name).find_map(|parent| self.nested.get(parent)))
             .or(self.default.as_ref())
     }

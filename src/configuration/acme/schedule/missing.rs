@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::host_pattern::certificate_wildcard;
 use pontoon_state::records::Kind;
 
 use super::{Facts, ON_DEMAND_FAILURES_MAX};
@@ -10,7 +11,7 @@ use crate::on_demand::is_host_name;
 use crate::policy::Policy;
 use crate::state::{Place, Record, id, place_of};
 use crate::suspects;
-use crate::wanted::{is_wildcard, wildcard_for, without_redundant};
+use crate::wanted::{is_wildcard, without_redundant};
 
 /// The orders so far.
 struct Orders<'a> {
@@ -154,7 +155,7 @@ impl Orders<'_> {
     /// Whether another order is likely to cover the name. Without a `policy`, any CA will do.
     fn is_awaited(&self, resolver: &str, policy: Option<&Policy>, name: &str) -> bool {
         let coverage = self.coverage;
-        let wildcard = wildcard_for(name);
+        let wildcard = certificate_wildcard(name);
         std::iter::once(name).chain(wildcard.as_deref()).any(|listed| {
             self.by_name.get(listed).into_iter().flatten().any(|order| {
                 let Some(other) = coverage.policies.get(&order.resolver) else { return false };

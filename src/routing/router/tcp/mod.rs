@@ -66,7 +66,7 @@ impl Rule {
         let mut names = Vec::new();
         self.tree.visit_positive(&mut |matcher| match matcher {
             Matcher::HostSni(pattern) if *pattern != HostPattern::Any => {
-                names.push(pattern.to_string())
+                names.push(pattern.to_string());
             }
             Matcher::HostSni(_)
             | Matcher::HostSniRegexp(_)
