@@ -443,21 +443,15 @@ impl<'a> Item<'a> {
         parts
     }
 
-    /// Whether an operator has given a router this service with `servers: []`, so that its requests are rejected. In the output of
-    /// a program, such as that of the HTTP provider, an empty list may be an outage.
-    pub(super) fn is_empty_on_purpose(self) -> bool {
-        let is_explicitly_empty = match self.service_report() {
-            Some(Service::Http(one)) => {
-                let balancer = one.object.options.load_balancer.as_ref();
-                balancer.is_some_and(|it| it.servers.is_explicitly_empty())
-            }
-            Some(Service::Tcp(one)) => {
-                let balancer = one.object.options.load_balancer.as_ref();
-                balancer.is_some_and(|it| it.servers.is_explicitly_empty())
-            }
-            Some(Service::Udp(_)) | None => false,
-        };
-        is_explicitly_empty && self.has_router() && matches!(self.provider(), "file" | "cluster")
+    /// Whether an operator has written `servers: []` so that a catch-all router rejects its requests. For a router that names a host,
+    /// or in the output of a program such as the HTTP provider, an empty list is an outage.
+    pub(super) fn is_empty_on_purpose(self, compiled: &Compiled) -> bool {
+        let Some(Service::Http(service)) = self.service_report() else { return false };
+        let balancer = service.object.options.load_balancer.as_ref();
+        balancer.is_some_and(|it| it.servers.is_explicitly_empty())
+            && matches!(self.provider(), "file" | "cluster")
+            && self.has_router()
+            && service.object.used_by.keys().all(|router| compiled.hosts(router).is_empty())
     }
 
     /// Whether a router names this service directly.

@@ -140,7 +140,7 @@ impl Inspector {
         roots::inspect(plane, &mut configuration);
         configuration.append(state.cache.certificates.clone());
         let mut runtime = Findings::from_iter(self.inspect_parts(&mut state));
-        state.failing_services.inspect(&compiled.report, &mut runtime);
+        state.failing_services.inspect(compiled, &mut runtime);
         let report = PeerReport {
             omitted: runtime.omitted().chain(configuration.omitted()).collect(),
             runtime: runtime.report(plane, &mut state.runtime_onsets),

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pontoon_compile::Report;
 use pontoon_compile::source::qualify;
+use pontoon_compile::{Compiled, Report};
 use pontoon_http::url::redact;
 use pontoon_service::health::changes;
 use pontoon_service::{ServerStatus, State};
@@ -32,7 +32,8 @@ pub(super) struct FailingServices {
 }
 
 impl FailingServices {
-    pub(super) fn inspect(&mut self, report: &Arc<Report>, findings: &mut Findings) {
+    pub(super) fn inspect(&mut self, compiled: &Compiled, findings: &mut Findings) {
+        let report = &compiled.report;
         let (plan, changes, now) = (Arc::downgrade(report), changes::count(), Instant::now());
         if self.report.ptr_eq(&plan) && self.changes == changes && Some(now) < self.next_pass {
             for (kind, name, is_bypassed) in &self.names {
@@ -46,7 +47,7 @@ impl FailingServices {
         for kind in [Kind::HttpService, Kind::TcpService] {
             let services = kind.all(report);
             let bypassed = bypassed(&services);
-            for service in services {
+            for service in services.into_iter().filter(|it| !it.is_empty_on_purpose(compiled)) {
                 next_pass += PAUSE_PER_SERVICE;
                 let is_bypassed = bypassed.contains(service.name);
                 if inspect(kind, service, is_bypassed, findings) {
@@ -86,7 +87,6 @@ fn bypassed(services: &[Item<'_>]) -> HashSet<String> {
 fn inspect(kind: Kind, service: Item<'_>, is_bypassed: bool, findings: &mut Findings) -> bool {
     match service.is_up() {
         None | Some((true, false)) => return false,
-        Some((false, _)) if service.is_empty_on_purpose() => return false,
         Some((false, _)) => {
             // Alert rules take `no_server` for an outage, whatever its severity.
             let (severity, what) =

@@ -27,7 +27,15 @@ impl<'a> Health<'a> {
             // Other children may take the requests of a child that fails.
             let outage = if index == 0 { State::Bad } else { State::Warn };
             let statuses = service.server_statuses().unwrap_or_default();
-            if matches!(service.is_up(), Some((false, _))) && !service.is_empty_on_purpose() {
+            if service.is_empty_on_purpose(self.compiled) {
+                let detail =
+                    format!("{name} has an empty list of servers, so its requests get 503.");
+                faults.push(Fault::new(
+                    State::Note,
+                    detail,
+                    "Add a server, unless that is intended.",
+                ));
+            } else if matches!(service.is_up(), Some((false, _))) {
                 faults.push(Fault::new(
                     outage,
                     format!("{name} has no usable server."),

@@ -78,9 +78,10 @@ class Running(Case):
         except AssertionError:
             self.assertEqual(verdicts(), expected)
 
-    def test_an_explicit_empty_server_list_is_no_problem_but_a_missing_one_is(self):
-        balancers = {"closed": {"servers": []}, "forgotten": {"passHostHeader": True}}
-        routers = {name: {"rule": f"Host(`{name}.test`)", "service": name} for name in balancers}
+    def test_an_empty_server_list_is_no_problem_only_if_it_is_explicit_and_names_no_site(self):
+        balancers = {"catch-all": {"servers": []}, "emptied": {"servers": []}, "forgotten": {"passHostHeader": True}}
+        routers = {name: {"rule": f"PathPrefix(`/{name}`)", "service": name} for name in balancers}
+        routers["emptied"]["rule"] = "Host(`emptied.test`)"
         services = {name: {"loadBalancer": balancer} for name, balancer in balancers.items()}
         self.write(http={"routers": routers, "services": services})
 
@@ -88,7 +89,7 @@ class Running(Case):
             names = (it["object"]["name"].removesuffix("@file") for it in self.api("GET", "problems").json)
             return set(names) & set(balancers)
 
-        self.assertEqual(eventually(reported), {"forgotten"})
+        self.assertEqual(eventually(reported), {"emptied", "forgotten"})
 
     @needs("an empty log", stage="it", alone=True)
     def test_an_error_page_does_not_hide_the_server_that_failed(self):

@@ -40,12 +40,14 @@ class Mistakes(Status):
         context = self_signed(self.root / "app.pem", self.root / "app.key")
         upstream = Responder(lambda _: (200, b"secure", []), tls=context)
         upstream.handle_error = lambda *_: None
+        self.addCleanup(upstream.server_close)
         self.addCleanup(upstream.shutdown)
         return upstream
 
     def test_a_mistake_is_shown_before_the_first_visitor_or_right_after_one(self):
         secure = self.tls_server()
         crashing = Server(lambda _: (500, b"", []))
+        self.addCleanup(crashing.server_close)
         self.addCleanup(crashing.shutdown)
         services = {
             "good": APP,
