@@ -22,7 +22,7 @@ use pontoon_tls::Pair;
 use pontoon_tls::issued::{Candidate, Listing};
 use pontoon_tls::selection::Selector;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::parts::{ApiState, RequestHead};
@@ -36,14 +36,14 @@ const OPERATION_KEY_BYTES: usize = 16;
 pub(super) const OPERATION_RESPONSES: Describe =
     |it| it.json::<AcmeOperation>(200).json::<AcmeOperation>(202);
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct CertificateChange {
-    resolver: String,
-    id: String,
-    revision: Revision,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CertificateChange {
+    pub resolver: String,
+    pub id: String,
+    pub revision: Revision,
     /// Of a deletion: the hosts that are left without a valid certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
+    pub warnings: Option<Vec<String>>,
 }
 
 /// The stored certificates, except for one.
@@ -65,20 +65,20 @@ impl Listing for Without<'_> {
 }
 
 /// A revocation or a key rollover.
-#[derive(Default, Serialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct AcmeOperation {
-    resolver: String,
+pub struct AcmeOperation {
+    pub resolver: String,
     /// Of the revoked certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
+    pub id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    cert_fingerprint: Option<String>,
+    pub cert_fingerprint: Option<String>,
     /// The leader has finished it.
-    done: bool,
+    pub done: bool,
     /// The revoked certificate was deleted instead of renewed, because nothing wants or allows its names.
     #[serde(skip_serializing_if = "Option::is_none")]
-    deleted: Option<bool>,
+    pub deleted: Option<bool>,
 }
 
 impl ApiState {

@@ -14,7 +14,7 @@ use pontoon_compile::Compiled;
 use pontoon_tls::Pair;
 use pontoon_tls::selection::Selector;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use x509_parser::nom::Parser as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificateParser, X509Name};
@@ -76,61 +76,61 @@ pub(super) fn is_presented(selector: Selector<'_>, pair: &Pair) -> bool {
 }
 
 /// A certificate, or an order for one.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct CertificateInfo {
+pub struct CertificateInfo {
     /// The fingerprint, or `ID@RESOLVER` until it is issued.
-    name: String,
-    sans: Vec<String>,
-    common_name: String,
+    pub name: String,
+    pub sans: Vec<String>,
+    pub common_name: String,
     #[serde(flatten)]
-    issued: Option<IssuedCertificate>,
+    pub issued: Option<IssuedCertificate>,
     /// `enabled`, `warning` or `expired`.
-    status: &'static str,
+    pub status: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) resolver: Option<String>,
+    pub resolver: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) id: Option<String>,
+    pub id: Option<String>,
     #[serde(flatten)]
-    order: Option<OrderState>,
+    pub order: Option<OrderState>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct IssuedCertificate {
-    not_before: String,
-    not_after: String,
-    serial_number: String,
-    organization: String,
-    country: String,
-    issuer_org: String,
+pub struct IssuedCertificate {
+    pub not_before: String,
+    pub not_after: String,
+    pub serial_number: String,
+    pub organization: String,
+    pub country: String,
+    pub issuer_org: String,
     #[serde(rename = "issuerCN")]
-    issuer_cn: String,
-    issuer_country: String,
-    version: String,
-    key_type: &'static str,
-    key_size: usize,
-    signature_algorithm: String,
-    cert_fingerprint: String,
-    public_key_fingerprint: String,
+    pub issuer_cn: String,
+    pub issuer_country: String,
+    pub version: String,
+    pub key_type: String,
+    pub key_size: usize,
+    pub signature_algorithm: String,
+    pub cert_fingerprint: String,
+    pub public_key_fingerprint: String,
 }
 
-#[derive(Default, Serialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct OrderState {
+pub struct OrderState {
     /// `issued`, `ordering`, `waiting` or `failing`, or `none` for a name without an order.
-    state: &'static str,
-    #[serde(rename = "explanationURL", skip_serializing_if = "String::is_empty")]
-    explanation_url: String,
+    pub state: String,
+    #[serde(rename = "explanationURL", default, skip_serializing_if = "String::is_empty")]
+    pub explanation_url: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    renew_at: Option<String>,
+    pub renew_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    next_try: Option<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    last_error: String,
+    pub next_try: Option<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub last_error: String,
     /// `onDemand` no longer allows the name, so the certificate is not renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    departed: Option<bool>,
+    pub departed: Option<bool>,
 }
 
 /// What a list is filtered and sorted by. Only the rows of one page are turned into JSON.
@@ -191,7 +191,7 @@ impl<'a> Row<'a> {
             sans: self.names().to_vec(),
             common_name: self.common_name.clone(),
             issued: self.pair.and_then(details),
-            status: self.status(now()),
+            status: self.status(now()).to_owned(),
             resolver,
             id,
             order: record.map(|record| OrderState::new(&record, self.pair.is_some())),
@@ -253,7 +253,7 @@ pub(super) fn find(
 
 impl OrderState {
     pub(super) fn none() -> Self {
-        Self { state: "none", ..Self::default() }
+        Self { state: "none".to_owned(), ..Self::default() }
     }
 
     pub(super) fn new(record: &Record, is_served: bool) -> Self {
@@ -264,7 +264,8 @@ impl OrderState {
                 _ if record.is_failing() => "failing",
                 _ if is_served => "issued",
                 _ => "waiting",
-            },
+            }
+            .to_owned(),
             explanation_url: record
                 .renewal_info
                 .as_ref()
@@ -332,7 +333,7 @@ fn details(pair: &Pair) -> Option<IssuedCertificate> {
         issuer_cn: first(parsed.issuer().iter_common_name()),
         issuer_country: first(parsed.issuer().iter_country()),
         version: format!("v{}", parsed.version().0 + 1),
-        key_type,
+        key_type: key_type.to_owned(),
         key_size,
         signature_algorithm: signature(&parsed.signature_algorithm.algorithm.to_id_string())
             .to_owned(),

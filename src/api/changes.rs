@@ -18,26 +18,26 @@ const BYTES_MAX: usize = 1 << 20;
 /// What happens to one object.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ObjectChange {
+pub struct ObjectChange {
     /// Such as `http.routers.shop`.
-    path: String,
-    change: ObjectAction,
+    pub path: String,
+    pub change: ObjectAction,
     /// The options that differ, although they look equal without their secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
-    hidden_changes: Option<Vec<String>>,
+    pub hidden_changes: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    before: Option<Value>,
+    pub before: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<Value>,
+    pub after: Option<Value>,
     /// The response has no room for `before` and `after`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    omitted: Option<bool>,
+    pub omitted: Option<bool>,
 }
 
 /// A `transferred` object only gets another owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-enum ObjectAction {
+pub enum ObjectAction {
     Created,
     Changed,
     Deleted,

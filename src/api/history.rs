@@ -10,7 +10,7 @@ use pontoon_control::membership::members::FIRST_COPY;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::changes::{self, Changes, ObjectChange};
 use super::parts::{ApiState, RequestHead, number};
@@ -21,33 +21,33 @@ const LIMIT_DEFAULT: usize = 100;
 const OBJECTS_MAX: usize = 100;
 
 /// Who has changed which objects. It has no content, because documents hold secrets.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ChangeSummary {
-    revision: Revision,
-    time: Option<String>,
-    author: String,
-    pub(super) objects: Vec<ObjectChange>,
+pub struct ChangeSummary {
+    pub revision: Revision,
+    pub time: Option<String>,
+    pub author: String,
+    pub objects: Vec<ObjectChange>,
     /// Further objects of a provider, which are not listed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    omitted: Option<usize>,
+    pub omitted: Option<usize>,
     /// The set that was applied, deleted or rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
-    set: Option<String>,
+    pub set: Option<String>,
     /// The revision that a watch has undone with this change.
     #[serde(skip_serializing_if = "Option::is_none")]
-    rolled_back: Option<Revision>,
+    pub rolled_back: Option<Revision>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct HistoryEntry {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct HistoryEntry {
     #[serde(flatten)]
-    summary: ChangeSummary,
+    pub summary: ChangeSummary,
     /// `cluster` for the API, the name of a provider, or a kind of state such as `servers`.
-    source: String,
+    pub source: String,
     /// Each object before and after; not in the list.
     #[serde(skip_serializing_if = "Option::is_none")]
-    changes: Option<Vec<ObjectChange>>,
+    pub changes: Option<Vec<ObjectChange>>,
 }
 
 impl ChangeSummary {

@@ -27,12 +27,12 @@ pub(crate) enum MemberAction {
     Transfer,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct PublishedFiles {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct PublishedFiles {
     /// Whose files are now active.
-    peer: String,
+    pub peer: String,
     /// The objects that differ from the files that were active before.
-    changes: Vec<ObjectChange>,
+    pub changes: Vec<ObjectChange>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]

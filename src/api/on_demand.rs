@@ -32,17 +32,17 @@ struct Edits {
     remove: Vec<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct NameState {
-    name: String,
-    resolver: String,
+pub struct NameState {
+    pub name: String,
+    pub resolver: String,
     /// It is in the allow list.
-    listed: bool,
+    pub listed: bool,
     #[serde(flatten)]
-    order: OrderState,
+    pub order: OrderState,
     #[serde(skip_serializing_if = "Option::is_none")]
-    not_after: Option<String>,
+    pub not_after: Option<String>,
 }
 
 impl ApiState {

@@ -52,36 +52,36 @@ struct NewToken {
     limits: Option<Arc<TokenLimits>>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct TokenRights {
-    name: String,
-    role: &'static str,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct TokenRights {
+    pub name: String,
+    pub role: String,
     /// RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires: Option<String>,
+    pub expires: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    limits: Option<Arc<TokenLimits>>,
+    pub limits: Option<Arc<TokenLimits>>,
 }
 
 impl From<&Token> for TokenRights {
     fn from(token: &Token) -> Self {
         let (expires, limits) = (token.expires.map(date::rfc3339), token.limits.clone());
-        Self { name: token.name.to_string(), role: token.role.as_str(), expires, limits }
+        Self { name: token.name.to_string(), role: token.role.as_str().to_owned(), expires, limits }
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct TokenSummary {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct TokenSummary {
     #[serde(flatten)]
-    rights: TokenRights,
+    pub rights: TokenRights,
     /// `cluster` or `file`.
-    source: &'static str,
+    pub source: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expired: Option<bool>,
+    pub expired: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    created: Option<String>,
+    pub created: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    by: Option<String>,
+    pub by: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -100,32 +100,32 @@ struct OwnLogin {
     logout_url: Option<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct CreatedToken {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CreatedToken {
     #[serde(flatten)]
-    rights: TokenRights,
+    pub rights: TokenRights,
     /// Shown only here, and to a repetition with the same `Idempotency-Key`.
-    token: String,
-    peers: Vec<TokenPeer>,
+    pub token: String,
+    pub peers: Vec<TokenPeer>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct RevokedToken {
-    name: String,
-    peers: Vec<TokenPeer>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct RevokedToken {
+    pub name: String,
+    pub peers: Vec<TokenPeer>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct TokenPeer {
-    name: String,
-    applied: bool,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct TokenPeer {
+    pub name: String,
+    pub applied: bool,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct JoinToken {
-    token: String,
-    uses: u32,
-    expires: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct JoinToken {
+    pub token: String,
+    pub uses: u32,
+    pub expires: String,
 }
 
 impl Stored {
@@ -192,7 +192,8 @@ impl ApiState {
                 Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
             })?;
             let name = head.author.clone();
-            let rights = TokenRights { name, role: role.as_str(), expires: None, limits: None };
+            let rights =
+                TokenRights { name, role: role.as_str().to_owned(), expires: None, limits: None };
             let logout_url = login.session.as_ref().and_then(|session| session.logout_url.clone());
             let login = OwnLogin { user: login.name.clone(), logout_url };
             (rights, role, Some(login))
@@ -204,7 +205,7 @@ impl ApiState {
     /// `GET /api/tokens`. Blocks.
     pub(super) fn list_tokens(&self) -> Response {
         let summary = |token: Token, stored: Option<Stored>| {
-            let source = if stored.is_some() { "cluster" } else { "file" };
+            let source = if stored.is_some() { "cluster" } else { "file" }.to_owned();
             let (created, by) = stored.map(|it| (it.created, it.by)).unzip();
             let expired = token.expires.map(|_| token.is_expired());
             TokenSummary { rights: (&token).into(), source, expired, created, by }

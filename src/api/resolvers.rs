@@ -15,7 +15,7 @@ use pontoon_cluster::Revision;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -37,28 +37,28 @@ struct Import {
 /// Traefik's `acme.json`: `Account` and `Certificates` by resolver.
 pub(super) type AcmeFile = BTreeMap<String, Map<String, Value>>;
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct ResolverName {
-    pub(super) name: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ResolverName {
+    pub name: String,
     /// It signs with a root of its own.
     #[serde(rename = "localCA", default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) local_ca: bool,
+    pub local_ca: bool,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct ImportResult {
-    revision: Revision,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ImportResult {
+    pub revision: Revision,
     /// Each as `ID@RESOLVER`.
-    taken: Vec<String>,
-    left: Vec<SkippedCertificate>,
-    warnings: Vec<String>,
+    pub taken: Vec<String>,
+    pub left: Vec<SkippedCertificate>,
+    pub warnings: Vec<String>,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-struct SkippedCertificate {
-    id: String,
-    resolver: String,
-    reason: String,
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SkippedCertificate {
+    pub id: String,
+    pub resolver: String,
+    pub reason: String,
 }
 
 impl ApiState {

@@ -8,7 +8,7 @@ use pontoon_base::date;
 use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::warn;
 
@@ -16,17 +16,17 @@ use super::json_response;
 use super::parts::{ApiState, RequestHead, interrupted};
 
 /// The certificate that clients of a local CA have to trust.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct RootCertificate {
-    resolver: String,
+pub struct RootCertificate {
+    pub resolver: String,
     /// In PEM.
-    certificate: String,
-    subject: String,
+    pub certificate: String,
+    pub subject: String,
     /// SHA-256, in hex.
-    fingerprint: String,
+    pub fingerprint: String,
     /// When the root or an intermediate certificate expires, whichever is first.
-    not_after: String,
+    pub not_after: String,
 }
 
 impl ApiState {

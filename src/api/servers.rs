@@ -24,7 +24,7 @@ use pontoon_peers::{Gathered, MissingPeers};
 use pontoon_service::health::ProbeResult;
 use pontoon_service::{AddressStatus, ServerStatus, State};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::condition::{Condition, check, etag};
@@ -100,81 +100,81 @@ struct ServerView {
     decision: Option<Decision>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ServerInfo {
-    service: Arc<str>,
-    server: Arc<str>,
-    state: State,
+pub struct ServerInfo {
+    pub service: Arc<str>,
+    pub server: Arc<str>,
+    pub state: State,
     /// False if only its state is left.
-    configured: bool,
+    pub configured: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    protocol: Option<&'static str>,
+    pub protocol: Option<String>,
     /// As this peer sees it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    healthy: Option<bool>,
+    pub healthy: Option<bool>,
     /// The result of the last health check.
     #[serde(skip_serializing_if = "Option::is_none")]
-    check: Option<Arc<str>>,
+    pub check: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    check_since: Option<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    addresses: Vec<ServerAddress>,
+    pub check_since: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<ServerAddress>,
     /// The peer through which this one reaches it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    via: Option<Arc<str>>,
+    pub via: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    sessions: Option<usize>,
+    pub sessions: Option<usize>,
     /// Who has set the state.
     #[serde(skip_serializing_if = "Option::is_none")]
-    by: Option<String>,
+    pub by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    since: Option<String>,
+    pub since: Option<String>,
     /// The peers whose health checks fail.
     #[serde(skip_serializing_if = "Option::is_none")]
-    failing_at: Option<BTreeSet<String>>,
+    pub failing_at: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    requests_fail: Option<ServerFailure>,
+    pub requests_fail: Option<ServerFailure>,
     /// In the list: what is open at it, on all peers but `uncountedPeers`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    open: Option<Open>,
-    #[serde(skip_serializing_if = "MissingPeers::is_empty")]
-    uncounted_peers: MissingPeers,
+    pub open: Option<Open>,
+    #[serde(default, skip_serializing_if = "MissingPeers::is_empty")]
+    pub uncounted_peers: MissingPeers,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct ServerAddress {
-    address: SocketAddr,
-    healthy: bool,
-    check: Option<Arc<str>>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ServerAddress {
+    pub address: SocketAddr,
+    pub healthy: bool,
+    pub check: Option<Arc<str>>,
 }
 
 /// Why most requests to a server fail.
-#[derive(Serialize, JsonSchema)]
-struct ServerFailure {
-    reason: String,
-    message: String,
-    peers: Vec<String>,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ServerFailure {
+    pub reason: String,
+    pub message: String,
+    pub peers: Vec<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ServerChange {
+pub struct ServerChange {
     #[serde(flatten)]
-    server: ServerInfo,
-    revision: Revision,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    dry_run: bool,
+    pub server: ServerInfo,
+    pub revision: Revision,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     /// Absent in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
-    applied: Option<bool>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    earlier_releases: Vec<String>,
+    pub applied: Option<bool>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_releases: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    peers: Option<Vec<PeerProgress>>,
-    term: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    pub peers: Option<Vec<PeerProgress>>,
+    pub term: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl ServerView {
@@ -214,7 +214,7 @@ impl ServerView {
             server: self.server.clone(),
             state: self.state(),
             configured: self.protocol.is_some(),
-            protocol: self.protocol,
+            protocol: self.protocol.map(str::to_owned),
             healthy: self.healthy,
             check: check.map(|check| check.said.clone()),
             check_since: check.and_then(|check| i64::try_from(check.since).ok()).map(date::rfc3339),

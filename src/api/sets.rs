@@ -9,26 +9,26 @@ use pontoon_feature::api::problem::Problem;
 use pontoon_http::Response;
 use pontoon_sets::watch::{WatchReport, find_report, reports};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::document::{Stored, path_of};
 use super::json_response;
 use super::parts::{ApiState, PathValues, RequestHead};
 
 /// The objects that one `pontoon apply` manages.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct NamedSet {
-    name: String,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct NamedSet {
+    pub name: String,
     /// When it was last applied or rolled back, and by whom.
-    revision: Revision,
-    time: Option<String>,
-    author: String,
+    pub revision: Revision,
+    pub time: Option<String>,
+    pub author: String,
     /// Paths, such as `http.routers.shop`.
-    objects: Vec<String>,
+    pub objects: Vec<String>,
     /// Those that were written outside the set since. The next apply overwrites them.
-    edited: Vec<String>,
+    pub edited: Vec<String>,
     /// The running watches, and those that have ended since it was last applied; newest first.
-    watches: Vec<WatchReport>,
+    pub watches: Vec<WatchReport>,
 }
 
 impl NamedSet {

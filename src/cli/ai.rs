@@ -285,7 +285,7 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Shadow(arguments) => super::ai_shadow::run(&arguments)?,
         Command::Usage(usage) => usage.show()?,
         Command::Key(KeyCommand::List(read)) => {
-            read.show("/api/ai/keys", |all| Ok(keys(decode(all)?)))?
+            read.show("/api/ai/keys", |all| Ok(keys(decode(all)?)))?;
         }
         Command::Key(KeyCommand::Create(create)) => {
             let Create { name, group, team, models, expires, rate, quota, cost, api } = *create;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pontoon_api::responses::WriteResult;
 use pontoon_config::decode::Error;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::value;
@@ -19,6 +20,7 @@ use super::call::Call;
 use super::check::Installation;
 use super::client::{Api, POLL_TIMEOUT, Unauthorized, escape};
 use super::config::diff;
+use super::response::decode;
 use super::{output, sets};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -97,16 +99,19 @@ impl Arguments {
         let mut call = Call::json("PUT", format!("/api/sets/{name}?{}", self.query()), &document);
         call.headers.extend((!ignored.is_empty()).then(|| ("pontoon-ignored", ignored.join(","))));
         let response = &self.api.json(&call)?;
-        diff::print(response);
+        let result: WriteResult = decode(response)?;
+        diff::print(&result.changes);
         output::caveats(response);
-        if diff::is_empty(response) {
+        if !result.has_changes() {
             output::line(&format!("set {name}: no changes"));
         } else if self.dry_run {
             return Ok(false);
         } else {
-            output::line(&format!("set {name}: applied as revision {}", response["revision"]));
+            let revision = output::cell(result.progress.map(|progress| progress.revision));
+            output::line(&format!("set {name}: applied as revision {revision}"));
         }
-        let Some((revision, duration)) = response["watch"].as_u64().zip(self.watch) else {
+        let Some((revision, duration)) = result.watch.map(|revision| revision.0).zip(self.watch)
+        else {
             return Ok(true);
         };
         output::note(&format!(

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
+use pontoon_api::responses::WriteResult;
 use pontoon_backup::{Preview, Summary};
 use pontoon_base::state_file;
-use serde::Deserialize as _;
 use serde_json::json;
 
 use super::call::Call;
@@ -99,14 +99,15 @@ impl Restore {
             Call::new("POST", format!("/api/cluster/restore?force={force}&dryRun={dry_run}"));
         call.body = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
         call.headers.push(("Content-Type", "application/octet-stream".to_owned()));
-        let response = &api.json(&call)?;
-        output::line(&match (dry_run, response["needsForce"] == true && !force) {
-            (false, _) => format!("restored at revision {}", response["revision"]),
+        let result: WriteResult = api.fetch(&call)?;
+        let revision = output::cell(result.progress.map(|progress| progress.revision));
+        output::line(&match (dry_run, result.needs_force == Some(true) && !force) {
+            (false, _) => format!("restored at revision {revision}"),
             (true, false) => "dry run: nothing was changed".to_owned(),
             (true, true) => "dry run: nothing was changed; the restore needs --force".to_owned(),
         });
         // Earlier releases send none.
-        if let Ok(preview) = Preview::deserialize(&response["restore"]) {
+        if let Some(preview) = result.restore {
             print_preview(&preview, if *dry_run { usize::MAX } else { OBJECTS_MAX });
         }
         Ok(ExitCode::SUCCESS)

@@ -9,11 +9,14 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use pontoon_acme::storage;
+use pontoon_api::responses::{AcmeOperation, CertificateChange, CertificateInfo, ImportResult};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, escape, print};
 use super::output;
+use super::response::decode;
 
 const REASONS: [&str; 4] = ["unspecified", "keyCompromise", "superseded", "cessationOfOperation"];
 /// A larger file is imported in parts.
@@ -128,49 +131,51 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::List { json, api } => {
             let path = "/api/certificates?sortBy=validUntil&per_page=1000000";
             let all = api.json(&Call::new("GET", path))?;
-            show(*json, &all, table);
+            show(*json, &all, table)?;
         }
         Command::Show { name, json, api } => {
             let one = api.json(&Call::new("GET", format!("/api/certificates/{}", escape(name))))?;
-            show(*json, &one, details);
+            show(*json, &one, details)?;
         }
         Command::Renew { name, api } => {
             let path = format!("/api/certificates/{}/renew", escape(name));
-            let answer = api.json(&Call::new("POST", path))?;
-            let (id, resolver) = (text(&answer, "id"), text(&answer, "resolver"));
+            let CertificateChange { id, resolver, .. } = api.fetch(&Call::new("POST", path))?;
             output::line(&format!(
                 "requested a certificate for {id} from `{resolver}`; `pontoon certificate show {name}` shows the progress"
             ));
         }
         Command::Revoke { name, reason, api } => {
             let path = format!("/api/certificates/{}/revoke?reason={reason}", escape(name));
-            let answer = api.json(&Call::new("POST", path))?;
-            let next = if answer.get("deleted").is_some_and(|deleted| deleted == true) {
+            let operation: AcmeOperation = api.fetch(&Call::new("POST", path))?;
+            let next = if operation.deleted == Some(true) {
                 "is no longer served: nothing wants or allows its names"
             } else {
                 "is being replaced"
             };
-            return Ok(done(&answer, &format!("{} is revoked, and {next}", text(&answer, "id"))));
+            return Ok(done(
+                &operation,
+                &format!("{} is revoked, and {next}", output::cell(&operation.id)),
+            ));
         }
         Command::Delete { name, api } => {
             let answer =
                 api.json(&Call::new("DELETE", format!("/api/certificates/{}", escape(name))))?;
-            let (id, resolver) = (text(&answer, "id"), text(&answer, "resolver"));
+            let CertificateChange { id, resolver, .. } = decode(&answer)?;
             output::line(&format!("{id} is deleted from the resolver `{resolver}`"));
             output::caveats(&answer);
         }
         Command::Rollover { resolver, api } => {
-            let answer = api.json(&Call::new(
+            let operation = api.fetch(&Call::new(
                 "POST",
                 format!("/api/resolvers/{}/rollover", escape(resolver)),
             ))?;
-            return Ok(done(&answer, &format!("the accounts of `{resolver}` have new keys")));
+            return Ok(done(&operation, &format!("the accounts of `{resolver}` have new keys")));
         }
         Command::Allow { order, names } => names.change("add", "allowed", *order)?,
         Command::Disallow(names) => names.change("remove", "no longer allowed", false)?,
         Command::Root(root) => root.run()?,
         Command::Status(status) => status.show()?,
-        Command::Import { file, json, api } => show(*json, &import(file, api)?, imported),
+        Command::Import { file, json, api } => show(*json, &import(file, api)?, imported)?,
         Command::Export { file, api } => {
             let export = api.call(&Call::new("GET", "/api/certificates/export"))?.reader();
             let bytes = pontoon_base::state_file::replace_from(file, export)
@@ -181,8 +186,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn done(answer: &Value, message: &str) -> ExitCode {
-    if answer["done"] == true {
+fn done(operation: &AcmeOperation, message: &str) -> ExitCode {
+    if operation.done {
         output::line(message);
         return ExitCode::SUCCESS;
     }
@@ -222,99 +227,82 @@ fn import(file: &Path, api: &Api) -> anyhow::Result<Value> {
     Ok(all.into())
 }
 
-fn show(json: bool, value: &Value, lines: fn(&Value) -> Vec<String>) {
+fn show<T: DeserializeOwned>(
+    json: bool,
+    response: &Value,
+    lines: fn(T) -> Vec<String>,
+) -> anyhow::Result<()> {
     if json {
-        print(value);
+        print(response);
     } else {
-        for line in lines(value) {
+        for line in lines(decode(response)?) {
             output::line(&output::one_line(&line));
         }
     }
-}
-
-fn text<'a>(value: &'a Value, name: &str) -> &'a str {
-    value[name].as_str().unwrap_or_default()
+    Ok(())
 }
 
 const COLUMNS: [&str; 5] = ["NAMES", "RESOLVER", "STATE", "EXPIRES", "NEXT"];
 
-fn table(all: &Value) -> Vec<String> {
+fn table(all: Vec<CertificateInfo>) -> Vec<String> {
     let mut rows = vec![COLUMNS.map(str::to_owned)];
-    rows.extend(all.as_array().into_iter().flatten().map(row));
-    let width = |at: usize| rows.iter().map(|row| row.get(at).map_or(0, String::len)).max();
-    let widths: Vec<usize> = (0..COLUMNS.len()).filter_map(width).collect();
-    let line = |row: &[String; COLUMNS.len()]| {
-        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
+    rows.extend(all.into_iter().map(row));
+    output::table(&rows)
 }
 
-/// What comes next is a try after a failure, or else the renewal.
-fn row(one: &Value) -> [String; COLUMNS.len()] {
-    let names = one["sans"].as_array().map_or(&[][..], Vec::as_slice);
-    let first = names.first().and_then(Value::as_str).unwrap_or(text(one, "commonName"));
+fn row(certificate: CertificateInfo) -> [String; COLUMNS.len()] {
+    let names = &certificate.sans;
+    let first = names.first().unwrap_or(&certificate.common_name);
     let more = if names.len() > 1 { format!(" +{}", names.len() - 1) } else { String::new() };
-    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    let state =
-        if text(one, "state").is_empty() { text(one, "status") } else { text(one, "state") };
-    let next = match (text(one, "nextTry"), text(one, "renewAt")) {
-        _ if one["departed"] == true => "no longer allowed".to_owned(),
-        ("", "") => String::new(),
-        ("", renewal) => format!("renewal {renewal}"),
-        (again, _) => format!("retry {again}"),
+    let order = certificate.order.unwrap_or_default();
+    let next = match (order.next_try, order.renew_at) {
+        _ if order.departed == Some(true) => "no longer allowed".to_owned(),
+        (Some(retry), _) => format!("retry {retry}"),
+        (None, Some(renewal)) => format!("renewal {renewal}"),
+        (None, None) => "-".to_owned(),
     };
     [
         format!("{first}{more}"),
-        or_dash(text(one, "resolver")),
-        state.to_owned(),
-        or_dash(text(one, "notAfter")),
-        or_dash(&next),
+        output::cell(certificate.resolver),
+        if order.state.is_empty() { certificate.status } else { order.state },
+        output::cell(certificate.issued.map(|issued| issued.not_after)),
+        next,
     ]
 }
 
-fn details(one: &Value) -> Vec<String> {
-    let names = one["sans"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let mut lines = vec![format!("{:<12} {}", "names", names.collect::<Vec<_>>().join(", "))];
-    let shown = [
-        ("resolver", "resolver"),
-        ("id", "id"),
-        ("state", "state"),
-        ("valid from", "notBefore"),
-        ("expires", "notAfter"),
-        ("issuer", "issuerCN"),
-        ("serial", "serialNumber"),
-        ("key", "keyType"),
-        ("fingerprint", "certFingerprint"),
-        ("renewal", "renewAt"),
-        ("explanation", "explanationURL"),
-        ("next retry", "nextTry"),
-        ("last error", "lastError"),
+fn details(certificate: CertificateInfo) -> Vec<String> {
+    let issued = certificate.issued.unwrap_or_default();
+    let order = certificate.order.unwrap_or_default();
+    let renewal = if order.departed == Some(true) {
+        Some("no longer allowed".to_owned())
+    } else {
+        order.renew_at
+    };
+    let fields = [
+        ("resolver", certificate.resolver.unwrap_or_default()),
+        ("id", certificate.id.unwrap_or_default()),
+        ("state", order.state),
+        ("valid from", issued.not_before),
+        ("expires", issued.not_after),
+        ("issuer", issued.issuer_cn),
+        ("serial", issued.serial_number),
+        ("key", issued.key_type),
+        ("fingerprint", issued.cert_fingerprint),
+        ("renewal", renewal.unwrap_or_default()),
+        ("explanation", order.explanation_url),
+        ("next retry", order.next_try.unwrap_or_default()),
+        ("last error", order.last_error),
     ];
-    for (title, field) in shown {
-        if field == "renewAt" && one["departed"] == true {
-            lines.push(format!("{title:<12} no longer allowed"));
-        } else if !text(one, field).is_empty() {
-            lines.push(format!("{title:<12} {}", text(one, field)));
-        }
-    }
-    lines
+    let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    let all = std::iter::once(("names", certificate.sans.join(", "))).chain(fields);
+    all.map(|(title, value)| format!("{title:<12} {value}")).collect()
 }
 
-fn imported(answer: &Value) -> Vec<String> {
-    let list = |name: &str| answer[name].as_array().cloned().unwrap_or_default();
-    let taken = list("taken");
-    let mut lines: Vec<String> = taken
-        .iter()
-        .map(|name| format!("imported {}", name.as_str().unwrap_or_default()))
-        .collect();
-    for left in list("left") {
-        let (id, resolver) = (text(&left, "id"), text(&left, "resolver"));
-        lines.push(format!("skipped  {id}@{resolver}: {}", text(&left, "reason")));
-    }
-    for warning in list("warnings") {
-        lines.push(format!("warning: {}", warning.as_str().unwrap_or_default()));
-    }
+fn imported(ImportResult { taken, left, warnings, .. }: ImportResult) -> Vec<String> {
+    let mut lines: Vec<_> = taken.iter().map(|name| format!("imported {name}")).collect();
+    lines
+        .extend(left.iter().map(|it| format!("skipped  {}@{}: {}", it.id, it.resolver, it.reason)));
+    lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.push(format!("{} imported", output::plural(taken.len(), "certificate")));
     lines
 }
@@ -327,12 +315,15 @@ mod tests {
 
     #[test]
     fn a_list_shows_what_comes_next() {
-        let all = json!([
-            { "sans": ["a.test", "b.test"], "status": "enabled", "notAfter": "2027-01-01T00:00:00Z" },
-            { "sans": ["c.test"], "status": "warning", "state": "failing", "resolver": "le",
-              "nextTry": "2026-12-01T00:00:00Z" },
-        ]);
-        let lines = table(&all);
+        let issued = json!(pontoon_api::responses::IssuedCertificate {
+            not_after: "2027-01-01T00:00:00Z".to_owned(),
+            ..Default::default()
+        });
+        let mut served = json!({ "name": "a", "commonName": "", "sans": ["a.test", "b.test"], "status": "enabled" });
+        served.as_object_mut().unwrap().extend(issued.as_object().unwrap().clone());
+        let failing = json!({ "name": "c", "commonName": "", "sans": ["c.test"], "status": "warning", "state": "failing",
+            "resolver": "le", "nextTry": "2026-12-01T00:00:00Z" });
+        let lines = table(decode(&json!([served, failing])).unwrap());
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(words(&lines[1]), ["a.test", "+1", "-", "enabled", "2027-01-01T00:00:00Z", "-"]);
         assert_eq!(

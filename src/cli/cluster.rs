@@ -4,11 +4,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_api::responses::{JoinToken, PublishedFiles};
+use pontoon_feature::api::Written;
 
 use super::call::Call;
 use super::client::{Api, escape};
 use super::config::diff;
 use super::recover::Recover;
+use super::response::decode;
 use super::{backup, cluster_status, members, output, recover, secret, setup};
 
 const EXAMPLES: &str = "Examples:
@@ -134,8 +137,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Init(arguments) => setup::init::run(arguments),
         Command::Token { ttl, uses, api } => {
             let path = format!("/api/cluster/token?ttl={}&uses={uses}", escape(ttl));
-            let created = api.json(&Call::new("POST", path))?;
-            output::line(&format!("pontoon join {}", output::member(&created, "token")));
+            let created: JoinToken = api.fetch(&Call::new("POST", path))?;
+            output::line(&format!("pontoon join {}", output::one_line(&created.token)));
             Ok(ExitCode::SUCCESS)
         }
         Command::Secret => secret::run(),
@@ -146,11 +149,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Found { config_file } => setup::init::found(config_file.as_deref()),
         Command::PublishFiles { api } => {
             let response = &api.json(&Call::for_one_peer("/api/cluster/publish-files?wait=all"))?;
-            diff::print(response);
+            let published: Written<PublishedFiles> = decode(response)?;
+            diff::print(&published.body.changes);
             output::line(&output::one_line(&format!(
                 "the files of {} are active at revision {}",
-                output::member(response, "peer"),
-                response["revision"]
+                published.body.peer, published.progress.revision
             )));
             output::caveats(response);
             Ok(ExitCode::SUCCESS)

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use pontoon_api::cluster_status::{ClusterPeer, ClusterStatus};
+use pontoon_api::responses::{ClusterPeer, ClusterStatus};
 use pontoon_presence::SteeringStatus;
 
 use super::call::Call;

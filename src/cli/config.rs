@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use pontoon_api::OBJECT_KINDS;
+use pontoon_api::responses::{HistoryEntry, ObjectAction, WriteResult};
 use pontoon_config::decode::{self, Root, nearest};
 use pontoon_config::encoding::read_text;
 use pontoon_config::node::{Document, Format};
@@ -16,6 +17,7 @@ use serde_json::Value;
 use super::call::{Answer, Call};
 use super::client::{Api, escape, parsed, print};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
@@ -182,11 +184,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             if *json {
                 print(&changes);
             } else {
-                changes
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .for_each(|change| output::line(&history_line(change)));
+                for entry in decode::<Vec<HistoryEntry>>(&changes)? {
+                    output::line(&output::one_line(&history_line(&entry)));
+                }
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -229,34 +229,33 @@ impl Write {
 }
 
 /// Prints the response to a write, and returns its body.
-fn show_written(answer: Answer) -> anyhow::Result<Value> {
-    let tagged = answer.revision;
-    let body = parsed(answer)?;
-    let answer = &body;
-    show_changes(answer);
+fn show_written(answer: Answer) -> anyhow::Result<WriteResult> {
     // Where nothing was changed the log has moved on, and the revision that `--if-match` takes has not.
-    if let Some(revision) = tagged.or(answer["revision"].as_u64()) {
-        output::line(&format!("revision {revision}, term {}", answer["term"]));
+    let tagged = answer.revision;
+    let result: WriteResult = decode(&parsed(answer)?)?;
+    show_changes(&result);
+    let progress = result.progress.as_ref();
+    if let Some(revision) = tagged.or(progress.map(|it| it.revision.0)) {
+        output::line(&format!("revision {revision}, term {}", output::cell(result.term)));
     }
-    for peer in answer["peers"].as_array().into_iter().flatten() {
-        let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
-        output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
-    }
-    Ok(body)
+    output::peer_progress(progress.and_then(|it| it.peers.as_deref()).unwrap_or_default());
+    Ok(result)
 }
 
 /// On standard error, because scripts discard the output, and replacing the document deletes what others have added.
-fn note_deletions(response: &Value) {
-    let changes = response["changes"].as_array().into_iter().flatten();
-    let deleted: Vec<_> = changes.filter(|change| change["change"] == "deleted").collect();
-    let verb = if response["dryRun"] == true { "would delete" } else { "deleted" };
+fn note_deletions(result: &WriteResult) {
+    let changes = result.changes.iter();
+    let deleted: Vec<_> = changes.filter(|it| matches!(it.change, ObjectAction::Deleted)).collect();
+    let verb = if result.dry_run == Some(true) { "would delete" } else { "deleted" };
     for change in &deleted {
-        output::note(&format!("{verb} {}", output::member(change, "path")));
+        output::note(&format!("{verb} {}", output::one_line(&change.path)));
     }
-    if let Some(revision) = response["revision"].as_u64().filter(|_| !deleted.is_empty()) {
+    if let Some(progress) = &result.progress
+        && !deleted.is_empty()
+    {
         output::note(&format!(
             "`config put` replaces the whole document; `pontoon apply` adds a site. To undo: pontoon config rollback {} --all",
-            revision.saturating_sub(1)
+            progress.revision.0.saturating_sub(1)
         ));
     }
 }
@@ -265,9 +264,9 @@ fn diff(file: &Path, path: Option<&str>, api: &Api) -> anyhow::Result<ExitCode> 
     let mut call = Call::new("PUT", format!("{}?dryRun=true", place(path)));
     call.body = read(file)?;
     call.headers.push(("Content-Type", media_type(file).to_owned()));
-    let answer = &api.json(&call)?;
-    show_changes(answer);
-    Ok(if diff::is_empty(answer) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let result: WriteResult = api.fetch(&call)?;
+    show_changes(&result);
+    Ok(if result.has_changes() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
@@ -290,31 +289,26 @@ fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
     anyhow::bail!("the peer ended the watch")
 }
 
-fn show_changes(answer: &Value) {
-    diff::print(answer);
-    for warning in answer["warnings"].as_array().into_iter().flatten() {
-        output::line(&format!(
-            "warning: {}",
-            output::one_line(warning.as_str().unwrap_or_default())
-        ));
+fn show_changes(result: &WriteResult) {
+    diff::print(&result.changes);
+    for warning in result.warnings.iter().flatten() {
+        output::line(&format!("warning: {}", output::one_line(warning)));
     }
 }
 
-fn history_line(change: &Value) -> String {
-    let objects = change["objects"].as_array().into_iter().flatten();
-    let objects: Vec<String> = objects
-        .map(|object| {
-            format!("{} {}", output::member(object, "change"), output::member(object, "path"))
-        })
-        .collect();
-    let has_author = change["source"] != "members" && change["author"] != "";
-    let author = output::member(change, if has_author { "author" } else { "source" });
-    let set = match (change["set"].as_str(), change["rolledBack"].as_u64()) {
+fn history_line(HistoryEntry { summary, source, .. }: &HistoryEntry) -> String {
+    let objects =
+        summary.objects.iter().map(|it| format!("{} {}", output::cell(&it.change), it.path));
+    let objects: Vec<_> = objects.collect();
+    let has_author = source != "members" && !summary.author.is_empty();
+    let author = if has_author { &summary.author } else { source };
+    let set = match (&summary.set, summary.rolled_back) {
         (Some(set), Some(revision)) => format!("set {set}, rollback of {revision}: "),
         (Some(set), None) => format!("set {set}: "),
         (None, _) => String::new(),
     };
-    let (revision, time) = (change["revision"].to_string(), output::member(change, "time"));
+    let revision = summary.revision.0;
+    let time = output::cell(&summary.time);
     format!("{revision:>8}  {time:<24}  {author:<16}  {set}{}", objects.join(", "))
 }
 

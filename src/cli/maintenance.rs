@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use pontoon_api::maintenance::{MaintenanceNotice, MaintenanceSwitch};
+use pontoon_api::responses::{MaintenanceNotice, MaintenanceSwitch};
 use serde_json::json;
 
 use super::call::Call;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use pontoon_api::members::{Joined, Leaving, MembersChanged};
+use pontoon_api::responses::{Joined, Leaving, MembersChanged, ServerInfo};
 use pontoon_presence::SteeringStatus;
-use serde_json::Value;
+use pontoon_service::State;
 
 use super::call::Call;
 use super::client::{Api, escape};
@@ -57,7 +57,7 @@ pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
         "New clients go to other peers where the DNS responder, a floating address or `/ready/fit` steers them. Wait for the TTL \
          before you stop it.",
     ));
-    let warning = match server::all(api, None) {
+    let warning = match server::all(api) {
         Ok(servers) => dependency_warning(&servers, name),
         Err(error) => Some(format!("cannot check which services depend on {name}: {error}")),
     };
@@ -68,20 +68,18 @@ pub(super) fn drain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
 }
 
 /// Names the services whose working servers all belong to `peer`, or are relayed by it.
-fn dependency_warning(servers: &[Value], peer: &str) -> Option<String> {
+fn dependency_warning(servers: &[ServerInfo], peer: &str) -> Option<String> {
     let suffix = format!("#{peer}");
-    let is_working = |server: &&Value| {
-        let is_false = |field: &str| server.get(field).and_then(Value::as_bool) == Some(false);
-        text(server, "state") == Some("ready") && !is_false("configured") && !is_false("healthy")
+    let is_working = |server: &&ServerInfo| {
+        server.state == State::Ready && server.configured && server.healthy != Some(false)
     };
     let mut services = BTreeMap::<_, bool>::new();
     for server in servers.iter().filter(is_working) {
-        let is_owned = text(server, "server").is_some_and(|name| name.ends_with(&suffix));
-        let key = (text(server, "service"), text(server, "protocol"));
-        *services.entry(key).or_insert(true) &= is_owned || text(server, "via") == Some(peer);
+        let is_dependent = server.server.ends_with(&suffix) || server.via.as_deref() == Some(peer);
+        *services.entry((&*server.service, &server.protocol)).or_insert(true) &= is_dependent;
     }
     services.retain(|_, is_dependent| *is_dependent);
-    let names: Vec<_> = services.keys().filter_map(|key| key.0).take(SERVICES_SHOWN_MAX).collect();
+    let names: Vec<_> = services.keys().map(|key| key.0).take(SERVICES_SHOWN_MAX).collect();
     (!names.is_empty()).then(|| {
         format!(
             "{} may fail when {peer} stops, because each working server is reached through it: {} (see `pontoon server list`)",
@@ -97,10 +95,6 @@ pub(super) fn undrain(api: &Api, name: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn text<'a>(answer: &'a Value, name: &str) -> Option<&'a str> {
-    answer.get(name).and_then(Value::as_str)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -109,7 +103,7 @@ mod tests {
 
     #[test]
     fn only_a_working_server_elsewhere_prevents_the_warning() {
-        let owned = json!({"service": "shop", "server": "http://app#a", "state": "ready"});
+        let owned = json!({"service": "shop", "server": "http://app#a", "state": "ready", "configured": true});
         for (field, value, is_warned) in [
             ("healthy", json!(true), false),
             ("via", json!("b"), false),
@@ -119,10 +113,11 @@ mod tests {
             ("state", json!("drain"), true),
             ("protocol", json!("tcp"), true),
         ] {
-            let mut other = json!({"service": "shop", "server": "http://app", "state": "ready"});
+            let mut other = json!({"service": "shop", "server": "http://app", "state": "ready", "configured": true});
             other.as_object_mut().unwrap().insert(field.to_owned(), value);
-            let servers = [owned.clone(), other];
-            assert_eq!(dependency_warning(&servers, "a").is_some(), is_warned, "{servers:?}");
+            let servers =
+                [owned.clone(), other.clone()].map(|it| serde_json::from_value(it).unwrap());
+            assert_eq!(dependency_warning(&servers, "a").is_some(), is_warned, "{other}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use pontoon_feature::api::WriteProgress;
+use pontoon_feature::api::{PeerProgress, WriteProgress};
 use serde::Deserialize;
 
 pub(crate) use crate::app::with_causes;
@@ -118,9 +118,12 @@ pub(super) fn progress_caveats(progress: &WriteProgress) {
     }
 }
 
-/// A member of a response, for one cell or line.
-pub(super) fn member(object: &serde_json::Value, name: &str) -> String {
-    one_line(object[name].as_str().unwrap_or("-"))
+/// A line for each peer that a write has waited for.
+pub(super) fn peer_progress(peers: &[PeerProgress]) {
+    for peer in peers {
+        let state = if peer.applied { "applied" } else { "not applied yet" };
+        line(&format!("{}: {state}", one_line(&peer.name)));
+    }
 }
 
 /// A name or a number as the API writes it, for one cell or line. A value that is absent becomes `-`.

@@ -6,12 +6,14 @@ mod wait;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_api::responses::{ServerChange, ServerInfo};
 use pontoon_config::value::Duration;
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::{Api, escape, print};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "\
 A drained server keeps its existing sessions (sticky cookies, learned sessions) and gets no new ones; a server that \
@@ -92,12 +94,12 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::List { service, json, api } => {
             let service = service.as_deref().map(|name| qualified(api, name)).transpose()?;
-            let servers = all(api, service.as_deref())?;
+            let servers = listing(api, service.as_deref())?;
             if *json {
-                print(&Value::Array(servers));
+                print(&servers);
             } else {
-                for line in table(&servers) {
-                    output::line(&line);
+                for line in table(&decode::<Vec<_>>(&servers)?) {
+                    output::line(&output::one_line(&line));
                 }
             }
             Ok(ExitCode::SUCCESS)
@@ -119,7 +121,12 @@ fn withdraw(withdrawal: &Withdrawal, state: &str) -> anyhow::Result<ExitCode> {
 }
 
 /// All pages.
-pub(super) fn all(api: &Api, service: Option<&str>) -> anyhow::Result<Vec<Value>> {
+pub(super) fn all(api: &Api) -> anyhow::Result<Vec<ServerInfo>> {
+    decode(&listing(api, None)?)
+}
+
+/// Joins the pages of the response.
+fn listing(api: &Api, service: Option<&str>) -> anyhow::Result<Value> {
     const PAGE: usize = 1000;
     let service = service.map(|name| format!("&service={}", escape(name))).unwrap_or_default();
     let mut servers = Vec::new();
@@ -137,13 +144,13 @@ pub(super) fn all(api: &Api, service: Option<&str>) -> anyhow::Result<Vec<Value>
             break;
         }
     }
-    Ok(servers)
+    Ok(servers.into())
 }
 
 /// Adds the provider. An unknown name stays as it is, for the peer to report.
 fn qualified(api: &Api, name: &str) -> anyhow::Result<String> {
-    let all = if name.contains('@') { Vec::new() } else { all(api, None)? };
-    let mut services: Vec<_> = all.iter().filter_map(|it| it["service"].as_str()).collect();
+    let all = if name.contains('@') { Vec::new() } else { all(api)? };
+    let mut services: Vec<_> = all.iter().map(|it| &*it.service).collect();
     services.retain(|it| it.rsplit_once('@').is_some_and(|(short, _)| short == name));
     services.dedup();
     // `NAME@docker-PEER` is a part of `NAME@docker`.
@@ -167,38 +174,41 @@ fn set(change: &Change, state: &str) -> anyhow::Result<String> {
     let mut call = Call::new("PUT", format!("{path}/state{wait}"));
     call.body = state.as_bytes().to_vec();
     call.headers.push(("Content-Type", "text/plain".to_owned()));
-    let answer = &change.api.json(&call)?;
-    let text = |name: &str| answer[name].as_str().unwrap_or_default();
-    output::line(&format!("{} of {}: {}", text("server"), text("service"), text("state")));
-    for warning in answer["warnings"].as_array().into_iter().flatten() {
-        output::line(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+    let ServerChange { server, warnings, peers, .. } = change.api.fetch(&call)?;
+    output::line(&format!(
+        "{} of {}: {}",
+        server.server,
+        server.service,
+        output::cell(server.state)
+    ));
+    for warning in &warnings {
+        output::line(&format!("warning: {}", output::one_line(warning)));
     }
-    for peer in answer["peers"].as_array().into_iter().flatten() {
-        let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
-        output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
-    }
+    output::peer_progress(peers.as_deref().unwrap_or_default());
     Ok(path)
 }
 
-fn table(servers: &[Value]) -> Vec<String> {
+fn table(servers: &[ServerInfo]) -> Vec<String> {
     let mut rows =
         vec![["SERVICE", "SERVER", "STATE", "HEALTH", "SESSIONS", "SINCE"].map(str::to_owned)];
     for server in servers {
-        let text = |name: &str| server[name].as_str().unwrap_or_default().to_owned();
-        let health = match (server["configured"] == true, server["healthy"].as_bool()) {
+        let health = match (server.configured, server.healthy) {
             (false, _) => "not configured",
-            (true, Some(true)) if server["requestsFail"].is_object() => "failing",
-            (true, Some(true)) if server["check"].is_null() => "not checked",
+            (true, Some(true)) if server.requests_fail.is_some() => "failing",
+            (true, Some(true)) if server.check.is_none() => "not checked",
             (true, Some(true)) => "up",
             (true, Some(false)) => "down",
             (true, None) => "-",
         };
-        let by = server["by"].as_str().map(|by| format!(" by {by}")).unwrap_or_default();
-        let since = format!("{}{by}", text("since"));
-        let sessions =
-            server["sessions"].as_u64().map_or_else(|| "-".to_owned(), |n| n.to_string());
-        let (service, name) = (text("service"), text("server"));
-        rows.push([service, name, text("state"), health.to_owned(), sessions, since]);
+        let by = server.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+        rows.push([
+            server.service.to_string(),
+            server.server.to_string(),
+            output::cell(server.state),
+            health.to_owned(),
+            output::cell(server.sessions),
+            format!("{}{by}", server.since.as_deref().unwrap_or_default()),
+        ]);
     }
     output::table(&rows)
 }
@@ -218,7 +228,7 @@ mod tests {
                 "by": "ann", "since": "2026-01-01T00:00:00Z"}),
         ];
         assert_eq!(
-            table(&servers),
+            table(&servers.map(|server| decode(&server).unwrap())),
             [
                 "SERVICE  SERVER           STATE  HEALTH          SESSIONS  SINCE",
                 "a@file   http://10.0.0.1  ready  down            3",

@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pontoon_api::responses::NamedSet;
 use pontoon_sets::watch::{Assessment, WatchReport, WatchState};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::call::Call;
 use super::client::Read;
+use super::response::decode;
 use super::{config, output};
 
 #[derive(Args)]
@@ -58,14 +59,14 @@ pub(super) fn name(text: &str) -> Result<String, pontoon_sets::InvalidName> {
 fn list(sets: &Value) -> anyhow::Result<Vec<String>> {
     let mut rows =
         vec![["NAME", "OBJECTS", "REVISION", "TIME", "AUTHOR", "WATCH"].map(String::from)];
-    for set in sets.as_array().into_iter().flatten() {
+    for set in decode::<Vec<NamedSet>>(sets)? {
         rows.push([
-            output::member(set, "name"),
-            set["objects"].as_array().map_or(0, Vec::len).to_string(),
-            set["revision"].to_string(),
-            output::member(set, "time"),
-            output::member(set, "author"),
-            watches(set)?.first().map_or("-", |watch| state_name(watch.state)).to_owned(),
+            output::one_line(&set.name),
+            set.objects.len().to_string(),
+            set.revision.to_string(),
+            output::cell(&set.time),
+            output::one_line(&set.author),
+            set.watches.first().map_or("-", |watch| state_name(watch.state)).to_owned(),
         ]);
     }
     if rows.len() == 1 {
@@ -75,20 +76,15 @@ fn list(sets: &Value) -> anyhow::Result<Vec<String>> {
 }
 
 fn show(set: &Value) -> anyhow::Result<Vec<String>> {
-    let [name, author, time] = ["name", "author", "time"].map(|it| output::member(set, it));
-    let mut lines =
-        vec![format!("set {name}: revision {}, by {author} at {time}", set["revision"])];
-    for object in set["objects"].as_array().into_iter().flatten() {
-        let is_edited = set["edited"].as_array().is_some_and(|edited| edited.contains(object));
-        let note = if is_edited { " (edited since)" } else { "" };
-        lines.push(format!("  {}{note}", object.as_str().unwrap_or_default()));
+    let NamedSet { name, revision, time, author, objects, edited, watches } = decode(set)?;
+    let time = output::cell(time);
+    let mut lines = vec![format!("set {name}: revision {revision}, by {author} at {time}")];
+    for object in &objects {
+        let note = if edited.contains(object) { " (edited since)" } else { "" };
+        lines.push(format!("  {object}{note}"));
     }
-    lines.extend(watches(set)?.iter().flat_map(describe));
+    lines.extend(watches.iter().flat_map(describe));
     Ok(lines)
-}
-
-fn watches(set: &Value) -> serde_json::Result<Vec<WatchReport>> {
-    Vec::deserialize(&set["watches"])
 }
 
 /// The verdict of a watch, its evidence, and what to do next.

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Args;
 use pontoon_api::health::{Certificate, Servers, Site, State};
-use pontoon_api::summary::Peers;
+use pontoon_api::responses::Peers;
 use serde_json::json;
 
 use super::call::Call;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
-use pontoon_api::requests::{RecentRequest, RequestEvent};
+use pontoon_api::responses::{RecentRequest, RequestEvent};
 use serde_json::Value;
 
 use super::call::Call;
@@ -88,7 +88,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 output::plural(count, "line")
             )),
             ("missingPeers", Ok(RequestEvent::Peers(names))) => {
-                warn_of_missing_peers(&names.join(", "))
+                warn_of_missing_peers(&names.join(", "));
             }
             ("peers", Ok(RequestEvent::Peers(names))) => {
                 output::error(&output::one_line(&format!("watching {}", names.join(", "))));

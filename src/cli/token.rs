@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
+use pontoon_api::responses::{CreatedToken, RevokedToken, TokenPeer, TokenSummary};
 use pontoon_api::tokens::{self, TokenLimits, generate, is_name};
 use pontoon_base::{clock, date};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::client::{Api, Read, escape};
 use super::output;
+use super::response::decode;
 
 const EXAMPLES: &str = "Examples:
   pontoon token create deploy --role write    valid on all peers at once
@@ -127,16 +129,18 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             body.extend(restrictions.limits(*role)?.map(|limits| ("limits", json!(limits))));
             body.extend(restrictions.expires.as_ref().map(|expires| ("expires", json!(expires))));
             let body: Value = body.into_iter().collect();
-            let created = &api.json(&Call::json("POST", "/api/tokens", &body))?;
-            output::line(created["token"].as_str().unwrap_or_default());
-            report_late_peers(created, "accepts");
+            let created: CreatedToken = api.fetch(&Call::json("POST", "/api/tokens", &body))?;
+            output::line(&created.token);
+            report_late_peers(&created.peers, "accepts");
         }
-        Some(Command::List(read)) => read.show("/api/tokens", |tokens| Ok(table(tokens)))?,
+        Some(Command::List(read)) => {
+            read.show("/api/tokens", |tokens| Ok(table(decode(tokens)?)))?
+        }
         Some(Command::Revoke { name, api }) => {
-            let revoked =
-                api.json(&Call::new("DELETE", format!("/api/tokens/{}", escape(name))))?;
+            let revoked: RevokedToken =
+                api.fetch(&Call::new("DELETE", format!("/api/tokens/{}", escape(name))))?;
             output::line(&format!("{name} is revoked"));
-            report_late_peers(&revoked, "rejects");
+            report_late_peers(&revoked.peers, "rejects");
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -165,25 +169,25 @@ fn for_file(name: &str, role: Role, restrictions: &Restrictions) -> anyhow::Resu
     Ok(())
 }
 
-fn report_late_peers(response: &Value, verb: &str) {
-    let peers = response["peers"].as_array().into_iter().flatten();
-    for peer in peers.filter(|peer| peer["applied"] != true) {
-        let name = output::one_line(peer["name"].as_str().unwrap_or_default());
+fn report_late_peers(peers: &[TokenPeer], verb: &str) {
+    for peer in peers.iter().filter(|peer| !peer.applied) {
+        let name = output::one_line(&peer.name);
         output::error(&format!(
             "{name} has not responded: it {verb} the token only once it has caught up"
         ));
     }
 }
 
-fn table(tokens: &Value) -> Vec<String> {
+fn table(tokens: Vec<TokenSummary>) -> Vec<String> {
     let mut rows =
         vec![["NAME", "ROLE", "SOURCE", "CREATED", "BY", "EXPIRES", "LIMITS"].map(str::to_owned)];
-    rows.extend(tokens.as_array().into_iter().flatten().map(|token| {
-        let text = |field: &str| token[field].as_str().unwrap_or("-").to_owned();
-        let expires = if token["expired"] == true { "expired".to_owned() } else { text("expires") };
-        let limits = serde_json::from_value::<TokenLimits>(token["limits"].clone());
-        let limits = limits.map_or_else(|_none| "-".to_owned(), |limits| limits.to_string());
-        [text("name"), text("role"), text("source"), text("created"), text("by"), expires, limits]
-    }));
+    for TokenSummary { rights, source, expired, created, by } in tokens {
+        let expires =
+            if expired == Some(true) { Some("expired".to_owned()) } else { rights.expires };
+        let limits = rights.limits.map(|limits| limits.to_string());
+        let cells =
+            [Some(rights.name), Some(rights.role), Some(source), created, by, expires, limits];
+        rows.push(cells.map(output::cell));
+    }
     output::table(&rows)
 }

@@ -25,14 +25,16 @@ const WARNING: &str = "pontoon-warning";
 #[serde(rename_all = "camelCase")]
 pub struct WriteResult {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) dry_run: Option<bool>,
+    pub dry_run: Option<bool>,
     #[serde(flatten)]
     pub progress: Option<WriteProgress>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) term: Option<u64>,
+    pub term: Option<u64>,
     /// A dry run also has each object before and after.
-    pub(super) changes: Vec<ObjectChange>,
+    #[serde(default)]
+    pub changes: Vec<ObjectChange>,
     /// False without a cluster: the change ends with the process.
+    #[serde(default)]
     pub(super) durable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warnings: Option<Vec<String>>,
@@ -41,13 +43,13 @@ pub struct WriteResult {
     pub(super) warning_header: Option<HeaderValue>,
     /// The revision whose watch decides on this write. If nothing has changed, it is that of an earlier write.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) watch: Option<Revision>,
+    pub watch: Option<Revision>,
     /// Of a restore: all that it changes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) restore: Option<Box<Preview>>,
+    pub restore: Option<Box<Preview>>,
     /// Of the dry run of a restore.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) needs_force: Option<bool>,
+    pub needs_force: Option<bool>,
 }
 
 impl WriteResult {

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
+use pontoon_api::responses::NameState;
 use serde_json::{Value, json};
 
-use super::{show, text};
+use super::show;
 use crate::cli::call::Call;
 use crate::cli::client::{Api, escape};
 use crate::cli::{list_file, output};
@@ -79,30 +80,30 @@ impl Status {
         if !self.json && response.as_array().is_some_and(Vec::is_empty) {
             output::note("the allow list is empty; with `onDemand.ask`, pass a host name");
         }
-        show(self.json, &response, |answer| {
-            answer
-                .as_array()
-                .map_or(std::slice::from_ref(answer), Vec::as_slice)
-                .iter()
-                .map(line)
-                .collect()
-        });
-        Ok(())
+        if self.name.is_some() {
+            show(self.json, &response, |one| vec![line(one)])
+        } else {
+            show(self.json, &response, |all: Vec<_>| all.into_iter().map(line).collect())
+        }
     }
 }
 
-fn line(one: &Value) -> String {
-    let details = [("expires", "notAfter"), ("retry", "nextTry"), ("error:", "lastError")];
-    let details = details.into_iter().filter(|(_, field)| !text(one, field).is_empty());
-    // A departure is not a failure.
-    let details = details.filter(|(_, field)| *field == "notAfter" || one["departed"] != true);
-    let details = details.map(|(title, field)| format!("{title} {}", text(one, field)));
-    let state = match text(one, "state") {
-        "none" if one["listed"] == true => "allowed, not requested yet",
+fn line(NameState { name, listed, order, not_after, .. }: NameState) -> String {
+    let has_departed = order.departed == Some(true);
+    let state = match order.state.as_str() {
+        "none" if listed => "allowed, not requested yet",
         "none" => "not requested, or not allowed",
-        _ if one["departed"] == true => "no longer allowed, served until it expires",
+        _ if has_departed => "no longer allowed, served until it expires",
         state => state,
     };
-    let all = [text(one, "name"), state].map(str::to_owned).into_iter().chain(details);
-    all.collect::<Vec<_>>().join("  ")
+    let mut parts = vec![name, state.to_owned()];
+    parts.extend(not_after.map(|time| format!("expires {time}")));
+    // A departure is not a failure.
+    if !has_departed {
+        parts.extend(order.next_try.map(|time| format!("retry {time}")));
+        if !order.last_error.is_empty() {
+            parts.push(format!("error: {}", order.last_error));
+        }
+    }
+    parts.join("  ")
 }

@@ -2,11 +2,12 @@
 
 use anyhow::bail;
 use clap::Args;
+use pontoon_api::responses::{ResolverName, RootCertificate};
 
-use super::text;
 use crate::cli::call::Call;
 use crate::cli::client::{Api, escape, print};
 use crate::cli::output;
+use crate::cli::response::decode;
 
 #[derive(Args)]
 pub(super) struct Root {
@@ -31,7 +32,7 @@ impl Root {
         if self.json {
             print(&root);
         } else {
-            text(&root, "certificate").lines().for_each(output::line);
+            decode::<RootCertificate>(&root)?.certificate.lines().for_each(output::line);
         }
         if self.replace {
             output::note(
@@ -42,9 +43,9 @@ impl Root {
     }
 
     fn only_local_ca(&self) -> anyhow::Result<String> {
-        let all = self.api.json(&Call::new("GET", "/api/resolvers"))?;
-        let local = all.as_array().into_iter().flatten().filter(|it| it["localCA"] == true);
-        match local.map(|it| text(it, "name")).collect::<Vec<_>>().as_slice() {
+        let all: Vec<ResolverName> = self.api.fetch(&Call::new("GET", "/api/resolvers"))?;
+        let local = all.iter().filter(|it| it.local_ca);
+        match local.map(|it| it.name.as_str()).collect::<Vec<_>>().as_slice() {
             [] => bail!(
                 "there is no local CA: add `local: {{localCA: {{}}}}` to `certificatesResolvers`, and run `pontoon reload`"
             ),

@@ -2,39 +2,40 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_api::responses::{ObjectAction, ObjectChange};
 use serde_json::Value;
 
 use crate::cli::output;
 
 /// A line for each object of a response, and in a dry run one for each value that differs.
-pub(in crate::cli) fn print(response: &Value) {
-    for line in response["changes"].as_array().into_iter().flatten().flat_map(lines) {
+pub(in crate::cli) fn print(changes: &[ObjectChange]) {
+    for line in changes.iter().flat_map(lines) {
         output::line(&output::one_line(&line));
     }
 }
 
-pub(in crate::cli) fn is_empty(response: &Value) -> bool {
-    response["changes"].as_array().is_none_or(Vec::is_empty)
-}
-
-fn lines(change: &Value) -> Vec<String> {
-    let path = change["path"].as_str().unwrap_or_default();
-    let mut lines = vec![match change["change"].as_str() {
-        Some("created") => format!("+ {path}"),
-        Some("deleted") => format!("- {path}"),
-        Some("transferred") => format!("~ {path} (only its owner)"),
-        _ => format!("~ {path}"),
+fn lines(change: &ObjectChange) -> Vec<String> {
+    let path = &change.path;
+    let mut lines = vec![match change.change {
+        ObjectAction::Created => format!("+ {path}"),
+        ObjectAction::Deleted => format!("- {path}"),
+        ObjectAction::Transferred => format!("~ {path} (only its owner)"),
+        ObjectAction::Changed => format!("~ {path}"),
     }];
     let mut options = BTreeMap::<String, (Option<&Value>, Option<&Value>)>::new();
-    flatten("", &change["before"], &mut |name, it| options.entry(name).or_default().0 = Some(it));
-    flatten("", &change["after"], &mut |name, it| options.entry(name).or_default().1 = Some(it));
+    if let Some(before) = &change.before {
+        flatten("", before, &mut |name, it| options.entry(name).or_default().0 = Some(it));
+    }
+    if let Some(after) = &change.after {
+        flatten("", after, &mut |name, it| options.entry(name).or_default().1 = Some(it));
+    }
     for (name, (before, after)) in options.iter().filter(|(_, (before, after))| before != after) {
         lines.extend(before.map(|value| format!("    - {name}: {value}")));
         lines.extend(after.map(|value| format!("    + {name}: {value}")));
     }
-    let hidden = change["hiddenChanges"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let hidden = change.hidden_changes.iter().flatten();
     lines.extend(hidden.map(|name| format!("    ~ {name}: a hidden value changes")));
-    if change["omitted"] == true {
+    if change.omitted == Some(true) {
         lines.push("    (the values are omitted: the change is too large)".to_owned());
     }
     lines
@@ -79,6 +80,6 @@ mod tests {
             "    + tls: {}",
             "    ~ token: a hidden value changes",
         ];
-        assert_eq!(lines(&change), expected);
+        assert_eq!(lines(&serde_json::from_value(change).unwrap()), expected);
     }
 }

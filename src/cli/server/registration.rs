@@ -1,7 +1,7 @@
 //! `pontoon server add` and `remove`.
 
 use clap::Args;
-use pontoon_api::WriteResult;
+use pontoon_api::responses::WriteResult;
 use pontoon_http::url::redact;
 use serde_json::{Map, Value, json};
 
