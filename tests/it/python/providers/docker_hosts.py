@@ -107,7 +107,11 @@ class Hosts(Case):
             seen = set()
             # Each core balances by itself, so a round can take more visits than there are servers.
             for count in range(1, 30):
-                seen.add(self.visit(peer, site))
+                try:
+                    seen.add(self.visit(peer, site))
+                except ConnectionRefusedError:
+                    # A peer keeps its ports closed until it has the cluster's state.
+                    return {"refused"}
                 if not seen <= set(responses) or (len(seen) == len(responses) and count >= 2 * len(responses)):
                     break
             return seen
