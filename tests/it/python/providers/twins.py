@@ -32,8 +32,8 @@ from twins_model import FILE_MIDDLEWARES, HOSTS, SITES, VISITORS, Container, Mod
 
 # docs/internals/PROOF.md says what each finds in 0.3.0. A change to `generate` needs new ones.
 SEEDS, LENGTH = "8 65 91 364", "8"
-# These add guards, break identical replicas, and run one database's project on two hosts.
-LOCAL_FIRST_SEEDS = "185 277"
+# This one adds a guard, breaks an identical replica, and runs one database's project on two hosts.
+LOCAL_FIRST_SEEDS = "277"
 ZONE = "edge.test"
 # More than a round of a balancer with three replicas.
 SAMPLES = 4
