@@ -1,5 +1,6 @@
 """The local CA: one root for all peers, which real clients trust."""
 
+import base64
 import contextlib
 import json
 import os
@@ -18,15 +19,13 @@ from kit import harness, processes
 from kit.needs import needs
 from kit.web import Server
 from mixed import WithPreviousPeer
-from support import APP, ENTRY_POINTS, Case, app, eventually
+from support import APP, ENTRY_POINTS, Case, app, eventually, free_port
 
 ROOT = Path(__file__).resolve().parents[4]
 DAY = 24 * 3600
 SECURE = {**ENTRY_POINTS, "secure": {"address": "127.0.0.1:0", "http": {"tls": {}}}}
 # Allows the on-demand names that begin with `yes`.
 ask = Server(lambda call: (200 if call.query["domain"].startswith("yes") else 404, b"", []))
-# An ACME CA that does not work.
-public_ca = Server(lambda _: (404, b"", []))
 
 
 def run(*command, **more):
@@ -73,7 +72,11 @@ class LocalCa(Case):
         return eventually(lambda: self.api("GET", "resolvers/local/root", peer=peer).json.get("certificate"))
 
     def served(self, name, root, peer=0):
-        return eventually(lambda: verified(port(self.peers[peer]), name, root))
+        try:
+            return eventually(lambda: verified(port(self.peers[peer]), name, root))
+        except AssertionError as error:
+            state = [self.api("GET", path, peer=peer).raw for path in ("certificates", "problems")]
+            raise AssertionError(f"peer {peer} has no trusted certificate for {name}: {state}") from error
 
     def configure(self, peer, **resolvers):
         startup = json.loads(peer.startup_file.read_text())
@@ -86,7 +89,7 @@ class LocalCa(Case):
 
     def restart(self, peer, **environment):
         peer.kill()
-        peer.environment = environment
+        peer.environment = {**self.ENVIRONMENT, **environment}
         self.start(peer)
 
     def problems(self):
@@ -97,6 +100,8 @@ class LocalCa(Case):
 
 
 class Alone(LocalCa):
+    ENVIRONMENT = {"PONTOON_TEST_WAIT_SECONDS_MAX": "3"}
+
     @needs("a new root", stage="it", alone=True)
     def test_names_wildcards_and_addresses_are_served_under_one_root_across_restarts(self):
         wildcard = router("a.apps.example", certResolver="local", domains=[{"main": "*.apps.example"}])
@@ -117,27 +122,31 @@ class Alone(LocalCa):
     def test_the_key_is_shown_nowhere(self):
         self.sites(router("a.lan"))
         self.served("a.lan", self.trusted())
-        # The first line has only the algorithm and a part of the secret.
+        # This line has the end of the secret number, and the start of the public key.
         line = (self.peers[0].home / "local-ca.key").read_text().splitlines()[2].encode()
         paths = ["resolvers/local/root", "certificates", "certificates/export", "config/history", "rawdata", "problems"]
         for path in paths:
             response = self.api("GET", path)
             self.assertEqual(response.status, 200, path)
             self.assertNotIn(line, response.raw, path)
+        (exported,) = self.api("GET", "certificates/export").json["local"]["Certificates"]
+        self.assertNotIn(line, base64.b64decode(exported["certificate"]) + base64.b64decode(exported["key"]))
         self.assertNotIn(line, self.peers[0].log().encode())
         self.assertIn(harness.call(self.peers[0].api, "POST", "/api/resolvers/local/root").status, (401, 403))
         self.fails("local CA", "certificate", "revoke", "a.lan")
         self.fails("local CA", "certificate", "rollover", "local")
 
     def test_only_the_public_names_of_a_rule_go_to_the_public_ca(self):
-        acme = {"acme": {"caServer": public_ca.url, "tlsChallenge": {}, "keyType": "EC256"}}
+        acme = {"acme": {"caServer": f"https://127.0.0.1:{free_port()}/", "tlsChallenge": {}, "keyType": "EC256"}}
         self.reload(le=acme, local={"localCA": {"automatic": False}})
         self.sites(router("shop.example", "shop.internal", certResolver="le"))
         eventually(lambda: self.wanted() == [("le", "shop.example", "shop.internal")])
         eventually(lambda: b"localCA" in self.api("GET", "sites").raw)
         self.reload(le=acme, local={"localCA": {}})
         self.served("shop.internal", self.trusted())
-        eventually(lambda: self.wanted() == [("le", "shop.example"), ("local", "shop.internal")])
+        eventually(lambda: [it for it in self.wanted() if it != ("le", "shop.example")] == [("local", "shop.internal")])
+        (public,) = [site for site in self.api("GET", "sites").json if site["host"] == "shop.example"]
+        self.assertIn("The resolver le ", public["faults"][0]["detail"])
 
     @needs("no other orders", stage="it", alone=True)
     def test_an_allowed_name_gets_its_certificate_during_the_handshake(self):
@@ -357,6 +366,27 @@ class ThreePeers(LocalCa):
         self.assertEqual(self.trusted().strip(), successor)
 
 
+class Detached(LocalCa):
+    PEERS = 3
+    ENVIRONMENT = Alone.ENVIRONMENT
+
+    def test_a_peer_without_a_quorum_generates_no_root(self):
+        for peer in self.peers:
+            peer.kill()
+            shutil.rmtree(peer.home / "data")
+        first, *others = self.peers
+        first.spawn()
+        first.wait()
+        # This returns once the peer follows its own files.
+        self.sites(router("a.lan"))
+        self.assertEqual(self.api("GET", "resolvers/local/root").status, 503)
+        self.assertFalse(list(first.home.glob("*.key")))
+        self.start(*others)
+        root = self.trusted()
+        for number in range(3):
+            self.served("a.lan", root, number)
+
+
 @needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Upgraded(WithPreviousPeer, LocalCa):
     STARTUP = {"entryPoints": SECURE}
@@ -416,6 +446,15 @@ class Proxy(unittest.TestCase):
 @needs("curl", given="root", unshare="--net")
 class Recipe(unittest.TestCase):
     def test_the_recipe_for_a_lan_name_works_as_written(self):
+        self.follow(lambda recipe: recipe)
+
+    def test_the_starter_configuration_needs_only_the_router_and_the_service(self):
+        starter = (ROOT / "deploy/package.d/pontoon.yml").read_text()
+        starter = starter.replace("directory: /etc/pontoon/dynamic", "filename: pontoon.yml")
+        starter = starter.replace("/var/lib/pontoon", "data").replace("\n#https ", "\n")
+        self.follow(lambda recipe: "# pontoon.yml\n" + starter + recipe[recipe.index("\nhttp:") :])
+
+    def follow(self, configuration):
         self.assertFalse(run("ip", "route"), "needs a network namespace of its own")
         run("ip", "link", "set", "lo", "up")
         manual = SimpleNamespace(**runpy.run_path(str(ROOT / "tests/manual")))
@@ -424,7 +463,7 @@ class Recipe(unittest.TestCase):
         self.addCleanup(shell.close)
         steps = [it for it in manual.blocks(ROOT / "docs/guides/RECIPES.md") if "nas.home.arpa" in it.text]
         self.assertEqual([it.language for it in steps], ["yaml", "console"])
-        manual.follow(shell, "yaml", steps[0].text)
+        manual.follow(shell, "yaml", configuration(steps[0].text))
         # What the text asks of the reader: a name that resolves, a server, and a running proxy.
         setup = [
             "echo 127.0.0.1 nas.home.arpa > hosts && mount --bind hosts /etc/hosts",
