@@ -299,7 +299,7 @@ class Retries(Pipelines):
 
 @needs("a thousand writes", stage="release", alone=True)
 class TokenLimit(Pipelines):
-    PEERS = 3
+    STARTUP = {"entryPoints": ENTRY_POINTS, "cluster": {"dataDir": "data"}}
 
     def test_expired_tokens_make_room(self):
         def create(name, **more):
