@@ -183,7 +183,7 @@ class Readme(Growth):
         machine.expect(f'{curl} -H "Authorization: Bearer $token"', "20…")
 
 
-@needs("pebble", given="root", unshare="--net")
+@needs("pebble", stage="release", given="root", unshare="--net")
 class Traefik(Growth):
     def test_a_directory_with_its_files(self):
         directory = self.first.directory / "reader"
