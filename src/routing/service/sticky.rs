@@ -175,7 +175,7 @@ impl Sticky {
     }
 
     /// The cookie of the first name for target `index`.
-    fn cookie(&self, index: usize) -> Option<HeaderValue> {
+    pub fn cookie(&self, index: usize) -> Option<HeaderValue> {
         let cookie = self.cookies.get(index)?;
         let Some(seconds) = self.expires else { return Some(cookie.clone()) };
         let end = date_text(clock::now().as_secs().saturating_add(seconds));
