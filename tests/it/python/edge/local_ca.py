@@ -59,11 +59,7 @@ def router(*hosts, **tls):
 
 
 class LocalCa(Case):
-    STARTUP = {
-        "entryPoints": SECURE,
-        "certificatesResolvers": {"local": {"localCA": {}}},
-        "log": {"level": "DEBUG"},
-    }
+    STARTUP = {"entryPoints": SECURE, "certificatesResolvers": {"local": {"localCA": {}}}}
 
     def sites(self, *routers):
         self.write({"routers": {f"r{n}": one for n, one in enumerate(routers)}, "services": {"app": APP}})
@@ -100,6 +96,7 @@ class LocalCa(Case):
 
 
 class Alone(LocalCa):
+    STARTUP = {**LocalCa.STARTUP, "log": {"level": "DEBUG"}}
     ENVIRONMENT = {"PONTOON_TEST_WAIT_SECONDS_MAX": "3"}
 
     @needs("a new root", stage="it", alone=True)
