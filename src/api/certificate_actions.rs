@@ -253,7 +253,7 @@ impl ApiState {
             let detail = format!("the certificate `{name}` does not come from a resolver");
             Problem::new(StatusCode::CONFLICT, detail).with(
                 "hint",
-                json!(format!("{verb} it where it comes from: its file, or its provider")),
+                json!(format!("{verb} it where it comes from: its file, its provider, or `tls/certificates` in `pontoon config`")),
             )
         })
     }

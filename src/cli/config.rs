@@ -298,7 +298,7 @@ fn show_changes(result: &WriteResult) {
 
 fn history_line(HistoryEntry { summary, source, .. }: &HistoryEntry) -> String {
     let objects =
-        summary.objects.iter().map(|it| format!("{} {}", output::cell(&it.change), it.path));
+        summary.objects.iter().map(|it| format!("{} {}", output::cell(it.change), it.path));
     let objects: Vec<_> = objects.collect();
     let has_author = source != "members" && !summary.author.is_empty();
     let author = if has_author { &summary.author } else { source };

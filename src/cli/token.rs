@@ -134,7 +134,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             report_late_peers(&created.peers, "accepts");
         }
         Some(Command::List(read)) => {
-            read.show("/api/tokens", |tokens| Ok(table(decode(tokens)?)))?
+            read.show("/api/tokens", |tokens| Ok(table(decode(tokens)?)))?;
         }
         Some(Command::Revoke { name, api }) => {
             let revoked: RevokedToken =

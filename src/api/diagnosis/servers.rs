@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pontoon_compile::source::qualify;
 use pontoon_compile::{Compiled, Report};
+use pontoon_config::reason::Reason;
 use pontoon_http::url::redact;
 use pontoon_service::health::changes;
 use pontoon_service::{ServerStatus, State};
@@ -154,6 +155,8 @@ fn all_down(kind: Kind, service: Item<'_>, severity: Severity, what: &'static st
     let statuses = service.server_statuses().unwrap_or_default();
     let effect = if severity == Severity::Warn {
         "Clients are sent to other services."
+    } else if kind == Kind::HttpService && !service.errors().is_empty() {
+        "Its requests fail."
     } else if kind == Kind::HttpService {
         "Its requests get 503."
     } else {
@@ -161,6 +164,9 @@ fn all_down(kind: Kind, service: Item<'_>, severity: Severity, what: &'static st
     };
     let (title, reason, hint) = if service.type_name() != "loadbalancer" {
         ("has no service left", String::new(), "Check its child services.")
+    } else if statuses.is_empty() && kind == Kind::HttpService && !service.errors().is_empty() {
+        let errors = format!("{}. ", Reason::all(service.errors()));
+        ("has no servers", errors, "Correct the URL of its server, as in `http://localhost:3000`.")
     } else if statuses.is_empty() {
         ("has no servers", String::new(), "Add a server, or check why its provider finds none.")
     } else if !statuses.iter().any(fails) {

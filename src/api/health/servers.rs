@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use http::Uri;
 use pontoon_http::FailureKind;
 
 use super::Health;
@@ -49,6 +50,7 @@ impl<'a> Health<'a> {
                 ));
             }
             faults.extend(self.problems.shown_for(kind, name).map(fault_of));
+            faults.extend(service.servers().iter().filter_map(|url| self.own_entry_point(url)));
 
             let mut failing: Vec<_> =
                 self.problems.about(kind, name).filter_map(|it| it.server.as_deref()).collect();
@@ -96,6 +98,25 @@ impl<'a> Health<'a> {
             };
             faults.push(Fault::new(State::Note, "It has an untested server.", hint));
         }
+    }
+
+    /// A server that is this proxy itself accepts every test connection. It can be intended, but more often the application has lost
+    /// its port to the proxy, so that visitors get a redirect loop or the API.
+    fn own_entry_point(&self, url: &str) -> Option<Fault> {
+        let uri: Uri = url.parse().ok()?;
+        let default_port = if uri.scheme_str()? == "https" { 443 } else { 80 };
+        let port = uri.port_u16().unwrap_or(default_port);
+        let host = uri.host().filter(|host| ["localhost", "127.0.0.1", "[::1]"].contains(host))?;
+        let (name, _) = self.startup.entry_points.iter().find(|(_, entry_point)| {
+            let address = entry_point.address.trim_end_matches("/tcp");
+            let listening = address.strip_suffix(&format!(":{port}"));
+            listening.is_some_and(|it| ["", "0.0.0.0", "[::]", "127.0.0.1", host].contains(&it))
+        })?;
+        let detail = format!(
+            "Its server {url} is this proxy's own entry point `{name}`, so visitors get what that serves."
+        );
+        let hint = "Give the application or the entry point another port, unless that is intended.";
+        Some(Fault::new(State::Note, detail, hint))
     }
 
     /// A router that only redirects often names a placeholder as its server, and Sablier starts a server for the first visitor.

@@ -175,7 +175,7 @@ fn find_service(
     match keys.as_slice() {
         [key] => object_of(key),
         [] => Err(Problem::not_found(format!(
-            "there is no service `{qualified}`: create it first, with `pontoon apply` or `pontoon config put`"
+            "there is no service `{qualified}`: create it first, with `pontoon apply` or `pontoon config put`; the servers of a service from a file or another provider are changed there"
         ))),
         _ => Err(Problem::new(
             StatusCode::CONFLICT,
@@ -244,9 +244,15 @@ impl Service {
         Ok(name)
     }
 
-    /// Without a scheme, a server keeps the one that it has, and a new one gets `http`.
+    /// Without a scheme, a server keeps the one that it has, and a new one gets `http`. A final slash or another case does not make
+    /// a second server, which would stay in rotation when the first one is drained.
     fn url(&self, given: &str) -> Result<String, Problem> {
-        let is_meant = |url: &&str| url.split_once("://").is_some_and(|(_, rest)| rest == given);
+        let is_given = |text: &str| {
+            text.trim_end_matches('/').eq_ignore_ascii_case(given.trim_end_matches('/'))
+        };
+        let is_meant = |url: &&str| {
+            is_given(url) || url.split_once("://").is_some_and(|(_, rest)| is_given(rest))
+        };
         let url = match self.names().map(without_owner).find(is_meant) {
             Some(known) => known.to_owned(),
             None if given.contains("://") => given.to_owned(),

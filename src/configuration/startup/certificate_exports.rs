@@ -49,6 +49,14 @@ pub(super) fn check(exports: &BTreeMap<String, CertificateExport>, problems: &mu
         if export.command.first().is_some_and(String::is_empty) {
             report("command: must begin with a program");
         }
+        if let [line] = export.command.as_slice()
+            && line.contains(' ')
+            && !Path::new(line).exists()
+        {
+            report(
+                "command: no shell splits it; write a list, such as `[systemctl, reload, postfix]`",
+            );
+        }
         if !(Duration::from_secs(1)..=Duration::from_secs(600)).contains(&export.timeout) {
             report("timeout: must be between 1s and 10m");
         }

@@ -108,13 +108,16 @@ impl LocalResolvers {
 
     /// The resolver that issues for `name` if its router names the resolver `named`, which is empty for none.
     pub fn resolver_for<'a>(&'a self, named: &'a str, name: &str) -> &'a str {
-        let takes_name = |it: &&LocalResolver| {
-            it.is_automatic
-                && is_local(name)
-                && (it.domains.is_empty() || it.domains.iter().any(|domain| domain.contains(name)))
-        };
-        let automatic = self.0.iter().find(takes_name).filter(|_| !self.contains(named));
-        automatic.map_or(named, |it| &it.name)
+        if self.contains(named) || !is_local(name) {
+            return named;
+        }
+        let automatic = || self.0.iter().filter(|it| it.is_automatic);
+        let permitted = automatic().find(|it| {
+            it.domains.is_empty() || it.domains.iter().any(|domain| domain.contains(name))
+        });
+        // A public CA would learn the name and reject it for ever. The local CA's refusal names `domains` as the cause.
+        let refusing = if named.is_empty() { None } else { automatic().next() };
+        permitted.or(refusing).map_or(named, |it| &it.name)
     }
 }
 
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_name_goes_to_the_first_automatic_resolver_that_may_issue_for_it() {
+    fn a_local_name_goes_to_an_automatic_resolver_and_never_to_the_public_ca() {
         let resolver = |name: &str, is_automatic, domain: &str| LocalResolver {
             name: name.to_owned(),
             is_automatic,
@@ -161,7 +164,8 @@ mod tests {
             ("le", "a.lan", "lan"),
             ("", "a.lan", "lan"),
             ("manual", "a.lan", "manual"),
-            ("le", "a.internal", "le"),
+            ("le", "a.internal", "lan"),
+            ("", "a.internal", ""),
             ("le", "a.example", "le"),
             ("", "a.example", ""),
         ] {

@@ -55,7 +55,7 @@ impl Tables {
                     tables.nested.insert(parent.to_owned(), acceptance);
                 }
                 HostPattern::Wildcard(parent) => {
-                    drop(tables.wildcard.insert(parent.to_owned(), acceptance))
+                    tables.wildcard.insert(parent.to_owned(), acceptance);
                 }
                 HostPattern::Exact(_) => drop(tables.exact.insert(host, acceptance)),
             }

@@ -309,7 +309,8 @@ fn other_files(status: &Status, active: &str) -> Vec<PeerProblem> {
         let title = format!("The files of {name} differ from the active configuration");
         let detail = "The active routes stay, and edits on that peer alone do not apply.";
         let hint = format!(
-            "Copy the files of `providers.file` from {source} to {name}, or run `pontoon cluster publish-files` on {name} to activate its files."
+            "Copy the files of `providers.file` from {source} to {name}, or run `pontoon cluster publish-files` on {name} to activate its files. \
+             If the routes are in the startup file, copy only the routes: its `cluster` section belongs to one peer."
         );
         problem(Kind::Files, name, title, detail, hint)
     };

@@ -571,7 +571,7 @@ mod tests {
         let interval = |age: u64, has_passed: bool| {
             let latest = first + Duration::from_secs(age);
             // On schedule for each of the intervals.
-            let phase = Duration::from_secs(7 * 30 * 1000).abs_diff(timestamp::since_epoch(latest));
+            let phase = Duration::from_mins(3500).abs_diff(timestamp::since_epoch(latest));
             let schedule = Schedule { phase, ..schedule };
             let started = Some((first, latest));
             let state = ProbeState { started, has_passed, ..ProbeState::default() };

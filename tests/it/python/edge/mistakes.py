@@ -12,7 +12,7 @@ from kit.ca import self_signed
 from kit.needs import needs
 from kit.web import Responder, Server
 from site_health import CLOSED, Health, entry_points
-from support import APP, app, eventually, request
+from support import APP, app, eventually, free_port, request
 
 
 def site(name, service=None, **more):
@@ -113,6 +113,12 @@ class Mistakes(Status):
         self.assertEqual(self.visit("old"), 302)
         eventually(lambda: "A test connection to" in self.cli("status").stdout)
         self.assertEqual((self.states()["old.test"], self.cli("status").returncode), ("note", 0))
+
+    def test_a_server_that_is_the_proxy_itself_is_a_note(self):
+        port = free_port()
+        self.restart(entryPoints=entry_points(traefik={"address": f"127.0.0.1:{port}"}))
+        self.write({"routers": {"shop": site("shop")}, "services": {"shop": server(f"http://localhost:{port}")}})
+        self.assertRegex(self.cli("status").stdout, r"NOTE: shop.test\n.*own entry point `traefik`")
 
     def test_a_tcp_server_is_untested_until_a_client_has_reached_it(self):
         with socket.create_server(("127.0.0.1", 0)) as database:

@@ -342,6 +342,7 @@ class Servers(Pipelines):
             ("add both a --protocol tcp", "write `host:port`"),
         ]:
             self.assertIn(remedy, self.pontoon(f"server {words}", 1).stderr)
+        self.assertIn("no changes", self.pontoon(f"server add web {app.url}/").stdout)
         self.assertIn("has no server `a:1`", self.pontoon("server remove web a:1").stderr)
         self.assertEqual(self.states("web@cluster"), {app.url: "ready"})
 
