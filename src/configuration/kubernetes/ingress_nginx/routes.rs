@@ -75,6 +75,8 @@ impl Context<'_> {
             self.error_pages(place, &target.router, draft).into_iter().collect();
         before.extend(middlewares::before_guards(place, server, &own));
         before.extend(self.client_tls(place, draft)?.1);
+        // This can fail, and a closed location must not leave its service behind.
+        middlewares::after_guards(place, server, &own, None)?;
         let upstreams = if let Some(backend) = target.location.backend {
             let name = target.service.clone() + &transports::service_suffix(place);
             let main = self.service(place, backend, name, draft)?;

@@ -369,7 +369,8 @@ proptest::proptest! {
             single.write(&mut entries, 0);
             hosts[0].replicas.remove(name.as_str());
             hosts[0].replicas.extend(replica.map(|it| (Arc::<str>::from(name), Arc::new(it))));
-            let peers = &BTreeSet::new();
+            // A single host is its own only peer, and has no name.
+            let peers = &BTreeSet::from([String::new()]);
             let super::Merged { entries: all, conflicts, .. } = merge(&hosts, Context { provider: "docker", peers, only_host: None, previous: &previous, now_seconds: 0, home: None });
             previous = conflicts;
             assert_eq!(entries, crate::entries_after(&crate::Entries::new(), all));
