@@ -1,6 +1,10 @@
 //! Finds the routers and services of a plan that depend on Docker's containers, whose successors requests may wait for.
 
-use pontoon_plan::successors::{Balancer, Router, Sites};
+use std::sync::Arc;
+
+use pontoon_async_methods::async_methods;
+use pontoon_plan::successors::{Balancer, Containers, Router, Sites};
+use pontoon_service::endpoints::Paths;
 
 use super::compilation::Compiled;
 use super::object_report::ServiceReport;
@@ -44,10 +48,23 @@ fn router(router: &Kept) -> Option<Router> {
     })
 }
 
+struct ServersOfService(Arc<dyn Paths>);
+
+#[async_methods]
+impl Containers for ServersOfService {
+    fn identity(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+
+    async fn accept_connection(&self) -> bool {
+        self.0.accepts_connection().await
+    }
+}
+
 fn balancer(service: &ServiceReport) -> Option<Balancer> {
     let options = service.object.options.load_balancer.as_ref()?;
     Some(Balancer {
-        paths: service.built.as_ref()?.paths()?,
+        containers: Box::new(ServersOfService(service.built.as_ref()?.paths()?)),
         allows_repeat: options.automatic_retries.unwrap_or(true),
     })
 }

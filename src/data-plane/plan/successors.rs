@@ -18,7 +18,7 @@ use pontoon_router::{Entry, Rule, Table, Target};
 use pontoon_tls::Tables;
 use tokio::time::Instant;
 
-pub use self::servers::{Balancer, Servers};
+pub use self::servers::{Balancer, Containers, Servers};
 use crate::{Plan, Routed};
 
 #[derive(Debug, Clone, Copy)]

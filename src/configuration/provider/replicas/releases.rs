@@ -53,7 +53,7 @@ impl Merge<'_> {
             format!("{} runs {shown}", it.container())
         };
         let replicas: BTreeSet<String> = running.iter().map(describe).collect();
-        // The same containers may have several services.
+        // Containers with several services are reported only once.
         if !self.notes.differing_releases.values().any(|it| *it == replicas) {
             self.notes.differing_releases.insert(self.qualified(key), replicas);
         }

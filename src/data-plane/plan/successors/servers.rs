@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_async_methods::async_methods;
 use pontoon_base::task::Group;
-use pontoon_service::endpoints::Paths;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
@@ -17,9 +17,19 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The servers of a load balancer. A plan knows nothing else about the crate `service`.
+#[async_methods]
+pub trait Containers: Send + Sync {
+    /// It is equal in two plans exactly if the service is unchanged.
+    fn identity(&self) -> usize;
+
+    /// Whether any server that may get requests accepts a connection now.
+    async fn accept_connection(&self) -> bool;
+}
+
 /// The load balancer of a service.
 pub struct Balancer {
-    pub paths: Arc<dyn Paths>,
+    pub containers: Box<dyn Containers>,
     /// Its option `automaticRetries`.
     pub allows_repeat: bool,
 }
@@ -50,7 +60,8 @@ enum Status {
 
 impl Servers {
     pub(super) fn new(balancer: Balancer, previous: Option<&Arc<Self>>) -> Arc<Self> {
-        let is_same = |it: &&Arc<Self>| Arc::ptr_eq(&it.balancer.paths, &balancer.paths);
+        let is_same =
+            |it: &&Arc<Self>| it.balancer.containers.identity() == balancer.containers.identity();
         match previous.filter(is_same) {
             Some(previous) => previous.clone(),
             None => Arc::new(Self { balancer, is_refusing: false.into(), state: Mutex::default() }),
@@ -96,7 +107,7 @@ impl Servers {
 
     /// Opens a connection, and closes it again.
     pub async fn accept_connection(&self) -> bool {
-        timeout(PROBE_TIMEOUT, self.balancer.paths.accepts_connection()).await.unwrap_or(false)
+        timeout(PROBE_TIMEOUT, self.balancer.containers.accept_connection()).await.unwrap_or(false)
     }
 
     async fn probe(self: Arc<Self>) {
