@@ -179,7 +179,7 @@ fn note_use(coverage: &Coverage<'_>, held: &Held<'_>, policy: &Policy, record: &
         return;
     }
     let is_allowed = record.names.iter().any(|name| coverage.is_allowed(&held.place.0, name));
-    if is_allowed && record.ca_failures > 0 {
+    if (is_allowed || held.is_used) && record.ca_failures > 0 {
         // Its renewal still waits for the CA, so the error remains.
         record.departed = false;
     } else if held.is_used || is_allowed || !policy.is_on_demand {
