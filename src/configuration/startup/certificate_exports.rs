@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use pontoon_config::secret::Mark;
 use pontoon_config::value::Duration;
 use pontoon_options::options;
 use schemars::JsonSchema;
@@ -19,6 +20,7 @@ pub struct CertificateExport {
     pub cert_file: String,
     /// File for the private key, with mode 0600. If it is the same as `certFile`, that file has the key and then the chain.
     /// Required. Pontoon extension.
+    #[schemars(transform = Mark::Public)]
     pub key_file: String,
     /// Gives the key's file mode 0640. Default: false. Pontoon extension.
     pub group_readable: bool,
