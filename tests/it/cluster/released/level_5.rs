@@ -152,7 +152,9 @@ async fn check_containers(peers: &Peers) {
         json!([{"rule": "Host(`blog.test`)"}, {"name": "web@docker", "rule": "Host(`wiki.test`)"}]);
     for peer in ALL {
         let path = "/api/http/routers?provider=docker&search=.test";
-        let routers = ask(peers, peer, &peers.admin, path).await;
+        let mut routers = ask(peers, peer, &peers.admin, path).await;
+        // The search also finds a router without a host, whose rule excludes the hosts that other routers name.
+        routers.as_array_mut().unwrap().retain(|router| router["name"] != "staging@docker");
         compare("the routers of containers", &wanted, &routers);
     }
 }

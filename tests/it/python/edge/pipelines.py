@@ -294,7 +294,9 @@ class Retries(Pipelines):
             return {it["object"]["name"] for it in problems if it["kind"].startswith("token_")}
 
         self.assertEqual(eventually(listed), {"old"})
-        self.assertLess({"job", "file-job"}, {it["name"] for it in self.change("GET", "tokens")})
+        # Another peer may have reported that problem before this one has read the file again.
+        eventually(lambda: {"job", "file-job"} < {it["name"] for it in self.change("GET", "tokens")})
+        self.assertEqual(listed(), {"old"})
 
 
 @needs("a thousand writes", stage="release", alone=True)
