@@ -142,7 +142,7 @@ async fn start() -> Running {
     let http = json!({"routers": routers, "middlewares": middlewares, "services": services});
     let startup = STARTUP.replace("secure: {", "secure: {http3: {}, ");
     let routes = format!("http: {http}{CERTIFICATE}");
-    let running = Running::start(&startup, &[("app.yml", &routes)]).await;
+    let running = Running::start_in(Running::prepare(&startup, &[("app.yml", &routes)])).await;
     running.until("/busy", |response| response.status == 503).await;
     running
 }
