@@ -419,8 +419,10 @@ async fn each_peer_may_watch_an_engine_of_its_own() {
         engine.has("/networks", json!([{"Name": "bridge", "Driver": "macvlan"}]));
         engine.has("/_ping", "OK".into());
         let rule = format!("Path(`/of-{peer}`)");
-        let labels = json!({"traefik.http.routers.same.rule": rule});
-        engine.has("/containers/json", json!([container("one", &server, labels)]));
+        // Containers of one name would be replicas, and the others would stand in for the lost one.
+        let name = format!("app{peer}");
+        let labels = json!({(format!("traefik.http.routers.{name}.rule")): rule});
+        engine.has("/containers/json", json!([container(&name, &server, labels)]));
         engine
     });
     for peer in ALL {
