@@ -41,7 +41,7 @@ pub struct CertificateChange {
     pub resolver: String,
     pub id: String,
     pub revision: Revision,
-    /// Of a deletion: the hosts that are left without a valid certificate.
+    /// After a deletion, these name the hosts that are left without a valid certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warnings: Option<Vec<String>>,
 }

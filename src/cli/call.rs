@@ -110,7 +110,7 @@ impl Client {
         })
     }
 
-    /// Those of the host's name. Empty if there is nothing to choose from.
+    /// Resolves the host's name. The list is empty if there is nothing to choose from.
     pub(super) fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
         let client = self.outbound()?;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;

@@ -14,7 +14,7 @@ pub(crate) struct Policy {
     pub proves_wildcards: bool,
     pub is_on_demand: bool,
     pub has_allow_list: bool,
-    /// Of a local CA: the identifier of its key.
+    /// The identifier of the local CA's key. An ACME resolver has none.
     pub local_key: Option<String>,
 }
 

@@ -29,7 +29,7 @@ impl Compiled {
     }
 }
 
-/// Of the provider `docker`, or `docker-PEER`.
+/// Whether a qualified name belongs to the provider `docker` or `docker-PEER`.
 fn is_of_docker(name: &str) -> bool {
     split(name).1.split('-').next() == Some("docker")
 }

@@ -61,7 +61,7 @@ pub struct Settings {
     pub model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.
     pub resolvers: BTreeSet<String>,
-    /// Those of them that are local CAs.
+    /// The certificate resolvers that are local CAs.
     pub local_resolvers: LocalResolvers,
     /// The certificates of resolvers; none where a configuration is only checked.
     pub issued: Option<Arc<dyn pontoon_tls::issued::Issued>>,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Merge;
 use super::members::Definition;
 
-/// Of an image's ID, which has 64.
+/// Messages show this many of the 64 digits of an image's ID.
 const SHOWN_DIGITS: usize = 12;
 
 /// The releases of each host, by its name.

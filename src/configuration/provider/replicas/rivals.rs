@@ -82,7 +82,7 @@ impl<'a> Merge<'a> {
             return;
         }
         let yields = if own.lead.is_ordered_against(rival.lead) {
-            // Their priorities decide, unless one cannot serve.
+            // The routers' priorities decide, unless one of the routers cannot serve.
             let is_home = false;
             Standing { is_home, ..self.standing(rival, own) }
                 > Standing { is_home, ..self.standing(own, rival) }

@@ -94,7 +94,7 @@ impl Orphans {
     }
 }
 
-/// Those of all protocols. `None` if a service cannot be read, which then keeps its states.
+/// Lists the servers of the services with this name in all protocols. It returns `None` if one cannot be read, which then keeps its states.
 fn servers_of(objects: &Document, service: &str) -> Option<Vec<String>> {
     let mut all = Vec::new();
     for kind in SERVICE_KINDS {
