@@ -10,6 +10,7 @@ import functools
 import http.client
 import itertools
 import json
+import multiprocessing
 import os
 import re
 import ssl
@@ -50,14 +51,31 @@ def shop(call):
     return statuses.get(call.path, 404), CONTENT, []
 
 
+def upstream(respond):
+    """Starts a server in a process of its own, and returns its URL.
+
+    In this process, it would compete with hundreds of visitors for the interpreter's lock, and a watch blames the
+    change for late responses.
+    """
+    receiver, sender = multiprocessing.Pipe(duplex=False)
+
+    def serve():
+        sender.send(Server(respond).url)
+        multiprocessing.parent_process().join()
+
+    multiprocessing.get_context("fork").Process(target=serve, daemon=True).start()
+    sender.close()
+    return receiver.recv()
+
+
 def always(status, body=b"something else"):
-    return Server(lambda _: (status, body, [])).url
+    return upstream(lambda _: (status, body, []))
 
 
-SHOP, SECOND, DEAD = Server(shop).url, Server(shop).url, f"http://{NOWHERE}"
+SHOP, SECOND, DEAD = upstream(shop), upstream(shop), f"http://{NOWHERE}"
 OTHER, CRASHING = always(404), always(500)
-SILENT = Server(lambda call: call.handler.rfile.read() and None).url
-SLOW = Server(lambda call: threading.Event().wait(0.4) or shop(call)).url
+SILENT = upstream(lambda call: call.handler.rfile.read() and None)
+SLOW = upstream(lambda call: threading.Event().wait(0.4) or shop(call))
 
 
 @functools.cache
