@@ -102,12 +102,8 @@ async fn one_peer_can_hold_the_feature_level() {
     peers.spawn(&ALL).await;
     wait_level(&peers, 4).await;
     peers.put_service(0).await;
-    // A peer reports its membership only at its next attempt to join, which may come after this write.
-    let status = eventually("a healthy status", || async {
-        let output = peers.cli(1, &["cluster", "status"]).await;
-        output.status.success().then(|| text(&output))
-    })
-    .await;
+    peers.wait_formed().await;
+    let status = text(&peers.cli(1, &["cluster", "status"]).await);
     assert!(status.contains("feature level 4, held at 4 by edge-2"), "{status}");
     let refused = peers.call(0, "PUT", "/api/sets/shop").await;
     assert!(refused.text().contains("sets need feature level 5"), "{}", refused.text());

@@ -81,7 +81,7 @@ pub(super) async fn peers_with_a_limitable_disk() -> Peers {
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
     peers.all[2].program = program;
     peers.spawn(&ALL).await;
-    peers.wait_leader(&ALL).await;
+    peers.wait_formed().await;
     wait_ready(&peers, 2).await;
     peers
 }

@@ -91,14 +91,28 @@ pub(super) fn peer_addresses(count: u32) -> Vec<String> {
     held.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
 }
 
+/// Whether the peer that has sent `status` counts itself as a member. A founder may vote and serve a moment before that.
+pub(super) fn is_member(status: &Value) -> bool {
+    status["problems"].as_array().unwrap().iter().all(|problem| problem["kind"] != "not_member")
+}
+
 impl Peers {
-    /// Starts all, and waits until each knows the leader. `more` is added to each startup configuration, in which
+    /// Starts all, and waits until they form a cluster. `more` is added to each startup configuration, in which
     /// `{home}` stands for the peer's folder.
     pub(crate) async fn start(more: &str) -> Self {
         let mut peers = Self::prepare(more).await;
         peers.spawn(&ALL).await;
-        peers.wait_leader(&ALL).await;
+        peers.wait_formed().await;
         peers
+    }
+
+    /// Waits until each peer knows the leader, and has stored that it is a member.
+    pub(super) async fn wait_formed(&self) {
+        self.wait_leader(&ALL).await;
+        for peer in ALL {
+            eventually("a member", || async { is_member(&self.status(peer).await).then_some(()) })
+                .await;
+        }
     }
 
     /// As [`Peers::start`], with a router for `/all` whose service is the server.

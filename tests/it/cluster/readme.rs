@@ -1,6 +1,6 @@
 //! The configuration in the cluster guide, with only paths and ports replaced. `edge/growth.py` runs the README's.
 
-use super::peers::{json, peer_addresses, run, text, token};
+use super::peers::{is_member, json, peer_addresses, run, text, token};
 use crate::support::running::{Running, eventually, get};
 
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/CLUSTER.md");
@@ -41,7 +41,9 @@ async fn the_file_for_three_peers_has_all_that_its_commands_need() {
         let api = peer.address("traefik");
         let ready = || async { get(api, "/ready").await.ok().filter(|it| it.status == 200) };
         eventually("a peer that is ready", ready).await;
-        let shown = json(&get(api, "/api/cluster").await.unwrap());
+        let as_member =
+            || async { Some(json(&get(api, "/api/cluster").await.unwrap())).filter(is_member) };
+        let shown = eventually("a member", as_member).await;
         assert_eq!(shown["peers"].as_array().unwrap().len(), 3, "{shown}");
         let status = run(&["cluster", "status", &format!("--api=http://{api}")]).await;
         assert!(text(&status).contains("edge-3"), "{status:?}");
