@@ -312,10 +312,11 @@ async fn an_answer_before_the_body_comes_whole_and_the_body_may_go_on() {
 #[tokio::test]
 async fn who_neither_sends_nor_ends_the_body_is_told_that_nobody_wants_it() {
     let mut fixture = fixture(settings()).await;
+    // The server's timeout begins before the client sees the response.
+    let started = Instant::now();
     let (response, mut send) =
         fixture.client.send_request(request(Method::POST, "/"), false).unwrap();
     assert_eq!(response.await.unwrap().status(), StatusCode::OK);
-    let started = Instant::now();
     let reason = poll_fn(|cx| send.poll_reset(cx)).await.unwrap();
     assert_eq!(reason, Reason::NO_ERROR);
     assert!(started.elapsed() >= Duration::from_secs(5));
@@ -470,16 +471,17 @@ async fn the_last_request_of_a_connection_ends_it() {
 
 #[tokio::test]
 async fn idle_and_old_connections_end() {
-    let short = Some(Duration::from_millis(100));
+    // The first request must arrive within this time, on a busy machine too.
+    let limit = Duration::from_secs(1);
     for settings in [
-        Settings { idle_timeout: short, ..settings() },
-        Settings { connection_time_max: short, ..settings() },
+        Settings { idle_timeout: Some(limit), ..settings() },
+        Settings { connection_time_max: Some(limit), ..settings() },
     ] {
-        let mut fixture = fixture(settings).await;
         let started = Instant::now();
+        let mut fixture = fixture(settings).await;
         assert!(fixture.ask(Method::GET, "/", "").await.is_ok());
         fixture.serving.await.unwrap();
-        assert!(started.elapsed() >= Duration::from_millis(100));
+        assert!(started.elapsed() >= limit);
     }
 }
 

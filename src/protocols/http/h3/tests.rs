@@ -484,22 +484,24 @@ async fn a_client_that_expects_it_gets_100_once_its_body_is_read() {
 #[tokio::test]
 async fn a_connection_stays_for_a_moment_after_its_last_response() {
     let mut fixture = fixture(settings()).await;
-    assert!(fixture.get("/").await.is_ok());
+    // The server's timeout begins before the client sees the response.
     let started = Instant::now();
+    assert!(fixture.get("/").await.is_ok());
     fixture.drain.begin();
     fixture.serving.await.unwrap();
-    assert!(started.elapsed() >= Duration::from_millis(250));
+    assert!(started.elapsed() >= Duration::from_millis(300));
     assert_eq!(closed(&fixture.connection).await, code::NO_ERROR);
 }
 
 #[tokio::test]
 async fn idle_connections_end() {
-    let short = Some(Duration::from_millis(100));
-    let mut fixture = fixture(Settings { idle_timeout: short, ..settings() }).await;
+    // The first request must arrive within this time, on a busy machine too.
+    let limit = Duration::from_secs(1);
+    let mut fixture = fixture(Settings { idle_timeout: Some(limit), ..settings() }).await;
     let started = Instant::now();
     assert!(fixture.get("/").await.is_ok());
     fixture.serving.await.unwrap();
-    assert!(started.elapsed() >= Duration::from_millis(100));
+    assert!(started.elapsed() >= limit);
 }
 
 #[tokio::test]
