@@ -103,6 +103,20 @@ class Case(unittest.TestCase):
         own = address_records(ZONE, 120, *peers) | address_records(WILDCARD, self.provider.new_ttl, *peers)
         self.wait_records(own | set(OTHERS))
 
+    def wait_read_back(self):
+        """The provider has a change a moment before the peers have read it from there."""
+        expected = {name: set() for name in (ZONE, WILDCARD)}
+        for name, kind, value, _ in self.provider.records():
+            if name in expected and kind in ("A", "AAAA"):
+                expected[name].add(value)
+
+        def readings(peer):
+            names = self.get("/api/cluster", peer).json["addressRecords"]["names"]
+            return {it["name"]: set(it["published"] or ()) for it in names}
+
+        for peer in self.peers:
+            eventually(lambda peer=peer: readings(peer) == expected, 30 + uncapped(310))
+
 
 class Providers(Case):
     def assert_follows_a_drain(self, provider):
@@ -228,6 +242,7 @@ class Failures(Case):
         provider = servers.Program(self, self.root, OTHERS)
         self.start(provider, environment=SHORT)
         self.wait_published("edge-1", "edge-2")
+        self.wait_read_back()
         provider.broken.write_text("list add remove")
         for peer in self.peers:
             self.problem("address_records_failing", peer, f"{peer} cannot")
