@@ -17,8 +17,9 @@ PROVIDERS = {
 }
 # A debug build on a busy machine takes minutes for the default RSA key.
 RESOLVER = {"email": "you@example.com", "keyType": "EC256", "tlsChallenge": {}, "caServer": f"https://{AUTHORITY}/dir"}
-# Without the section `cluster`, which Traefik and `cluster init` of 0.3.0 reject.
-OLD_STARTUP = ROOT / "tests/fixtures/starter/0.3.0.yml"
+PREVIOUS_STARTUP = ROOT / "tests/fixtures/starter/0.4.0.yml"
+# It lacks the section `cluster`, which Traefik rejects.
+TRAEFIK_STARTUP = ROOT / "tests/fixtures/starter/0.3.0.yml"
 BOUNCER = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}
 
 
@@ -30,10 +31,15 @@ def tutorial(world: World) -> None:
 
 
 def previous_release(world: World) -> None:
+    install_previous_package(world)
+    tutorial(world)
+
+
+def install_previous_package(world: World) -> None:
+    """Installs the binary together with its own starter configuration, since it rejects newer options."""
     for host in world.hosts:
         host.install(PREVIOUS)
-        host.write(STARTUP, OLD_STARTUP.read_text())
-    tutorial(world)
+        host.write(STARTUP, PREVIOUS_STARTUP.read_text())
 
 
 def by_hand(world: World) -> None:
@@ -47,7 +53,7 @@ def by_hand(world: World) -> None:
 
 def independent_traefiks(world: World) -> None:
     for host in world.hosts:
-        host.write(STARTUP, OLD_STARTUP.read_text())
+        host.write(STARTUP, TRAEFIK_STARTUP.read_text())
         add_sources(world, host)
         add_local_port(host)
         append(host, {"global": {"checkNewVersion": False, "sendAnonymousUsage": False}})

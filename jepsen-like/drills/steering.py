@@ -21,7 +21,7 @@ from .host import ETC, Host
 from .machine import PUBLIC
 from .sites import Site, Source
 from .web import Request, Response, serve
-from .world import PREVIOUS, World
+from .world import World
 
 ZONE = "edge.test"
 # One for each machine, so that every victim holds one.
@@ -39,8 +39,10 @@ def on_segment(world: World) -> None:
 
 
 def previous_on_segment(world: World) -> None:
+    setups.install_previous_package(world)
     for host in world.hosts:
-        host.install(PREVIOUS)
+        # The starter configuration of 0.4.0 has no API, and this setup does not run `cluster init`, which adds one.
+        setups.configure(host, "api", insecure=True, writable=True)
     on_segment(world)
 
 
