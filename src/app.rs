@@ -475,7 +475,7 @@ pub(crate) fn startup_errors(startup: &Startup) -> Vec<String> {
     let entry_points = startup.entry_points.iter();
     let wrong = entry_points.filter_map(|(name, options)| entrypoint::check(name, options).err());
     let mut found: Vec<String> = wrong.map(|error| error.to_string()).collect();
-    let tokens = startup.api.as_ref().map(|api| api.token_file.as_str()).unwrap_or_default();
+    let tokens = startup.api.as_ref().map_or_default(|api| api.token_file.as_str());
     if !tokens.is_empty()
         && let Err(error) = calls::check_tokens(tokens.as_ref())
     {
@@ -500,7 +500,7 @@ pub(crate) fn has_startup_options(startup: &Startup) -> bool {
 
 /// `api.basePath`; empty without an API.
 fn api_base_path(startup: &Startup) -> String {
-    startup.api.as_ref().map(|api| base_path(&api.base_path)).unwrap_or_default()
+    startup.api.as_ref().map_or_default(|api| base_path(&api.base_path))
 }
 
 /// Without a slash at its end.

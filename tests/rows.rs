@@ -3,8 +3,6 @@
 //! Each option that tests/options.txt calls `works` or `differs` has a line, no line names an option that is not
 //! there, and the tests and fixtures that are named exist. Whether a test would fail is for review.
 
-#![expect(clippy::panic, clippy::unwrap_used, reason = "a helper of a test fails the test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The rules of docs/ARCHITECTURE.md and docs/STYLE.md that a program can check: layers, homes of dependencies, sizes of
 //! files, registries, and the map of folders.
 
-#![expect(clippy::string_slice, clippy::unwrap_used, reason = "a helper of a test fails the test")]
+#![expect(clippy::string_slice, reason = "a helper of a test fails the test")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -481,7 +481,7 @@ fn nothing_waits_to_be_written() {
 #[test]
 fn replicated_state_knows_no_clock_chance_or_hash_order() {
     let files = rust_files("cluster/state");
-    assert!(!files.is_empty());
+    assert_ne!(files, []);
     for (path, text) in files {
         let code = text.split("#[cfg(test)]").next().unwrap_or_default();
         for banned in ["HashMap", "HashSet", "Instant", "SystemTime", "rand::", "f32", "f64"] {

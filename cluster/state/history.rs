@@ -202,7 +202,7 @@ impl History {
         revision: Revision,
     ) -> Result<Map<Arc<str>, Entry>, Compacted> {
         self.queue(document_name).check_not_compacted(revision)?;
-        let mut entries = document.map(|document| document.entries.clone()).unwrap_or_default();
+        let mut entries = document.map_or_default(|document| document.entries.clone());
         for change in
             self.newest_first(document_name).take_while(|change| change.revision > revision)
         {

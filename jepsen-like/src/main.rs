@@ -151,7 +151,7 @@ fn peers(number: &str) -> Result<usize, &'static str> {
 #[expect(clippy::disallowed_methods, reason = "any number will do")]
 fn new_seed() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let nanoseconds = since.map(|since| since.as_nanos()).unwrap_or_default();
+    let nanoseconds = since.map_or_default(|since| since.as_nanos());
     // Short enough to be typed.
     u64::try_from(nanoseconds % 1_000_000_007).unwrap_or_default()
 }

@@ -331,16 +331,16 @@ impl Peers {
 
     /// The folder of a peer's store.
     pub(crate) fn data(&self, index: usize) -> PathBuf {
-        self.all.get(index).map(|peer| peer.home.join("data")).unwrap_or_default()
+        self.all.get(index).map_or_default(|peer| peer.home.join("data"))
     }
 
     pub(crate) fn startup_file(&self, index: usize) -> PathBuf {
-        self.all.get(index).map(|peer| peer.home.join("pontoon.yml")).unwrap_or_default()
+        self.all.get(index).map_or_default(|peer| peer.home.join("pontoon.yml"))
     }
 
     /// What the clock of a peer goes by.
     pub(crate) fn clock_file(&self, index: usize) -> PathBuf {
-        self.all.get(index).map(|peer| peer.home.join("clock")).unwrap_or_default()
+        self.all.get(index).map_or_default(|peer| peer.home.join("clock"))
     }
 
     /// The number of a peer's process, while it runs.

@@ -176,7 +176,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     };
     let records = plan.has(Workload::Records).then(steering::Provider::new).transpose()?;
     let records = records.as_ref().map(steering::Provider::directory);
-    let mut more = authority.as_ref().map(|authority| authority.resolver()).unwrap_or_default();
+    let mut more = authority.as_ref().map_or_default(|authority| authority.resolver());
     if plan.has(Workload::Provider) {
         let source = provider::Source::new(clock, stop.clone(), outside.half.clone());
         let address = server::start(&mut servers, move |_| source.respond()).await?;

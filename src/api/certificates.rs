@@ -335,8 +335,7 @@ impl OrderState {
             explanation_url: record
                 .renewal_info
                 .as_ref()
-                .map(|info| info.explanation_url.clone())
-                .unwrap_or_default(),
+                .map_or_default(|info| info.explanation_url.clone()),
             renew_at: format_time(record.renew_at),
             next_try: format_time(record.next_try),
             last_error: record.last_error.clone(),

@@ -131,7 +131,7 @@ pub(super) struct RawData {
 
 /// Converts a provider's source location to its form in responses. An unknown one is empty.
 pub(super) fn to_source_location(place: Option<Place>) -> SourceLocation {
-    place.map(|Place { file, line }| SourceLocation { file: Some(file), line }).unwrap_or_default()
+    place.map_or_default(|Place { file, line }| SourceLocation { file: Some(file), line })
 }
 
 pub(super) fn http_router(name: &str, report: &RouterReport) -> Value {
@@ -295,7 +295,7 @@ fn raw_object<O: Serialize>(report: &ObjectReport<O>) -> Fields {
 
 /// The type of a service or a middleware: the name of its only option, in lower case.
 pub(super) fn type_of(options: &impl Serialize) -> String {
-    to_fields(options).keys().next().map(|kind| kind.to_lowercase()).unwrap_or_default()
+    to_fields(options).keys().next().map_or_default(|kind| kind.to_lowercase())
 }
 
 fn raw_service(name: &str, report: &ServiceReport) -> Fields {
@@ -355,7 +355,7 @@ fn with_statuses(fields: Fields, statuses: Vec<ServerStatus>) -> Fields {
 
 pub(super) fn service_type(report: &ServiceReport) -> String {
     let kinds = report.object.options.kinds();
-    kinds.first().map(|kind| kind.to_lowercase()).unwrap_or_default()
+    kinds.first().map_or_default(|kind| kind.to_lowercase())
 }
 
 /// Adds the name, the provider and the type, which lists and details have in addition to the raw element.

@@ -62,7 +62,7 @@ impl RunningFeatures {
 
 /// The items of the array `name` in `object`, or none if it has no such array.
 fn items<'a>(object: &'a mut Value, name: &str) -> &'a mut [Value] {
-    object.get_mut(name).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+    object.get_mut(name).and_then(Value::as_array_mut).map_or_default(Vec::as_mut_slice)
 }
 
 impl ApiState {
@@ -83,7 +83,7 @@ impl ApiState {
             key: head.idempotency_key,
             client: head.client,
             // The hosts that the caller's token is limited to. The list is empty if it is not limited to hosts.
-            hosts: head.limits.map(|limits| limits.hosts.clone()).unwrap_or_default(),
+            hosts: head.limits.map_or_default(|limits| limits.hosts.clone()),
             body,
         };
         self.routes.handlers.get(handler).ok_or_else(interrupted)?(call).await

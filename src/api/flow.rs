@@ -176,7 +176,7 @@ fn stream_route(report: &Report, router: Item<'_>, service_kind: Kind) -> Contin
     let names = router.middlewares().into_iter().map(|name| qualify(name, provider));
     let middlewares = names.map(|name| {
         let found = Kind::TcpMiddleware.find(report, &name);
-        Middleware { kind: found.map(Item::type_name).unwrap_or_default(), name }
+        Middleware { kind: found.map_or_default(Item::type_name), name }
     });
     let tcp_router = if service_kind == Kind::TcpService {
         report.streams.tcp.routers.get(router.name)
@@ -184,7 +184,7 @@ fn stream_route(report: &Report, router: Item<'_>, service_kind: Kind) -> Contin
         None
     };
     Continuation {
-        hosts: tcp_router.map(|found| found.server_names()).unwrap_or_default(),
+        hosts: tcp_router.map_or_default(|found| found.server_names()),
         middlewares: middlewares.collect(),
         service: Some(stream_service(
             report,
@@ -212,7 +212,7 @@ fn stream_service(report: &Report, kind: Kind, name: &str, depth: usize) -> Serv
         Server {
             url: address.into_owned(),
             up: status.is_none_or(ServerStatus::up),
-            state: status.map(|status| status.state).unwrap_or_default(),
+            state: status.map_or_default(|status| status.state),
             via: status.and_then(|status| status.via.clone()),
         }
     });

@@ -89,7 +89,7 @@ impl LoginRoles {
         let lowest = self.conditions.iter().rfind(|(role, _)| *role >= needed);
         let denial = lowest.and_then(|(_, condition)| condition.check(&login.claims).err());
         let age = login.age(clock::now_ms()).as_secs();
-        denial.map(|denial| format!(": {denial}; the claims are {age} s old")).unwrap_or_default()
+        denial.map_or_default(|denial| format!(": {denial}; the claims are {age} s old"))
     }
 
     /// Fails with 403 unless the login has the role that `callers` requires, and a write has the header

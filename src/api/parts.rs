@@ -360,7 +360,7 @@ impl ApiState {
 
     /// The tokens of `api.tokenFile`, without those that an operator has revoked through the API. Blocks.
     pub(super) fn file_tokens(&self) -> Vec<Token> {
-        let tokens = self.tokens.as_ref().map(TokenFile::current).unwrap_or_default();
+        let tokens = self.tokens.as_ref().map_or_default(TokenFile::current);
         let is_valid = |token: &&Token| !replicated_tokens::is_revoked(&self.parts.store, token);
         tokens.iter().filter(is_valid).cloned().collect()
     }

@@ -245,7 +245,7 @@ pub(super) fn changes_secret(
         };
         // A new or unchanged object counts as having no earlier secrets.
         let before = stored.get(key.as_str()).filter(|entry| *entry.bytes != **after);
-        let before = before.map(|entry| secrets(&entry.bytes)).unwrap_or_default();
+        let before = before.map_or_default(|entry| secrets(&entry.bytes));
         !before.is_empty() && !secrets(after).is_subset(&before)
     })
 }

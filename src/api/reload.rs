@@ -103,7 +103,7 @@ impl ApiState {
         let is_forced = head.query.get("force") == Some("true");
         let is_for_cluster = head.query.get("cluster") == Some("true");
         let cluster = if is_for_cluster { self.parts.store.cluster() } else { None };
-        let mut others = cluster.map(|cluster| cluster.status().peers).unwrap_or_default();
+        let mut others = cluster.map_or_default(|cluster| cluster.status().peers);
         others.retain(|peer| peer.name != *own_name);
         others.sort_by_key(|peer| (!peer.reachable, peer.name.clone()));
         let mut names = vec![own_name.clone()];

@@ -197,7 +197,7 @@ pub struct ServerChange {
 
 impl ServerView {
     fn state(&self) -> State {
-        self.decision.as_ref().map(|decision| decision.state).unwrap_or_default()
+        self.decision.as_ref().map_or_default(|decision| decision.state)
     }
 
     /// Returns why and on which peers the server fails most of its requests, if it does. `reports` has a list of
@@ -269,7 +269,7 @@ fn server_views(report: &Report, document: &Document, only: Option<&str>) -> Ser
                     protocol: Some(protocol),
                     healthy: status.map(|status| status.healthy),
                     check: status.and_then(|status| status.checked.clone()),
-                    addresses: status.map(|status| status.addresses.clone()).unwrap_or_default(),
+                    addresses: status.map_or_default(|status| status.addresses.clone()),
                     sessions: None,
                     decision: None,
                 };

@@ -244,8 +244,8 @@ impl TokenFile {
         let add = |hash: Sha256, token: &Token| {
             hash.chain_update(token.digest)
                 .chain_update(token.role.as_str())
-                .chain_update(token.expires.map(date::rfc3339).unwrap_or_default())
-                .chain_update(token.limits.as_ref().map(ToString::to_string).unwrap_or_default())
+                .chain_update(token.expires.map_or_default(date::rfc3339))
+                .chain_update(token.limits.as_ref().map_or_default(ToString::to_string))
         };
         pontoon_base::hex::lower(&tokens.iter().fold(Sha256::new(), add).finalize())
     }

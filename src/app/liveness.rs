@@ -37,7 +37,7 @@ pub(crate) fn sockets(purpose: &str) -> BTreeSet<String> {
     let listed =
         [(); 2].map(|()| std::fs::read("/proc/self/net/unix").unwrap_or_default()).concat();
     let listed = String::from_utf8_lossy(&listed);
-    prefix(purpose).map(|prefix| named(&listed, &prefix)).unwrap_or_default()
+    prefix(purpose).map_or_default(|prefix| named(&listed, &prefix))
 }
 
 /// The sockets in `listed` whose names begin with `prefix`. Each connection has a line with the same name.

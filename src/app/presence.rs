@@ -47,11 +47,11 @@ struct RelayedUpstreams;
 #[async_methods]
 impl Upstreams for RelayedUpstreams {
     fn impaired(&self) -> BTreeSet<String> {
-        Relay::current().map(|relay| relay.impaired()).unwrap_or_default()
+        Relay::current().map_or_default(|relay| relay.impaired())
     }
 
     fn services(&self) -> Arc<BTreeMap<String, bool>> {
-        Relay::current().map(|relay| relay.services()).unwrap_or_default()
+        Relay::current().map_or_default(|relay| relay.services())
     }
 
     async fn reaches(&self, service: &str) -> bool {

@@ -83,8 +83,7 @@ pub(super) fn internal_services(
                 metrics: startup
                     .metrics
                     .as_ref()
-                    .map(observe::options::Metrics::backend)
-                    .unwrap_or_default(),
+                    .map_or_default(observe::options::Metrics::backend),
                 access_log: startup.access_log.is_some(),
             },
             providers: startup.providers.names(),

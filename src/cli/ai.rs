@@ -394,7 +394,7 @@ fn describe_limits(LimitsOptions { input, output, total, cost }: &LimitsOptions)
     ];
     let described = limits.into_iter().filter_map(|(name, options)| {
         let LimitOptions { limit, period, .. } = options.as_ref()?;
-        let period = period.as_ref().map(output::cell).unwrap_or_default();
+        let period = period.as_ref().map_or_default(output::cell);
         Some(format!("{name} {}/{period}", format_number(*limit)))
     });
     described.collect::<Vec<_>>().join(", ")

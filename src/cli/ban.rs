@@ -121,7 +121,7 @@ fn lists_table(lists: Vec<BanList>) -> Vec<String> {
 
 /// Returns `&name=value`, to be appended to a query, or an empty string if there is no value.
 fn optional_parameter(name: &str, value: Option<&str>) -> String {
-    value.map(|value| format!("&{name}={}", url_escape(value))).unwrap_or_default()
+    value.map_or_default(|value| format!("&{name}={}", url_escape(value)))
 }
 
 impl Remove {

@@ -255,7 +255,7 @@ pub(super) fn placeholder_startup(sources: &Sources) -> Startup {
     };
     let arguments = ["--configFile=all.yml".to_owned()];
     let inputs = Inputs { arguments: &arguments, environment: &[], read: &read };
-    let mut startup = load(&inputs).map(|loaded| loaded.startup).unwrap_or_default();
+    let mut startup = load(&inputs).map_or_default(|loaded| loaded.startup);
 
     // Add the entry points of the HTTP and TCP routers.
     let http = sources.values().flat_map(|source| source.routers.values());

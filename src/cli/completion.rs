@@ -31,7 +31,7 @@ pub(super) fn script(command: Command, shell: Shell) -> String {
 /// Builds fish's completion for one startup flag by hand. clap would pass the flag to fish's `argparse`, which rejects
 /// dots, and then nothing at all would be completed.
 fn fish_completion(flag: &Arg) -> String {
-    let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+    let help = flag.get_help().map_or_default(ToString::to_string);
     let help = super::output::quoted(&help);
     // Startup flags are offered only without a subcommand, that is, if the first argument begins with a dash.
     let without_command = r#"'string match -q -- "-*" (commandline -op)[2]'"#;

@@ -312,7 +312,7 @@ fn diff(file: &Path, path: Option<&str>, api: &Api) -> anyhow::Result<ExitCode> 
 
 /// Prints the data of each server-sent event of the peer's change stream. It returns only with an error.
 fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
-    let query = from.map(|from| format!("?from={from}")).unwrap_or_default();
+    let query = from.map_or_default(|from| format!("?from={from}"));
     let response = api.call(&Call::new("GET", format!("/api/config/watch{query}")))?;
     for line in response.lines() {
         let line = line.context("the peer ended the watch")?;

@@ -241,7 +241,7 @@ fn add_service(service: &Service, depth: usize, lines: &mut Vec<String>) {
             (State::Ready, true) => "",
             (_, false) => ", down",
         };
-        let via = server.via.as_ref().map(|peer| format!(" via {peer}")).unwrap_or_default();
+        let via = server.via.as_ref().map_or_default(|peer| format!(" via {peer}"));
         lines.push(format!("{indent}  server {}{via}{state}", server.url));
     }
     for child in &service.services {

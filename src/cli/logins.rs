@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let query: Vec<_> = filters
                 .filter_map(|(name, value)| Some(format!("{name}={}", url_escape(value.as_ref()?))))
                 .collect();
-            let id = id.as_ref().map(|id| format!("/{}", url_escape(id))).unwrap_or_default();
+            let id = id.as_ref().map_or_default(|id| format!("/{}", url_escape(id)));
             let EndedLogins { ended, .. } =
                 api.fetch(&Call::new("DELETE", format!("/api/logins{id}?{}", query.join("&"))))?;
             output::line(&format!("{} ended", output::plural(ended, "login")));

@@ -70,14 +70,13 @@ fn usage(command: &mut Command) -> String {
 
 /// Renders one argument, with its help text and its default value.
 fn argument_item(argument: &Arg) -> String {
-    let short = argument.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
+    let short = argument.get_short().map_or_default(|short| format!("-{short}, "));
     let default = if argument.get_action().takes_values() {
         argument.get_default_values().first()
     } else {
         None
     };
-    let default =
-        default.map(|value| format!(" (default: {})", value.display())).unwrap_or_default();
+    let default = default.map_or_default(|value| format!(" (default: {})", value.display()));
     tagged_paragraph(
         &format!("{short}{argument}"),
         &format!("{}{default}", unstyled(argument.get_help())),
@@ -101,7 +100,7 @@ fn paragraphs(text: &str) -> String {
 }
 
 fn unstyled(styled: Option<&clap::builder::StyledStr>) -> String {
-    styled.map(ToString::to_string).unwrap_or_default()
+    styled.map_or_default(ToString::to_string)
 }
 
 /// Escapes a line of text, so that roff does not take it for a request, and its dashes and quotes can be copied to a

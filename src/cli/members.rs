@@ -20,7 +20,7 @@ const SERVICES_SHOWN_MAX: usize = 20;
 
 /// Requests the membership change `action`, such as `promote`, for the peer `name`, and prints the leader afterwards.
 pub(super) fn change(api: &Api, action: &str, name: Option<&str>) -> anyhow::Result<ExitCode> {
-    let query = name.map(|name| format!("?name={}", url_escape(name))).unwrap_or_default();
+    let query = name.map_or_default(|name| format!("?name={}", url_escape(name)));
     let changed: MembersChanged =
         api.fetch(&Call::new("POST", format!("/api/cluster/{action}{query}")))?;
     let leader = changed.leader.as_deref().unwrap_or("not known yet");

@@ -355,7 +355,7 @@ mod tests {
     fn examples_fit_a_terminal_of_80_columns() {
         let root = Arguments::command();
         for command in root.get_subcommands().chain([&root]) {
-            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let text = command.get_after_help().map_or_default(ToString::to_string);
             for line in text.lines().filter(|line| line.starts_with(' ')) {
                 assert!(line.len() <= 80, "{line}");
             }

@@ -152,7 +152,7 @@ fn print_block<'a>(problem: &ReportedProblem, parts: impl Iterator<Item = &'a Re
     let severity = problem.severity.as_str().to_uppercase();
     output::line(&format!("\n{severity}: {}", one_line(&problem.title)));
     let file = problem.source.file.as_deref().unwrap_or_default();
-    let line = problem.source.line.map(|line| format!(":{line}")).unwrap_or_default();
+    let line = problem.source.line.map_or_default(|line| format!(":{line}"));
     let peers: Vec<_> = problem.peers.iter().map(String::as_str).collect();
     let mut fields = vec![
         ("detail", problem.detail.clone()),

@@ -133,7 +133,7 @@ pub(super) fn fetch_all(api: &Api) -> anyhow::Result<Vec<ServerInfo>> {
 
 /// Fetches the servers of one `service` or of all, as a JSON array. They come in one page, so the list is consistent.
 fn fetch_servers(api: &Api, service: Option<&str>) -> anyhow::Result<Value> {
-    let service = service.map(|name| format!("&service={}", url_escape(name))).unwrap_or_default();
+    let service = service.map_or_default(|name| format!("&service={}", url_escape(name)));
     let path = format!("/api/servers?per_page=1000000000{service}");
     let response = api.json(&Call::new("GET", path))?;
     Ok(if response.is_array() { response } else { Value::Array(Vec::new()) })
@@ -199,7 +199,7 @@ fn table(servers: &[ServerInfo]) -> Vec<String> {
             (true, Some(false)) => "down",
             (true, None) => "-",
         };
-        let by = server.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+        let by = server.by.as_ref().map_or_default(|by| format!(" by {by}"));
         rows.push([
             server.service.to_string(),
             server.server.to_string(),

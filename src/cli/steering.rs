@@ -85,7 +85,7 @@ pub(super) fn drain_advice(status: &SteeringStatus) -> Option<String> {
         return Some("The address records still name it, because they are a dry run.".to_owned());
     }
     let ttl = records.names.iter().filter_map(|name| name.ttl_seconds).max();
-    let ttl = ttl.map(|seconds| format!(" of {seconds} s")).unwrap_or_default();
+    let ttl = ttl.map_or_default(|seconds| format!(" of {seconds} s"));
     Some(format!(
         "Before you stop it, wait until `pontoon cluster status` no longer lists its address as published, and then for the TTL{ttl}."
     ))

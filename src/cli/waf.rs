@@ -116,8 +116,7 @@ fn format_status(response: &Value) -> anyhow::Result<Vec<String>> {
 
     let mut rows = vec![["ID", "OUTCOME", "CLIENT", "REQUEST", "FOUND"].map(str::to_owned)];
     for incident in status.incidents {
-        let found =
-            incident.findings.first().map(|first| first.message.clone()).unwrap_or_default();
+        let found = incident.findings.first().map_or_default(|first| first.message.clone());
         let request = format!("{} {}{}", incident.method, incident.host, incident.path);
         rows.push([
             incident.id.clone(),
@@ -140,7 +139,7 @@ fn format_incident(incident: &Value) -> anyhow::Result<Vec<String>> {
     let Incident { method, host, path, client, score, router, middleware, findings, .. } =
         &incident;
     let time = date::rfc3339(incident.time_ms / 1000);
-    let by = incident.rule.map(|rule| format!(" by rule {rule}")).unwrap_or_default();
+    let by = incident.rule.map_or_default(|rule| format!(" by rule {rule}"));
     let mut lines = vec![
         format!("{method} {host}{path} from {client} at {time}, router {router}"),
         format!("{}{by}, score {score}", describe_outcome(&incident)),

@@ -7,7 +7,7 @@ Days are extrapolated. On a busy machine, only packets, traffic and disk repeat 
 
 The row `visitors` gives the traffic of visitors.py to three peers and to three single nodes in turns. For one node
 beside other proxies, see visitors.py and deployed.py. All rows take about five minutes, in namespaces of their own.
-Needs root, and from Debian: e2fsprogs etcd-server gcc iproute2 nftables nodejs openssl.
+Needs root, Node.js 26, and from Debian: e2fsprogs etcd-server gcc iproute2 nftables openssl.
 
     python3 tests/bench/cluster_cost.py target/release/pontoon
 """

@@ -15,7 +15,7 @@ or certificates happened during its measurement.
 Each node has one worker, and otherwise the defaults. All nodes share the first core, as in visitors.py. That is the
 worst case: a worker competes with its own control plane, and in the cluster with those of two more peers. Visitors,
 upstream, writes and Pebble run on the last core, Pebble only while that is idle. On a larger machine, --proxy-cores
-shows what spare cores change. Takes under four minutes. Needs from Debian: nodejs openssl pebble util-linux.
+shows what spare cores change. Takes under four minutes. Needs Node.js 26, and from Debian: openssl pebble util-linux.
 
     python3 tests/bench/tail_latency.py target/release/pontoon
 """

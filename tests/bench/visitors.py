@@ -4,7 +4,7 @@
 visitors.mjs describes the traffic, and visitors_configs.py the work. The proxies take turns on one core; visitors and
 the upstream run on another. In the row `cluster`, three Pontoon peers share their rate limit, while three nginx or
 HAProxy processes share nothing. Latency excludes the upstream's delay, but includes handshakes and the client's work.
-Needs nginx 1.25.1 or newer, and from Debian: haproxy nodejs openssl, and linux-perf for --counts.
+Needs Node.js 26, nginx 1.25.1 or newer, and from Debian: haproxy openssl, and linux-perf for --counts.
 
     python3 tests/bench/visitors.py target/release/pontoon
 """

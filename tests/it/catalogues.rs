@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::support::h1::{Head, Reader, Stream};
 use crate::support::running::{Running, eventually};
 use crate::support::shown::until_shown;
+use crate::support::tls::{client_verifier, server_builder};
 
 /// A server that has what it is told. Who asks for something newer than an index waits for it.
 #[derive(Clone)]
@@ -466,8 +467,8 @@ async fn agents_are_reached_over_tls() {
     let certificate = CertificateDer::from_pem_file(&cert).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
-    let verifier = rustls::server::WebPkiClientVerifier::builder(roots.into()).build().unwrap();
-    let config = rustls::ServerConfig::builder()
+    let verifier = client_verifier(roots).build().unwrap();
+    let config = server_builder()
         .with_client_cert_verifier(verifier)
         .with_single_cert(vec![certificate], PrivateKeyDer::from_pem_file(&key).unwrap())
         .unwrap();

@@ -16,6 +16,7 @@ use crate::cluster::peers::{ALL, Peers};
 use crate::support::h1::{Reader, Stream};
 use crate::support::running::{Running, SOONER_THAN_DEFAULTS, echo, eventually, get, within};
 use crate::support::shown::until_shown;
+use crate::support::tls::{client_verifier, server_builder};
 
 /// An engine that has what it is told, and keeps what it is asked.
 #[derive(Clone)]
@@ -339,7 +340,7 @@ async fn without_watch_an_engine_is_asked_once() {
     );
     let running = running(&options).await;
     running.until("/", |answer| answer.status == 200).await;
-    assert!(engine.asked("/events").is_empty());
+    assert_eq!(engine.asked("/events"), [""; 0]);
     let asked = engine.state.lock().unwrap().asked.clone();
     assert_eq!(asked.len(), 1, "{asked:?}");
     assert_eq!(asked[0].1, "Basic YW5uOnNlY3JldA==", "`username` and `password`");
@@ -359,8 +360,8 @@ async fn an_engine_is_reached_by_socket_and_over_tls() {
     let own = CertificateDer::from_pem_file(&certificate).unwrap();
     let mut clients = rustls::RootCertStore::empty();
     clients.add(own.clone()).unwrap();
-    let clients = rustls::server::WebPkiClientVerifier::builder(Arc::new(clients)).build().unwrap();
-    let config = rustls::ServerConfig::builder()
+    let clients = client_verifier(clients).build().unwrap();
+    let config = server_builder()
         .with_client_cert_verifier(clients)
         .with_single_cert(vec![own], PrivateKeyDer::from_pem_file(&key).unwrap())
         .unwrap();

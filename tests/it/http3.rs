@@ -20,6 +20,7 @@ use crate::support::running::{
     Answer, CERTIFICATE, Running, STARTUP, TIMEOUT, ask, echo, eventually, everything_to,
     free_address, get, write_certificate,
 };
+use crate::support::tls::client_builder;
 use crate::units::{passable, with_sockets};
 
 /// As `STARTUP`, with HTTP/3 on the entry point `secure`.
@@ -47,8 +48,7 @@ async fn https_at(address: SocketAddr, folder: &Path, path: &str) -> std::io::Re
     let certificate = CertificateDer::from_pem_file(folder.join("tls/cert.pem")).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate).unwrap();
-    let config =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = client_builder().with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::try_from("localhost").unwrap();
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));

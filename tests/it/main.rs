@@ -4,13 +4,10 @@
     clippy::disallowed_methods,
     clippy::format_collect,
     clippy::format_push_string,
-    clippy::indexing_slicing,
     clippy::large_futures,
     clippy::needless_pass_by_value,
-    clippy::panic,
     clippy::string_slice,
     clippy::too_many_lines,
-    clippy::unwrap_used,
     reason = "tests may fail, spawn and be large"
 )]
 

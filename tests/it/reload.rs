@@ -16,6 +16,7 @@ use crate::support::h1::Reader;
 use crate::support::running::{
     CERTIFICATE, Running, STARTUP, ask, echo, eventually, everything_to, get, write_certificate,
 };
+use crate::support::tls::client_builder;
 use crate::support::waits::Wait;
 
 /// A router and a service named `name`, for the path `/NAME`; the rule is longer than that for everything.
@@ -144,8 +145,7 @@ async fn tls(
 ) -> std::io::Result<Reader<tokio_rustls::client::TlsStream<TcpStream>>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(trusted.clone()).unwrap();
-    let config =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = client_builder().with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(running.address("secure")).await?;
     let name = ServerName::try_from("localhost").unwrap();
     Ok(Reader::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))

@@ -18,6 +18,7 @@ use crate::support::h1::Stream;
 use crate::support::running::{
     CERTIFICATE, Running, TIMEOUT, echo, eventually, free_address, get, raw,
 };
+use crate::support::tls::{client_builder, server_builder};
 
 const STARTUP: &str = "
 entryPoints:
@@ -72,8 +73,7 @@ fn client(running: &Running, protocols: &[&str]) -> TlsConnector {
     let pem = fs::read(running.path("tls/cert.pem")).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&pem).unwrap()).unwrap();
-    let mut config =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config = client_builder().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     TlsConnector::from(Arc::new(config))
 }
@@ -93,7 +93,7 @@ fn acceptor(running: &Running) -> TlsAcceptor {
     let read = |name: &str| fs::read(running.path(name)).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(&read("tls/cert.pem")).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(&read("tls/key.pem")).unwrap();
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = server_builder().with_no_client_auth();
     TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).unwrap()))
 }
 

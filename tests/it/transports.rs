@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -21,6 +20,7 @@ use crate::support::h1::Reader;
 use crate::support::running::{
     Running, SOONER_THAN_DEFAULTS, TIMEOUT, echo, eventually, everything_to, get,
 };
+use crate::support::tls::{client_verifier, server_builder};
 
 /// Entry points for HTTP and for TCP, with `more` of the startup configuration.
 fn startup(more: &str) -> String {
@@ -122,11 +122,11 @@ async fn describing(folder: &Path, wants_certificates: bool) -> (String, String)
     let mut clients = rustls::RootCertStore::empty();
     let client = fs::read(folder.join("tls/cert.pem")).unwrap();
     clients.add(CertificateDer::from_pem_slice(&client).unwrap()).unwrap();
-    let mut verifier = WebPkiClientVerifier::builder(Arc::new(clients));
+    let mut verifier = client_verifier(clients);
     if !wants_certificates {
         verifier = verifier.allow_unauthenticated();
     }
-    let mut config = rustls::ServerConfig::builder()
+    let mut config = server_builder()
         .with_client_cert_verifier(verifier.build().unwrap())
         .with_single_cert(
             vec![certificate.der().clone()],

@@ -19,6 +19,7 @@ use crate::support::h1::{Reader, Stream};
 use crate::support::h2::{self, DATA, END_STREAM, Peer, frame};
 use crate::support::http3::{Client, Trust};
 use crate::support::running::{CERTIFICATE, Running, STARTUP, TIMEOUT, eventually};
+use crate::support::tls::server_builder;
 
 /// Longer than Go goes on sending after an answer, and than most machines need for anything.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -43,7 +44,7 @@ async fn acknowledge<S: Stream>(stream: S, whole: Whole) {
 async fn acknowledging(whole: &Whole) -> [String; 3] {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-    let config = rustls::ServerConfig::builder()
+    let config = server_builder()
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key)
         .unwrap();

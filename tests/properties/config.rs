@@ -19,11 +19,11 @@ pub fn dynamic_config(bytes: &[u8]) {
     };
     let document = match Document::parse("file", text, format) {
         Ok(document) => document,
-        Err(error) => return assert!(!error.to_string().is_empty()),
+        Err(error) => return assert_ne!(error.to_string(), ""),
     };
     let (mut configuration, errors) = Configuration::decode_each(&document);
     for error in &errors {
-        assert!(!error.to_string().is_empty());
+        assert_ne!(error.to_string(), "");
     }
     // An object that does not decode has no JSON form, so it must be reported instead.
     assert!(std::mem::take(&mut configuration.mistakes).is_empty() || !errors.is_empty());
@@ -60,7 +60,7 @@ pub fn startup_config(bytes: &[u8]) {
     let inputs = Inputs { arguments: &arguments, environment: &environment, read: &read };
     match startup::load(&inputs) {
         Ok(loaded) => assert!(!loaded.startup.entry_points.is_empty(), "something listens"),
-        Err(error) => assert!(!error.to_string().is_empty()),
+        Err(error) => assert_ne!(error.to_string(), ""),
     }
 }
 

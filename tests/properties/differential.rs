@@ -31,7 +31,7 @@ async fn describe<B: hyper::body::Body<Data = Bytes>>(parts: &Parts, body: B) ->
         fields
     };
     let Ok(body) = body.collect().await else { return "broken\n".into() };
-    let trailers = body.trailers().map(own).unwrap_or_default();
+    let trailers = body.trailers().map_or_default(own);
     let seen =
         (&parts.method, parts.uri.path_and_query(), own(&parts.headers), body.to_bytes(), trailers);
     format!("seen {seen:?}\n").into()

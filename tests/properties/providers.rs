@@ -49,7 +49,7 @@ pub fn template(bytes: &[u8]) {
         serde_json::json!({"s": "é b", "n": -3, "l": [1, "a", null], "m": {"a": {"b": 1.5}}});
     match Template::parse(text).and_then(|template| template.render_text(body)) {
         Ok(rendered) => assert!(text.contains("{{") || rendered == text),
-        Err(error) => assert!(!error.is_empty()),
+        Err(error) => assert_ne!(error, ""),
     }
     let quoted = Template::parse(r#""{{ . }}""#).and_then(|it| it.render_json(text.into()));
     let quoted = quoted.expect("the template is valid");

@@ -31,8 +31,11 @@ OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
 # Where released files are today, as prefixes of their old and new paths. The first match counts.
 MOVES: dict[str, str] = {}
-# Items of our crates that the released Rust tests name, and their names today.
-RENAMED_ITEMS = {"level::OWN": "level::CURRENT"}
+# Code of the released Rust tests that no longer compiles with our crates or the libraries, and its equivalent today.
+CHANGED_INTERFACES = {
+    "level::OWN": "level::CURRENT",
+    'format!("{:x}", Sha256::digest(bytes))': "pontoon_base::hex::lower(&Sha256::digest(bytes))",
+}
 # Released tests that depend on an idle machine, which only a later version of them can change.
 EXCLUSIVE_TESTS = {
     # Its visitors notice a loop after five redirects. Beside other tests, the rollback may come first.
@@ -66,7 +69,7 @@ def unpack() -> bool:
     lines = (tree / "tests/it/main.rs").read_text().splitlines(keepends=True)
     (tree / "tests/it/modules.rs").write_text("".join(line for line in lines if line.startswith("mod ")))
     for path in (tree / "tests/it").rglob("*.rs"):
-        for old, new in RENAMED_ITEMS.items():
+        for old, new in CHANGED_INTERFACES.items():
             path.write_text(path.read_text().replace(old, new))
     tree.rename(SOURCE)
     return True

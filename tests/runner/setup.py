@@ -79,8 +79,6 @@ PACKAGES = {
         "nghttp2-client": "h2load",
         "nginx": "nginx",
         "ngtcp2-client": "gtlsclient",
-        "nodejs": "node",
-        "npm": "npm",
         "openssl": "openssl",
         "pdns-backend-sqlite3": "/usr/share/pdns-backend-sqlite3",
         "pdns-server": "pdns_server",
@@ -121,9 +119,11 @@ def prepare_environment() -> None:
             os.environ[variable] = os.path.abspath(os.environ[variable])
     # Libraries are installed for the interpreter that runs the tests.
     os.environ["PYTHON"] = sys.executable
+    # `tests/peers` installs Node.js there if the machine has none, or an older one.
+    os.environ["PATH"] = f"{CACHE / 'peers/nodejs/bin'}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
     # A commit passes or fails in the same way on each run. Set the variable to try other inputs.
     os.environ.setdefault("PROPTEST_RNG_SEED", "1")
-    for program, remedy in [("cargo", "Rust 1.95 or newer"), ("cc", "a C compiler"), ("make", "it")]:
+    for program, remedy in [("cargo", "Rust 1.100 or newer"), ("cc", "a C compiler"), ("make", "it")]:
         if not shutil.which(program):
             raise SetupError(f"{program} is missing: install {remedy}")
 

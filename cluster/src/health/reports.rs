@@ -389,8 +389,7 @@ impl Reports {
         let silent = previous
             .as_ref()
             .is_some_and(|previous| previous.silent && previous.report.boot == report.boot);
-        let round_trips =
-            previous.as_ref().map(|previous| previous.round_trips.clone()).unwrap_or_default();
+        let round_trips = previous.as_ref().map_or_default(|previous| previous.round_trips.clone());
 
         // `boot` identifies one start of the peer's process. Of two reports with the same `boot`, keep the newer one.
         // Otherwise keep the one that has arrived last: a later start has a lower `boot` if it uses an old copy of the

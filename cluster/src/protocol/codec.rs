@@ -204,7 +204,7 @@ pub(crate) fn proposal_to_proto(proposal: &Proposal) -> proto::Proposal {
             operation: Some(operation_to_proto(&command.operation)),
             author: command.author.clone(),
             idempotency_key: command.idempotency.as_ref().map(|id| id.key.clone()),
-            request: command.idempotency.as_ref().map(|id| id.request.clone()).unwrap_or_default(),
+            request: command.idempotency.as_ref().map_or_default(|id| id.request.clone()),
         }),
         stamp_ms: *stamp_ms,
         wall_ms: *wall_ms,
@@ -356,7 +356,7 @@ pub(crate) fn stored_membership_to_proto(membership: &StoredMembership) -> proto
 }
 
 pub(crate) fn stored_membership_from_proto(message: proto::StoredMembership) -> StoredMembership {
-    let membership = message.membership.map(membership_from_proto).unwrap_or_default();
+    let membership = message.membership.map_or_default(membership_from_proto);
     StoredMembership::new(message.id.as_ref().map(log_id_from_proto), membership)
 }
 
@@ -550,7 +550,7 @@ pub(crate) fn state_from_proto(message: proto::State, records: Records) -> Resul
         outcomes: outcome_cache_from_proto(message.answers, message.remembered)?,
         fences: message.fences.into_iter().map(|fence| (fence.provider, fence.term)).collect(),
         level: message.level,
-        lineage: message.lineage.map(lineage_from_proto).unwrap_or_default(),
+        lineage: message.lineage.map_or_default(lineage_from_proto),
         sessions: message
             .sessions
             .map(sessions::sessions_from_proto)

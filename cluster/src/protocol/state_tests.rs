@@ -235,7 +235,7 @@ fn internal_documents_have_no_history_and_do_not_stand_in_the_way_of_a_backup() 
     let renewed = PutDocument { provider: ".keys".into(), ..put(&[("a", "new")]) };
     run(&mut state, [Command::put(secret, "t"), Command::put(renewed, "t")]);
     assert_eq!(&*state.store.documents[".keys"].entries["a"].bytes, b"new");
-    assert!(state.history.changes().is_empty());
+    assert_eq!(state.history.changes().len(), 0);
     let documents = vec![("p".into(), entries(&[("a", "1")]))];
     let operation = Operation::Restore(Restore { documents, ..Restore::default() });
     let restore = Command { operation, author: "t".into(), idempotency: None };
@@ -437,7 +437,7 @@ proptest! {
             let index = at as u64 + 1;
             state.apply(position(index), proposal);
             let document = state.store.documents.get("p");
-            seen.push((index, document.map(|one| one.entries.clone()).unwrap_or_default()));
+            seen.push((index, document.map_or_default(|one| one.entries.clone())));
         }
         for (index, entries) in seen {
             prop_assert_eq!(state.document_at("p", Revision(index)).unwrap(), entries);

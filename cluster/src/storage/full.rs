@@ -27,7 +27,7 @@ impl Backend for Full {
     fn write(&self, steps: &[WriteStep]) -> Result<(), Error> {
         if self
             .failures_left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
             .is_ok()
         {
             let source = io::ErrorKind::StorageFull.into();

@@ -77,12 +77,12 @@ async fn a_restore_adds_the_missing_records_and_a_cut_backup_none() {
     assert!(matches!(cut, Err(RestoreError::Backup(_))), "{cut:?}");
     let unforced = restore(&clusters[1], &backup, false).await;
     assert!(matches!(unforced, Err(RestoreError::Refused(_))), "{unforced:?}");
-    assert!(contents(&clusters[1]) == changed);
+    assert!(contents(&clusters[1]) == changed, "a rejected restore has changed records");
     saved.push(("new".into(), b"1".into()));
     let revision = restore(&clusters[1], &backup, true).await.unwrap().revision;
     for cluster in &clusters {
         reaches(cluster, revision).await;
-        assert!(contents(cluster) == saved);
+        assert!(contents(cluster) == saved, "the records differ after the restore");
     }
     for cluster in clusters {
         cluster.shutdown().await;

@@ -46,7 +46,7 @@ impl<'a> Quota<'a> {
 
     /// The events that may have lost some of its usage while it was still being requested.
     fn state_losses<'b>(&self, lapses: &'b [StateLoss]) -> Vec<&'b StateLoss> {
-        let end = self.0.last().map(|last| last.end).unwrap_or_default();
+        let end = self.0.last().map_or_default(|last| last.end);
         let forgets = |lapse: &StateLoss| self.0.iter().any(|one| lapse.forgets(one));
         lapses.iter().filter(|lapse| lapse.from <= end && forgets(lapse)).collect()
     }

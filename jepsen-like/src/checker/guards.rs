@@ -37,7 +37,7 @@ mod tests {
     fn no_outage_excuses_a_breach() {
         let seen = GuardResults { breaches: vec![(Timestamp(1), "`/1`".to_owned())], ..good() };
         for guard in [Guard::Plugin, Guard::Firewall] {
-            assert!(check(guard, &good(), &DOWN, &[]).is_empty());
+            assert_eq!(check(guard, &good(), &DOWN, &[]), [""; 0]);
             assert_eq!(check(guard, &seen, &DOWN, &[]), ["[0.000s] the server got `/1`"]);
         }
     }

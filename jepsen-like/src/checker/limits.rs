@@ -409,9 +409,9 @@ mod tests {
             [SparseLoad { span: Span::from_seconds(10, 12), responses: responses.collect() }]
         };
         let (before, during) = ([Span::from_seconds(1, 8)], [Span::from_seconds(11, 12)]);
-        assert!(check_sparse(&load(5), &[]).is_empty());
+        assert_eq!(check_sparse(&load(5), &[]), [""; 0]);
         assert!(check_sparse(&load(4), &before)[0].contains("was rejected"));
-        assert!(check_sparse(&load(4), &during).is_empty());
+        assert_eq!(check_sparse(&load(4), &during), [""; 0]);
         assert_eq!(tally_sparse(&load(4), &during), Tally { judged: 1, excused: 1 });
         assert!(check_sparse(&load(9), &during)[0].contains("exceeded"));
         assert!(check_sparse(&[], &[])[0].contains("is inconclusive"));

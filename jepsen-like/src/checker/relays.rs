@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_run_without_a_relayed_connection_is_inconclusive() {
         let mut history = with_losses(&[]);
-        assert!(check(&history).is_empty());
+        assert_eq!(check(&history), [""; 0]);
         history.relays.paths[0].connections.clear();
         assert_eq!((check(&history).len(), check(&History::default()).len()), (1, 1));
     }

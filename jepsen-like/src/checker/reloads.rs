@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn every_peer_must_have_reloaded() {
         let mut history = good();
-        assert!(check(&history).is_empty());
+        assert_eq!(check(&history), [""; 0]);
         history.reloads.acknowledged.pop();
         assert_eq!(check(&history), ["peer 3 never reloaded: the run is inconclusive"]);
     }

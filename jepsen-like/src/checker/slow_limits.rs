@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn rejecting_everybody_is_a_violation() {
-        assert!(check(&history(18, 0, 9)).is_empty());
+        assert_eq!(check(&history(18, 0, 9)), [""; 0]);
         assert!(finds(&history(18, 0, 8), "lost the rest"));
         let mut history = history(0, 0, 0);
         history.slow_limits.clients[0].sent = 3;
@@ -212,7 +212,7 @@ mod tests {
     fn mixed_releases_are_reported_as_not_checked() {
         let mut history = history(36, 12, 36);
         history.slow_limits.is_mixed = true;
-        assert!(check(&history).is_empty());
+        assert_eq!(check(&history), [""; 0]);
         assert!(summary(&history).contains("not checked"));
     }
 }

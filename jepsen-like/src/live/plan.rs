@@ -100,7 +100,7 @@ async fn check_site(run: &Run, site: &Site, routes: &[Vec<Visit>]) -> Option<Str
     } else {
         has(": connect").then(|| "if a peer has another public address, pass --address".to_owned())
     };
-    let cause = cause.or(hint).map(|it| format!(": {it}")).unwrap_or_default();
+    let cause = cause.or(hint).map_or_default(|it| format!(": {it}"));
     Some(format!("{} fails without any fault, {}{cause}", site.target.shown(), failing.join(", ")))
 }
 

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn only_a_healthy_cluster_with_a_spare_voter_gets_a_fault() {
-        assert!(Status::deserialize(healthy()).unwrap().objections().is_empty());
+        assert_eq!(Status::deserialize(healthy()).unwrap().objections(), [""; 0]);
         for (pointer, value, why) in [
             ("/faultTolerance", json!(0), "would lose its quorum"),
             ("/faultTolerance", Value::Null, "would lose its quorum"),
@@ -169,7 +169,7 @@ mod tests {
     fn a_shared_address_is_no_peers_own() {
         let status = Status::deserialize(healthy()).unwrap();
         assert_eq!(status.public_addresses(&status.peers[0].name), [IpAddr::from([192, 0, 2, 1])]);
-        assert!(status.public_addresses(&status.peers[1].name).is_empty());
+        assert_eq!(status.public_addresses(&status.peers[1].name), [] as [IpAddr; 0]);
         assert_eq!(status.peers[0].host().unwrap().as_str(), "2001:db8::1");
     }
 

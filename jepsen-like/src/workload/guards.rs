@@ -85,7 +85,7 @@ pub(crate) fn startup(folder: &Path) -> anyhow::Result<String> {
     std::fs::write(&path, &wasm).with_context(|| format!("writing {}", path.display()))?;
     let plugin = json!({
         "source": std::path::absolute(path)?.display().to_string(),
-        "hash": format!("{:x}", Sha256::digest(&wasm)),
+        "hash": sha256(&wasm),
         // A peer may be made to stand still in the middle of a call, for longer than the default.
         "settings": { "timeout": format!("{}s", RESPONSE_TIMEOUT.as_secs()) },
     });
@@ -204,6 +204,11 @@ impl User {
         ensure!(right, "returned {status} `{}` to `{target}`", text.trim_end());
         Ok(())
     }
+}
+
+/// The hash of a plugin in hexadecimal digits, as the configuration has it.
+fn sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"))
 }
 
 #[cfg(test)]

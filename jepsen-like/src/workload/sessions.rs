@@ -143,7 +143,7 @@ async fn run(shared: Arc<AtomicUsize>, setting: RunContext) {
 /// Begins one session at a time, so that a peer's count tells whether it has learned that one.
 async fn learn(shared: &AtomicUsize, setting: &RunContext) {
     let mut random = Random::for_client(setting.seed, 6002);
-    for session in SESSIONS.. {
+    for session in SESSIONS..=usize::MAX {
         sleep(random.up_to(NEW_MAX)).await;
         let (peer, from) = (random.below(setting.peers()), setting.clock.now());
         for other in 0..setting.peers() {

@@ -87,7 +87,7 @@ pub(super) fn inspect(
             continue;
         }
         findings.push_with(Severity::Bad, "certificate_missing", || {
-            let name = order.names.iter().min().map(String::as_str).unwrap_or_default();
+            let name = order.names.iter().min().map_or_default(String::as_str);
             let title = format!("There is no certificate for {name}");
             let detail = format!("The resolver {resolver} cannot obtain it: {}", order.last_error);
             let finding = Finding::new(Severity::Bad, "certificates", name, "certificate_missing");

@@ -155,7 +155,7 @@ impl Collector {
     /// shutdown.
     pub(super) async fn problems(self: &Arc<Self>) -> Option<Arc<ClusterProblems>> {
         let mut last = self.last_diagnosis.lock().await;
-        let peers = self.cluster().map(|cluster| cluster.status().peers).unwrap_or_default();
+        let peers = self.cluster().map_or_default(|cluster| cluster.status().peers);
         let reachable = peers.iter().filter(|peer| peer.reachable).count();
         if let Some(last) = last
             .as_ref()

@@ -98,7 +98,7 @@ fn split_off_excess<T: Serialize>(list: &mut Vec<T>, bytes_max: usize) -> Vec<T>
         bytes += serde_json::to_vec(item).unwrap_or_default().len();
         bytes > bytes_max
     });
-    excess.map(|index| list.split_off(index)).unwrap_or_default()
+    excess.map_or_default(|index| list.split_off(index))
 }
 
 /// Produces this peer's reports.

@@ -104,7 +104,7 @@ impl Diagnosis {
 
     /// The metrics of the last diagnosis.
     pub fn metrics(&self) -> Vec<Family> {
-        self.collector().map(|collector| collector.metrics.lock().families()).unwrap_or_default()
+        self.collector().map_or_default(|collector| collector.metrics.lock().families())
     }
 
     /// Has all peers open test connections to the servers of `routers`, or of all routers if the list is empty. Returns

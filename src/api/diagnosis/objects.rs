@@ -176,7 +176,7 @@ fn object_finding(
     let kind_name = kind.singular();
     let suggestion = if suggests_name { compiled.hint(&errors) } else { None };
     let suggestion =
-        suggestion.map(|suggestion| format!("Did you mean `{suggestion}`? ")).unwrap_or_default();
+        suggestion.map_or_default(|suggestion| format!("Did you mean `{suggestion}`? "));
     let title = match severity {
         Severity::Bad => format!("The {protocol}{kind_name} {} is disabled", item.name),
         Severity::Warn => format!("The {protocol}{kind_name} {} has an error", item.name),

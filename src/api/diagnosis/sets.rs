@@ -39,7 +39,7 @@ impl FailedWatches {
 fn failed_watch_finding(report: &WatchReport) -> Finding {
     let WatchReport { set, revision, reason, .. } = report;
     // `evidence` lists the failures that the watch has observed, worst first.
-    let worst_failure = report.evidence.first().map(ToString::to_string).unwrap_or_default();
+    let worst_failure = report.evidence.first().map_or_default(ToString::to_string);
     if report.state == WatchState::RolledBack {
         return Finding::new(Severity::Warn, "sets", set, "change_rolled_back").with_text(
             format!("A change of the set {set} was rolled back"),

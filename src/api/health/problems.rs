@@ -79,7 +79,7 @@ impl<'a> ProblemIndex<'a> {
         name: &str,
     ) -> &[&'a ReportedProblem] {
         let by_name = self.by_object.get(&protocol_and_kind);
-        by_name.and_then(|problems| problems.get(name)).map(Vec::as_slice).unwrap_or_default()
+        by_name.and_then(|problems| problems.get(name)).map_or_default(Vec::as_slice)
     }
 }
 

@@ -35,7 +35,7 @@ async fn asked(
     let response = call(all, &Query::parse(query));
     let status = response.status().as_u16();
     let next = response.headers().get("x-next-page");
-    let next = next.map(|next| next.to_str().unwrap().to_owned()).unwrap_or_default();
+    let next = next.map_or_default(|next| next.to_str().unwrap().to_owned());
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, next, serde_json::from_slice(&body).unwrap())
 }
@@ -48,7 +48,7 @@ async fn names(kind: Kind, configuration: &Value, query: &str) -> Vec<String> {
     let report = compiled(configuration).report;
     let rates = Rates::from([("api@file".to_owned(), 3.0), ("Web@file".to_owned(), 2.0)]);
     let query = Query::parse(query);
-    let rates = Some(&rates).filter(|_| query.get("sortBy") == Some("rate"));
+    let rates = (query.get("sortBy") == Some("rate")).then_some(&rates);
     let response = page_of(
         objects(&report, kind, &KindIndex::default(), &query, rates),
         &query,

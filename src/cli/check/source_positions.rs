@@ -91,7 +91,7 @@ impl DynamicConfiguration {
                 objects_of_kind(&document, &kind).iter().find(|entry| entry.key == name);
             findings.warnings.push(finding_at(
                 &document,
-                duplicate.map(|entry| entry.position).unwrap_or_default(),
+                duplicate.map_or_default(|entry| entry.position),
                 text,
             ));
         }

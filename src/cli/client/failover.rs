@@ -98,7 +98,7 @@ impl Peers {
 
     /// Names the peer in use, for messages.
     pub(super) fn name(&self) -> String {
-        self.0.front().map(Peer::name).unwrap_or_default()
+        self.0.front().map_or_default(Peer::name)
     }
 
     /// Switches to the next peer. The current one goes to the end of the list.

@@ -70,7 +70,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
     // A single node already has a section `cluster`. Keep its options, and also its name unless `--name` is given.
     let startup = layout.existing.as_ref().map(|existing| &existing.startup);
-    let mut cluster = startup.map(cluster_options).unwrap_or_default();
+    let mut cluster = startup.map_or_default(cluster_options);
     let name = match cluster.get("name").and_then(Value::as_str) {
         Some(configured) if arguments.options.name.is_none() => configured.to_owned(),
         _ => arguments.options.name()?,

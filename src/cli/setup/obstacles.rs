@@ -186,7 +186,7 @@ impl NewPeer<'_> {
             let need = Need::EntryPoint { name: name.clone() };
             let requirement = requirements.all.iter().find(|requirement| requirement.need == need);
             obstacles.push(Obstacle {
-                sites: requirement.map(format_sites).unwrap_or_default(),
+                sites: requirement.map_or_default(format_sites),
                 cause: format!(
                     "the entry point {name} cannot listen on {}: {cause}",
                     options.address

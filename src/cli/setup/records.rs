@@ -81,7 +81,7 @@ impl RecordOptions {
             let read = runtime.block_on(client.update(&name, &|_| Vec::new()));
             let Published { addresses, ttl_seconds } =
                 read.with_context(|| format!("reading {name} at {provider}; nothing was written"))?;
-            let ttl = ttl_seconds.map(|seconds| format!(" (TTL {seconds} s)")).unwrap_or_default();
+            let ttl = ttl_seconds.map_or_default(|seconds| format!(" (TTL {seconds} s)"));
             let current = list_addresses(&addresses);
             let added = list_addresses(&(&own_addresses - &addresses));
             output::line(&format!("  {name} has {current}{ttl}; this peer {verb} {added}"));

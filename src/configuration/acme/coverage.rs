@@ -192,8 +192,7 @@ impl<'a> Coverage<'a> {
         let mut resolvers = self.resolvers_requested_for(name);
         if resolvers.is_empty() {
             resolvers = certificate_wildcard(name)
-                .map(|wildcard| self.resolvers_requested_for(&wildcard))
-                .unwrap_or_default();
+                .map_or_default(|wildcard| self.resolvers_requested_for(&wildcard));
         }
         if !resolvers.is_empty() {
             return !resolvers.iter().any(|resolver| self.suits_resolver(stored, resolver, name));

@@ -118,7 +118,7 @@ impl Certificate {
     fn updated_from_record(&self, record: Option<&OrderRecord>) -> Option<Self> {
         let has_staging_directory =
             record.is_some_and(|record| policy::is_staging(&record.directory));
-        let superseded = record.map(|record| record.superseded.as_slice()).unwrap_or_default();
+        let superseded = record.map_or_default(|record| record.superseded.as_slice());
         let is_changed =
             has_staging_directory != self.has_staging_directory || *superseded != *self.superseded;
         is_changed.then(|| Self {
@@ -207,8 +207,7 @@ impl Inventory {
             self.state = Arc::new(
                 self.documents
                     .get(DOCUMENT)
-                    .map(|document| State::from_document(document))
-                    .unwrap_or_default(),
+                    .map_or_default(|document| State::from_document(document)),
             );
         }
 

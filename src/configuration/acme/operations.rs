@@ -69,8 +69,7 @@ impl Operation {
     /// Creates the request to revoke `certificate`.
     pub fn revoke(inventory: &Inventory, certificate: &Certificate, reason: Reason) -> Self {
         let (resolver, id) = certificate.scoped_id();
-        let leaf =
-            certificate.pair.leaf().map(|der| BASE64_STANDARD.encode(der)).unwrap_or_default();
+        let leaf = certificate.pair.leaf().map_or_default(|der| BASE64_STANDARD.encode(der));
         let directory = inventory.order_record(&certificate.key).unwrap_or_default().directory;
         Self { resolver, action: Action::Revoke { id, leaf, directory, reason }, result: None }
     }

@@ -122,8 +122,7 @@ impl Failure {
             return false;
         }
 
-        let text =
-            error.problem().map(|problem| problem.text.to_ascii_lowercase()).unwrap_or_default();
+        let text = error.problem().map_or_default(|problem| problem.text.to_ascii_lowercase());
 
         // Each name, and its parent domains except for the top-level domain.
         let mut domains = names.iter().flat_map(|name| {
@@ -712,7 +711,7 @@ fn has_preferred_root(chain: &str, preferred: &str) -> bool {
 /// Finalizes the order with a signing request, and downloads the certificate with the chain that the options prefer.
 async fn finalize(session: &Session, job: &Job, order: &mut CaOrder) -> Result<Issued, Failure> {
     let options = &job.resolver.options;
-    let key = job.record.order.as_ref().map(|order| order.key.clone()).unwrap_or_default();
+    let key = job.record.order.as_ref().map_or_default(|order| order.key.clone());
     if order.state().status == OrderStatus::Ready {
         let request = signing_request(&job.record.names, &key, options)?;
         if let Err(error) = retry_bad_nonce!(order.finalize_csr(&request)) {

@@ -113,7 +113,7 @@ fn parse_endpoint(url: &str) -> Result<(Client, String), String> {
         return Err("it has no such scheme".to_owned());
     }
     let client = Client::new(url, Route::Environment);
-    let query = uri.query().map(|query| format!("{query}&")).unwrap_or_default();
+    let query = uri.query().map_or_default(|query| format!("{query}&"));
     Ok((client.map_err(|error| error.to_string())?, format!("{}?{query}domain=", uri.path())))
 }
 

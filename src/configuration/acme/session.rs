@@ -412,7 +412,7 @@ mod tests {
     #[test]
     fn the_options_are_sent_to_the_ca() {
         assert_eq!(contact("a@b.test"), ["mailto:a@b.test"]);
-        assert!(contact("").is_empty());
+        assert_eq!(contact(""), [""; 0]);
         let identifiers =
             ["a.test".to_owned(), "192.0.2.1".to_owned()].map(|name| identifier(&name));
         let serialized = |profile, replaces| {

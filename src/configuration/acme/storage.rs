@@ -545,7 +545,7 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let file = FILE.replace("\"key\": \"a2V5\"", "\"key\": \"!\"");
         let (resolvers, unread) = parse(file.as_bytes()).unwrap();
-        assert!(resolvers["le"].certificates.is_empty());
+        assert_eq!(resolvers["le"].certificates, []);
         let [UnreadableCertificate { resolver, id, reason }] = &unread[..] else {
             panic!("{unread:?}")
         };

@@ -39,10 +39,9 @@ pub(crate) fn suspected_names(job: &Job, failure: &Failure) -> Vec<String> {
         // No name is at fault if the job failed before it had an account, because the CA has not seen the names then.
         // Nor is a name at fault if only the issuance is late, because the CA has validated all names then.
         _ if job.account_url.is_empty() || failure.is_issuance_late() => Vec::new(),
-        Failure::CaRequest(error) if error.is_rate_limit() => error
-            .problem()
-            .map(|problem| names_in_rate_limit(names, &problem.text))
-            .unwrap_or_default(),
+        Failure::CaRequest(error) if error.is_rate_limit() => {
+            error.problem().map_or_default(|problem| names_in_rate_limit(names, &problem.text))
+        }
         Failure::CaRequest(error) if error.may_be_about_names() => any_name(),
         // Validation has timed out without the CA asking for more time, or the key or the signing request could not be
         // made.
@@ -123,7 +122,7 @@ mod tests {
         for text in ["no addresses in this profile", "the order for b.test is too large"] {
             assert_eq!(suspects("account", "rejectedIdentifier", text), [ANY_NAME]);
         }
-        assert!(suspects("", "invalidContact", "b.test has no mail server").is_empty());
+        assert_eq!(suspects("", "invalidContact", "b.test has no mail server"), [""; 0]);
     }
 
     #[test]
@@ -131,7 +130,7 @@ mod tests {
         let limited = |text| suspects("account", "rateLimited", text);
         assert_eq!(limited("too many failed authorizations for 'X.a.test'."), ["x.a.test"]);
         assert_eq!(limited("too many certificates for \"a.test\""), ["x.a.test", "y.a.test"]);
-        assert!(limited("too many certificates for this exact set of identifiers").is_empty());
+        assert_eq!(limited("too many certificates for this exact set of identifiers"), [""; 0]);
     }
 
     #[test]

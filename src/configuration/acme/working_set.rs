@@ -417,7 +417,7 @@ mod tests {
             decision.next_checks.into_keys().map(|(_, id)| id).collect::<Vec<_>>()
         };
         assert_eq!(checked(&both, Some(NOW)), ["a.test", "b.test"]);
-        assert!(checked(&both, Some(NOW)).is_empty());
+        assert_eq!(checked(&both, Some(NOW)), [""; 0]);
         assert_eq!(checked(&both, None), ["a.test"], "its renewal is next");
         assert_eq!(checked(&wanting(&["a.test"]), Some(NOW)), ["a.test", "b.test"]);
     }

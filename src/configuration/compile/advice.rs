@@ -157,7 +157,7 @@ impl Compiled {
                     .as_ref()
                     .filter(|balancer| !balancer.servers.is_explicitly_empty())
                     .map(|balancer| balancer.servers.iter().map(|server| &*server.url));
-                let mut reasons = urls.map(check_servers).unwrap_or_default();
+                let mut reasons = urls.map_or_default(check_servers);
                 let same_site = service.sticky_cookie().and_then(|cookie| {
                     unknown_value_warning("sameSite", &cookie.same_site, &SAME_SITES)
                 });
@@ -186,17 +186,17 @@ impl Compiled {
                 let balancer = balancer.filter(|balancer| !balancer.servers.is_explicitly_empty());
                 let addresses =
                     balancer.map(|balancer| balancer.servers.iter().map(|server| &*server.address));
-                ("tcp/services", addresses.map(check_servers).unwrap_or_default())
+                ("tcp/services", addresses.map_or_default(check_servers))
             }
             "tcp/routers" => {
                 let Some(router) = source.tcp_routers.get(short_name) else { return };
-                let default = settings.map(|settings| settings.default_syntax).unwrap_or_default();
+                let default = settings.map_or_default(|settings| settings.default_syntax);
                 // Only the hosts are needed. `parse_widened` keeps them, and skips the costly regular expressions.
                 let rule = tcp::Rule::parse_widened(
                     &router.rule,
                     Syntax::of(&router.rule_syntax, default),
                 );
-                let hosts = rule.map(|rule| rule.server_names()).unwrap_or_default();
+                let hosts = rule.map_or_default(|rule| rule.server_names());
                 let warnings = invalid_hosts("HostSNI", &hosts, &router.rule)
                     .map(|reason| (Severity::Warning, reason));
                 let error = router
@@ -275,7 +275,7 @@ pub(super) fn unknown_value_warning(option: &str, value: &str, known: &[&str]) -
 /// Reports the invalid host names in a router's rule. They are errors if none of the rule's hosts can ever match, and
 /// otherwise warnings.
 fn check_hosts(router: &CompiledRouter, found: &mut Vec<Advice>) {
-    let hosts = router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
+    let hosts = router.rule.as_ref().map_or_default(|rule| rule.hosts());
     // An invalid host name can never match if it has one of these four characters. Other unusual characters are legal
     // in a `Host` header, so a request could match, although no browser sends one.
     let is_impossible = |host: &String| !is_rule_host(host) && host.contains(['/', ':', '?', ' ']);

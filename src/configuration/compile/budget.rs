@@ -96,7 +96,7 @@ impl BudgetTotals {
             visit_changes(old, new, &mut |kind, name, objects| {
                 // Replace the object's old estimate by its new one. A side on which it does not exist counts as zero.
                 let [old, new] = objects.map(|object| {
-                    object.map(|object| estimator.estimate(provider, object)).unwrap_or_default()
+                    object.map_or_default(|object| estimator.estimate(provider, object))
                 });
                 next.update_totals(&old, u64::saturating_sub);
                 next.update_totals(&new, u64::saturating_add);

@@ -152,8 +152,8 @@ mod tests {
             lost(|it| it["tls"]["certificates"] = json!([])),
             ["a.test", "tcp.test", "x.shop.test"]
         );
-        assert!(lost(|it| *it = json!({})).is_empty());
-        assert!(lost(|it| it["tls"]["certificates"][0] = pair("*.test")).is_empty());
+        assert_eq!(lost(|it| *it = json!({})), [""; 0]);
+        assert_eq!(lost(|it| it["tls"]["certificates"][0] = pair("*.test")), [""; 0]);
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Compiled {
     }
 
     fn effects_of(&self, middleware: &str) -> &[Effect] {
-        self.state.objects.effects.get(middleware).map(|effects| &**effects).unwrap_or_default()
+        self.state.objects.effects.get(middleware).map_or_default(|effects| &**effects)
     }
 
     /// Lists, for a message, the headers that a middleware accepts only from trusted proxies.

@@ -182,7 +182,7 @@ impl<'a> Walk<'a> {
             self.visit_middleware(qualify(middleware, provider));
         }
 
-        let children = options.map(pontoon_service::Options::children).unwrap_or_default();
+        let children = options.map_or_default(pontoon_service::Options::children);
         if children.is_empty() {
             if let Some(paths) = &mut self.paths {
                 let middlewares =

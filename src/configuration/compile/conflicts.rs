@@ -41,7 +41,7 @@ pub(super) fn find<'a>(
 ) -> BTreeMap<Site, BTreeSet<Text>> {
     let mut requested: BTreeMap<Site, BTreeSet<Text>> = BTreeMap::new();
     let mut require = |entry_point_names: &[Text], rule: Option<&Arc<Rule>>, options: &Text| {
-        let hosts = rule.map(|rule| rule.hosts()).unwrap_or_default();
+        let hosts = rule.map_or_default(|rule| rule.hosts());
         for entry_point in entry_point_names {
             for host in &hosts {
                 let site = (entry_point.clone(), host.clone());

@@ -135,8 +135,9 @@ fn new_hasher(kind: &str, name: &str) -> Sha256 {
 
 fn words(hash: &[u8]) -> [u64; 4] {
     let mut words = [0; 4];
-    for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
-        *word = u64::from_le_bytes(bytes.try_into().unwrap_or_default());
+    let (chunks, _) = hash.as_chunks::<8>();
+    for (word, bytes) in words.iter_mut().zip(chunks) {
+        *word = u64::from_le_bytes(*bytes);
     }
     words
 }

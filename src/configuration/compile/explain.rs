@@ -190,7 +190,7 @@ impl Compiled {
         } else {
             Some(describe_service(&self.report, &qualify(&options.service, provider), 0))
         };
-        let hosts = router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
+        let hosts = router.rule.as_ref().map_or_default(|rule| rule.hosts());
         Some(Continuation { hosts, middlewares, service })
     }
 }
@@ -403,7 +403,7 @@ fn add_middleware(report: &Report, name: &str, list: &mut Vec<Middleware>, depth
         return;
     }
     let found = report.middlewares.get(name);
-    let kind = found.map(|found| found.options.type_name()).unwrap_or_default();
+    let kind = found.map_or_default(|found| found.options.type_name());
     list.push(Middleware { name: name.to_owned(), kind });
     let chain = found.and_then(|found| found.options.chain.as_ref());
     if depth < DEPTH_MAX
@@ -424,7 +424,7 @@ fn describe_service(report: &Report, name: &str, depth: usize) -> Service {
     };
 
     let options = &found.object.options;
-    let statuses = found.built.as_ref().map(|built| built.server_statuses()).unwrap_or_default();
+    let statuses = found.built.as_ref().map_or_default(|built| built.server_statuses());
     let servers = options.load_balancer.iter().flat_map(|balancer| &balancer.servers);
     let servers = servers.map(|server| {
         let url = server.name().into_owned();
@@ -433,7 +433,7 @@ fn describe_service(report: &Report, name: &str, depth: usize) -> Service {
             url,
             // A server without a status, as in a service that has not been built, is shown as up.
             up: status.is_none_or(ServerStatus::up),
-            state: status.map(|status| status.state).unwrap_or_default(),
+            state: status.map_or_default(|status| status.state),
             via: status.and_then(|status| status.via.clone()),
         }
     });

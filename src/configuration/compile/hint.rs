@@ -48,7 +48,7 @@ impl Compiled {
     fn nearest_object(&self, kind: Kind, name: &str) -> Option<String> {
         let (short_name, provider) = split(name);
         let source = self.state.sources.get(provider);
-        let known = source.map(|source| names(source, kind)).unwrap_or_default();
+        let known = source.map_or_default(|source| names(source, kind));
         if let Some(near) = nearest_of(short_name, known.iter().map(|name| &**name)) {
             return Some(format!("{near}@{provider}"));
         }

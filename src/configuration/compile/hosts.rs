@@ -98,7 +98,7 @@ impl Compiled {
     /// Returns the hosts in the rule of the HTTP router with this name.
     pub fn hosts(&self, router: &str) -> Vec<String> {
         let rule = self.state.routers.get(router).and_then(|router| router.rule.as_ref());
-        rule.map(|rule| rule.hosts()).unwrap_or_default()
+        rule.map_or_default(|rule| rule.hosts())
     }
 
     /// Returns the outcome of an HTTPS handshake for `host`, whose name selects the TLS options.

@@ -184,7 +184,7 @@ fn parents(router: &CompiledRouter) -> impl Iterator<Item = String> {
 
 /// Returns the hosts in a router's rule, including wildcards.
 fn hosts(router: &CompiledRouter) -> Vec<String> {
-    router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default()
+    router.rule.as_ref().map_or_default(|rule| rule.hosts())
 }
 
 /// Describes a guard of `before` that `after` lacks, has with other options, or lets requests bypass. Returns `None` if

@@ -86,7 +86,7 @@ pub fn losses(working: Vec<Route>, after: &Compiled, signs: &FailureSigns) -> Ve
         if let Some(reason) = reason {
             // Searching for a similar name is expensive, so only the first losses get such a hint.
             let hint = if found.len() < HINTS_MAX { after.hint(&reason) } else { None };
-            let hint = hint.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+            let hint = hint.map_or_default(|known| format!("; did you mean `{known}`?"));
             let error = Some(format!("{}{hint}", redact_in_text(&reason)));
             found.insert(key, Loss { route, error });
         } else if !copies.is_empty() && copies.iter().all(|(_, errors)| errors.is_some()) {

@@ -203,7 +203,7 @@ impl<'a> ObjectBuilder<'a> {
 
         // Store the result, and the service's health checks, which must run while it is in use.
         let name: Arc<str> = name.into();
-        let checkers = result.as_ref().map(|service| service.checkers()).unwrap_or_default();
+        let checkers = result.as_ref().map_or_default(|service| service.checkers());
         let mut built = self.built.borrow_mut();
         if !checkers.is_empty() {
             built.checkers_by_service.insert(name.clone(), checkers.into());

@@ -319,7 +319,7 @@ fn resolve_tls(context: &Context<'_>, draft: &mut Draft) {
         }
     }
 
-    draft.hosts = draft.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
+    draft.hosts = draft.rule.as_ref().map_or_default(|rule| rule.hosts());
     // Warn if the router's resolver is asked for a name that no certificate can have.
     if let Some(problem) = invalid_domain_warning(&tls.cert_resolver, &tls.domains, &draft.hosts) {
         draft.warn(problem);

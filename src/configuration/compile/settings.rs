@@ -105,7 +105,7 @@ impl Settings {
             return None;
         }
         let known = nearest_of(name, self.resolvers.iter().map(String::as_str));
-        let hint = known.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+        let hint = known.map_or_default(|known| format!("; did you mean `{known}`?"));
         Some(format!("router uses a nonexistent certificate resolver: there is no `{name}`{hint}"))
     }
 }

@@ -35,7 +35,7 @@ impl Compiled {
         let mut wanted = BTreeSet::new();
         for router in self.state.routers.iter() {
             let Some(tls) = &router.report.options.tls else { continue };
-            let hosts = || router.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
+            let hosts = || router.rule.as_ref().map_or_default(|rule| rule.hosts());
             self.add_wanted(&mut wanted, &tls.cert_resolver, &tls.domains, hosts);
         }
 

@@ -290,7 +290,7 @@ mod tests {
         settings.entry_points.get_mut("web").unwrap().forwarded_headers = forwarded_headers.clone();
         let compiled = compile(&sources(&configuration), &settings, &Compiled::default());
         let found = compiled.weak_middlewares(&settings);
-        found.first().map(|one| one.reason.to_string()).unwrap_or_default()
+        found.first().map_or_default(|one| one.reason.to_string())
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(super) struct Page {
 
 impl From<Map<String, Value>> for DynamicObject {
     fn from(mut fields: Map<String, Value>) -> Self {
-        let metadata = fields.get_mut("metadata").map(Value::take).unwrap_or_default();
+        let metadata = fields.get_mut("metadata").map_or_default(Value::take);
         fields.retain(|name, _| !matches!(name.as_str(), "apiVersion" | "kind" | "metadata"));
         Self { metadata, data: fields.into() }
     }

@@ -335,7 +335,7 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
         let error = find(Rules::default(), "web", 8443, Selection::default()).unwrap_err();
         assert_eq!(error, "service `default/web`: has no endpoints");
         let rules = Rules { empty: true, ..Rules::default() };
-        assert!(find(rules, "web", 8443, Selection::default()).unwrap().is_empty());
+        assert_eq!(find(rules, "web", 8443, Selection::default()).unwrap(), [""; 0]);
         let error = find(Rules::default(), "no", 80, Selection::default()).unwrap_err();
         assert_eq!(error, "service `default/no` not found");
     }

@@ -74,8 +74,7 @@ impl Connection {
         &self,
         mut request: Request<Bytes>,
     ) -> Result<Response<Body>, BoxError> {
-        *request.uri_mut() =
-            request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = request.uri().path_and_query().cloned().map_or_default(Uri::from);
         let (server, issued) = {
             // Held while a plugin runs, so that it runs once for all waiting requests.
             let mut state = self.0.lock().await;

@@ -223,7 +223,7 @@ mod tests {
         ] {
             let (configuration, problems) = decode(body.as_bytes()).unwrap();
             assert_eq!(&*configuration.http.unwrap().routers["a"].rule, "Path(`/`)");
-            assert!(problems.is_empty());
+            assert_eq!(problems, [""; 0]);
         }
         let body = b"http: {routers: {a: {rul: x}, b: {rul: y}, c: {rule: z}}}";
         let (configuration, problems) = decode(body).unwrap();

@@ -109,7 +109,7 @@ pub async fn probe(provider: &dyn Provider) -> Option<Entries> {
         _decided = async { intake.health.wait_for(is_decided).await.is_ok() } => {}
     }
     let works = *intake.health.borrow() == Health::Working;
-    works.then(|| intake.newest.borrow().clone().map(|update| update.entries).unwrap_or_default())
+    works.then(|| intake.newest.borrow().clone().map_or_default(|update| update.entries))
 }
 
 /// Updates, without repetitions within an epoch.

@@ -31,7 +31,7 @@ pub(super) fn join(arguments: &[String]) -> Result<Joined, LoadError> {
     while let Some(argument) = rest.next() {
         if !argument.starts_with('-') || matches!(argument.as_str(), "-" | "--") {
             let last = flags.last().filter(|it| !it.contains('=') && !argument.starts_with('-'));
-            let hint = last.map(|flag| format!("; write `{flag}=VALUE`")).unwrap_or_default();
+            let hint = last.map_or_default(|flag| format!("; write `{flag}=VALUE`"));
             let ignored = format!(
                 "`{argument}` is not a flag: it and all following arguments are ignored{hint}"
             );

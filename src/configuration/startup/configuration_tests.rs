@@ -49,10 +49,9 @@ fn all_fixtures_decode() {
             let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
             lines.map(str::to_owned).collect()
         };
-        let mut arguments = named("flags").map(|path| lines(&path)).unwrap_or_default();
+        let mut arguments = named("flags").map_or_default(|path| lines(&path));
         let environment: Vec<(String, String)> = named("env")
-            .map(|path| lines(&path))
-            .unwrap_or_default()
+            .map_or_default(|path| lines(&path))
             .iter()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))

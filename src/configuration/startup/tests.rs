@@ -381,7 +381,7 @@ fn what_is_not_built_is_listed_by_key() {
 #[test]
 fn what_is_without_effect_is_named() {
     let keys = |text: &str| not_built(&yaml(text).unwrap().startup);
-    assert!(keys("api: {}").is_empty());
+    assert_eq!(keys("api: {}"), [""; 0]);
     assert_eq!(keys("api: {debug: true}"), ["api.debug"]);
     assert_eq!(keys("experimental: {fastProxy: {debug: true}}"), ["experimental.fastProxy"]);
 }

@@ -82,7 +82,8 @@ fn each_of_zip(archive: &[u8], visit: Visit<'_>) -> Result<(), Error> {
     for index in 0..zip.len() {
         let mut file = zip.by_index(index).map_err(io::Error::from)?;
         if file.is_file() {
-            visit(file.name().to_owned(), &mut file)?;
+            let name = file.name().map_err(io::Error::from)?.into_owned();
+            visit(name, &mut file)?;
         }
     }
     Ok(())

@@ -127,7 +127,7 @@ impl RestorePolicy for Merge {
             ]
             .contains(&&*name)
             {
-                let revision = current.map(|document| document.revision).unwrap_or_default();
+                let revision = current.map_or_default(|document| document.revision);
                 merged.expected.insert(name.clone(), Expected::unchanged_since(revision));
             }
             merged.documents.push((name, entries));

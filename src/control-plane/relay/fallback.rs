@@ -80,7 +80,7 @@ impl Verdict {
 
 impl Case {
     fn apply(&mut self, service: Option<&Service>) {
-        let servers = service.map(|service| service.paths.servers()).unwrap_or_default();
+        let servers = service.map_or_default(|service| service.paths.servers());
         let paths: Vec<Path> = servers.into_iter().filter_map(|server| server.path).collect();
         self.servers = paths.iter().map(|path| path.server().clone()).collect();
         self.detours = paths.iter().filter_map(|path| path.detour(self.verdict.via()?)).collect();
@@ -145,7 +145,7 @@ impl Relay {
 
     /// Ends when the direct path works, or the service is gone or idle.
     async fn run_case(self, key: String) {
-        let current_paths = || self.plan().get(&key).map(doubtful_paths).unwrap_or_default();
+        let current_paths = || self.plan().get(&key).map_or_default(doubtful_paths);
         let (mut verdict, mut successes) = (Verdict::Direct, 0);
         for round in 0..=u32::MAX {
             let (mut paths, is_new) = (current_paths(), matches!(verdict, Verdict::Direct));

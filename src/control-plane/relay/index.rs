@@ -83,7 +83,7 @@ impl Index {
     }
 
     pub(crate) fn users(&self, path: &Path) -> &[Service] {
-        self.tables().by_path.get(&path.id()).map(Vec::as_slice).unwrap_or_default()
+        self.tables().by_path.get(&path.id()).map_or_default(Vec::as_slice)
     }
 
     /// Those that can be down without a case of the fallback: they have health checks, or servers with an owner.

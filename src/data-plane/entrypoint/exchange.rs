@@ -461,7 +461,7 @@ impl RequestHandler {
             traces: route.map_or(self.entry.observed, |route| route.observed).traces,
             internal: route.is_some_and(|route| route.internal),
             body: body.size_hint().exact(),
-            needs: route.map(|route| route.needs.clone()).unwrap_or_default(),
+            needs: route.map_or_default(|route| route.needs.clone()),
         };
         let (ids, spans) = tracer.begin(parts, &incoming)?;
         exchange.trace.get_or_init(|| ids);

@@ -32,7 +32,7 @@ pub fn allow_absent_addresses(addresses: Vec<IpAddr>) {
 }
 
 pub(super) fn floating_addresses() -> &'static [IpAddr] {
-    FREEBIND_ADDRESSES.get().map(Vec::as_slice).unwrap_or_default()
+    FREEBIND_ADDRESSES.get().map_or_default(Vec::as_slice)
 }
 
 /// Binds one port for both protocols on the current runtime, for a server that is not an entry point.

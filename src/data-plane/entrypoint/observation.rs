@@ -127,7 +127,7 @@ impl Observation {
 
     /// The memory of the full state, for prefetching.
     pub(super) fn memory_region(&self) -> Region {
-        self.full.as_deref().map(Region::of).unwrap_or_default()
+        self.full.as_deref().map_or_default(Region::of)
     }
 
     /// Stores the request's spans, if its trace is sampled.
@@ -409,7 +409,7 @@ impl FullState {
 
         // The `origin_` values describe the exchange with the upstream server.
         let now = Instant::now();
-        let since_sent = last_sent_at.map(|sent_at| now - sent_at).unwrap_or_default();
+        let since_sent = last_sent_at.map_or_default(|sent_at| now - sent_at);
         let (origin_status, origin_duration, origin_bytes) = match record.origin_status {
             // The client disconnected while the server had yet to respond.
             NO_STATUS if self.status == NO_STATUS && last_sent_at.is_some() => {

@@ -49,7 +49,7 @@ impl Pipeline {
                 &options.forwarded_headers.connection,
                 options.forwarded_headers.add_x_forwarded_scheme_headers,
             ),
-            denied: options.http.encoded_characters.as_ref().map(denied).unwrap_or_default(),
+            denied: options.http.encoded_characters.as_ref().map_or_default(denied),
         }
     }
 

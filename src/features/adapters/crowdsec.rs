@@ -197,7 +197,7 @@ impl Bouncer {
     fn ban(&self, request: &Request, client: Option<IpAddr>, cause: &str) -> Response {
         let trace =
             self.trace_header.as_ref().and_then(|name| request.headers().get(name)?.to_str().ok());
-        let client = client.map(|client| client.to_string()).unwrap_or_default();
+        let client = client.map_or_default(|client| client.to_string());
         let fields = [
             ("ClientIP", &*client),
             ("TraceID", trace.unwrap_or_default()),

@@ -139,7 +139,7 @@ impl Form {
     /// Empty if the form names none.
     pub(crate) fn model(&self) -> String {
         let field = self.0.iter().find(|field| field.name == "model");
-        field.map(|field| String::from_utf8_lossy(&field.content).into_owned()).unwrap_or_default()
+        field.map_or_default(|field| String::from_utf8_lossy(&field.content).into_owned())
     }
 
     /// The media type and the body of this form for `model`.

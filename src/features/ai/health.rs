@@ -308,8 +308,8 @@ impl Health {
             Scope::Model(model) => (model.as_deref(), None),
             Scope::Key(Client { model, key }) => (model.as_deref(), key.as_deref()),
         };
-        let model = model.map(|it| format!(" with the model `{it:.128}`")).unwrap_or_default();
-        let key = key.map(|it| format!(" for the key `{it:.128}`")).unwrap_or_default();
+        let model = model.map_or_default(|it| format!(" with the model `{it:.128}`"));
+        let key = key.map_or_default(|it| format!(" for the key `{it:.128}`"));
         Some(format!("fails{model}{key}: {}", record.reason))
     }
 }

@@ -63,7 +63,8 @@ fn is_name(name: &str) -> bool {
 }
 
 fn seconds(time: &str) -> Option<u64> {
-    let start = || time.parse::<Date>()?.to_zoned(TimeZone::UTC).map(|start| start.timestamp());
+    let start =
+        || time.parse::<Date>()?.to_zoned_datetime(TimeZone::UTC).map(|start| start.timestamp());
     let time = if time.len() == "2027-01-31".len() { start() } else { time.parse() };
     u64::try_from(time.ok()?.as_second()).ok()
 }

@@ -103,7 +103,7 @@ pub(crate) struct KeySource {
 pub(crate) fn refresh_keys(gateway: &Gateway) {
     let mut source = gateway.key_source.lock();
     let Some(KeySource { replica, entries }) = &mut *source else { return };
-    let current = replica.document(KEYS).map(|it| it.entries.clone()).unwrap_or_default();
+    let current = replica.document(KEYS).map_or_default(|it| it.entries.clone());
     if let Some(keys) = updated(&gateway.keys.load(), entries, &current) {
         gateway.keys.store(Arc::new(keys));
     }

@@ -110,7 +110,7 @@ impl Endpoint {
             server: Server::new(&format!("{scheme}://{address}"), false, false, transport)
                 .map_err(|error| error.to_string())?,
             path: path.to_owned(),
-            query: uri.query().map(|query| format!("?{query}")).unwrap_or_default(),
+            query: uri.query().map_or_default(|query| format!("?{query}")),
             headers,
         })
     }

@@ -327,6 +327,6 @@ mod tests {
             rows.iter().map(|row| json!([row["key"], row["requests"], row["cost"]])).collect();
         assert_eq!(seen, [json!(["a", 4, 2.0]), json!(["b", 2, 1.0])]);
         let earlier = Selection::parse(Some("2020-01-01"), Some("2020-12-31"), None).unwrap();
-        assert!(earlier.rows(&replica).await.is_empty());
+        assert_eq!(earlier.rows(&replica).await, [] as [serde_json::Value; 0]);
     }
 }

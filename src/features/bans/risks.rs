@@ -74,6 +74,6 @@ mod tests {
         let pair = |first| [9, 10].map(|bits| network(&format!("{first}.0.0.0/{bits}")).unwrap());
         let networks: Vec<_> = (20..36).flat_map(pair).collect();
         assert!(assess(&networks, None).concat().contains("3% of all IPv4"));
-        assert!(assess(&networks[2..], "10.0.0.1".parse().ok()).is_empty());
+        assert_eq!(assess(&networks[2..], "10.0.0.1".parse().ok()), [""; 0]);
     }
 }

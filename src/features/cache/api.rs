@@ -110,7 +110,7 @@ async fn purge(caches: Arc<Caches>, call: Call) -> Outcome {
         invalid => Problem::bad_request(format!("{invalid}; nothing was purged")),
     })?;
     let progress = call.progress.applied(&call.query, revision).await;
-    let mut members = call.replica().cluster().map(|it| it.status().peers).unwrap_or_default();
+    let mut members = call.replica().cluster().map_or_default(|it| it.status().peers);
     members.retain(|member| match &progress.peers {
         Some(awaited) => awaited.iter().all(|peer| peer.name != member.name),
         None => !member.reachable,

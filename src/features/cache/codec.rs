@@ -94,7 +94,7 @@ pub(crate) fn encode(entry: &Entry, history: &str) -> Vec<u8> {
 
 /// What follows the result of [`encode`].
 pub(crate) fn inline_body(entry: &Entry) -> Bytes {
-    entry.content().map(|content| content.bytes().clone()).unwrap_or_default()
+    entry.content().map_or_default(|content| content.bytes().clone())
 }
 
 impl Record {

@@ -444,8 +444,7 @@ impl Disk {
         let history = node
             .replica
             .cluster()
-            .map(|cluster| cluster.status().id.unwrap_or_default())
-            .unwrap_or_default();
+            .map_or_default(|cluster| cluster.status().id.unwrap_or_default());
         let _lock = loop {
             let (disk, history, replica) = (self.clone(), history.clone(), node.replica.clone());
             match spawn_blocking(move || disk.open(history, &replica)).await {

@@ -231,7 +231,7 @@ impl http_body::Body for Frames {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.left.map(SizeHint::with_exact).unwrap_or_default()
+        self.left.map_or_default(SizeHint::with_exact)
     }
 }
 

@@ -213,7 +213,7 @@ impl Store {
     }
 
     pub(crate) fn purges(&self) -> Purges {
-        self.node().map(|node| Purges::of(&node.replica)).unwrap_or_default()
+        self.node().map_or_default(|node| Purges::of(&node.replica))
     }
 
     /// The largest body that either tier takes.

@@ -181,7 +181,7 @@ impl Drop for Inspection {
         if std::thread::panicking() {
             return;
         }
-        let report = self.transaction.take().map(Transaction::finish).unwrap_or_default();
+        let report = self.transaction.take().map_or_default(Transaction::finish);
         if report.refusal.is_some() || !report.matches.is_empty() || self.omission.is_some() {
             self.reporter.incidents.note(self.incident(report));
         }

@@ -95,7 +95,7 @@ mod tests {
     fn one_user_cannot_fill_the_table() {
         let all = table(&[("client-a-ann", 128)], 1);
         assert_eq!(victims(&all, "client-a-ann"), ["client-a-ann1"]);
-        assert!(victims(&all, "client-a-bob").is_empty());
+        assert_eq!(victims(&all, "client-a-bob"), [""; 0]);
         assert!(!is_crowded(&all));
     }
 

@@ -121,11 +121,7 @@ pub(crate) fn build(
         cookies,
         bearer: options.bearer.as_ref().map(Bearer::new).transpose()?,
         activation: Activation::new(),
-        counters: logins
-            .registry
-            .get(context.name)
-            .map(|it| it.counters.clone())
-            .unwrap_or_default(),
+        counters: logins.registry.get(context.name).map_or_default(|it| it.counters.clone()),
         identity: Identity::new(&options)?,
         logins: logins.clone(),
         decoded: Decoded::new(&DECODED),
@@ -223,7 +219,7 @@ impl Oidc {
             return Some(forbidden(request, &session.user.name, session.denial.as_ref()));
         }
         let header = self.cookies.csrf_header().filter(|_| !request.method().is_safe())?;
-        let given = request.headers().get(header).map(HeaderValue::as_bytes).unwrap_or_default();
+        let given = request.headers().get(header).map_or_default(HeaderValue::as_bytes);
         if bool::from(given.ct_eq(session.ticket.csrf_token().as_bytes())) {
             return None;
         }
@@ -260,7 +256,7 @@ impl Oidc {
 
 fn forbidden(request: &Request, user: &str, denial: Option<&Denial>) -> Response {
     request.exchange().set_rejected_username(user.to_owned());
-    let cause = denial.map(|denial| format!(": {denial}")).unwrap_or_default();
+    let cause = denial.map_or_default(|denial| format!(": {denial}"));
     let message = format!("you are logged in, but your account has no access here{cause}");
     page::text(StatusCode::FORBIDDEN, message)
 }

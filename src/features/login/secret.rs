@@ -61,7 +61,7 @@ impl Secret {
             Aad::empty(),
             &mut bytes,
         );
-        sealed.map(|()| encode([&nonce[..], &bytes].concat())).unwrap_or_default()
+        sealed.map_or_default(|()| encode([&nonce[..], &bytes].concat()))
     }
 
     pub(crate) fn open<T: DeserializeOwned>(&self, sealed: &str) -> Option<T> {

@@ -67,6 +67,8 @@ pub enum Error {
     Listen { address: String, source: io::Error },
     #[error("cluster.dns: `{0}` is not a domain name")]
     Name(String),
+    #[error("cluster.dns.records: the value of a TXT record is too long")]
+    TextTooLong,
     #[error(
         "cluster.floatingAddresses: needs CAP_NET_ADMIN and CAP_NET_RAW: install \
          deploy/systemd/floating-addresses.conf, or add both capabilities to the container and \

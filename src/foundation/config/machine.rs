@@ -94,5 +94,5 @@ fn is_apple_double(configured: &Path) -> bool {
 }
 
 fn mount_points(directory: &Path) -> Vec<OsString> {
-    SUBSTITUTE.get().map(|machine| machine.mount_points(directory)).unwrap_or_default()
+    SUBSTITUTE.get().map_or_default(|machine| machine.mount_points(directory))
 }

@@ -143,7 +143,7 @@ impl Source for Revocable {
     }
 
     fn left(&self) -> SizeHint {
-        self.state.lock().as_ref().map(|open| open.body.size_hint()).unwrap_or_default()
+        self.state.lock().as_ref().map_or_default(|open| open.body.size_hint())
     }
 }
 

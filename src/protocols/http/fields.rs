@@ -58,7 +58,7 @@ pub fn region(headers: &HeaderMap, count: usize) -> Region {
     // An entry also has a hash, and links to further values.
     const ENTRY_BYTES: usize = size_of::<(HeaderName, HeaderValue, [usize; 4])>();
     let first = headers.values().next();
-    first.map(|value| Region::starting_at(value, count * ENTRY_BYTES)).unwrap_or_default()
+    first.map_or_default(|value| Region::starting_at(value, count * ENTRY_BYTES))
 }
 
 /// Removes the fields with the names that are meant. False: there was none.

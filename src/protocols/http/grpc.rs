@@ -56,7 +56,7 @@ impl<'a> Status<'a> {
     pub fn failure(self) -> Option<Failure> {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let code = self.code().filter(|code| *code != "0")?;
-        Some(Failure { code: text(code), message: self.message().map(text).unwrap_or_default() })
+        Some(Failure { code: text(code), message: self.message().map_or_default(text) })
     }
 
     fn field(self, name: &str) -> Option<&'a HeaderValue> {

@@ -139,7 +139,7 @@ impl Needs {
     }
 
     fn credential_names(&self) -> &[String] {
-        self.credentials.as_deref().map(Vec::as_slice).unwrap_or_default()
+        self.credentials.as_deref().map_or_default(Vec::as_slice)
     }
 
     /// Returns `query` with the values of credential parameters replaced by `REDACTED`.

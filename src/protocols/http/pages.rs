@@ -109,7 +109,7 @@ pub(crate) fn pipe() -> rustix::io::Result<(OwnedFd, WriteEnd)> {
 fn reserve_padding(size: usize) -> Option<usize> {
     let padding = size.next_multiple_of(HUGE_PAGE_BYTES) - size;
     let more = |used: usize| Some(used + padding).filter(|sum| *sum <= PADDING_BYTES_MAX);
-    PADDING.fetch_update(Relaxed, Relaxed, more).ok().map(|_| padding)
+    PADDING.try_update(Relaxed, Relaxed, more).ok().map(|_| padding)
 }
 
 fn mapped_bytes(size: usize, padding: Option<usize>) -> usize {
@@ -124,7 +124,7 @@ fn release(padding: Option<usize>) {
 impl Mapping {
     fn new(size: usize, page_size: PageSize) -> Option<Self> {
         MAPPINGS
-            .fetch_update(Relaxed, Relaxed, |count| (count < MAPPINGS_MAX).then_some(count + 1))
+            .try_update(Relaxed, Relaxed, |count| (count < MAPPINGS_MAX).then_some(count + 1))
             .ok()?;
         let is_huge = page_size == PageSize::Huge && size >= HUGE_CONTENT_BYTES_MIN;
         let padding = is_huge.then(|| reserve_padding(size)).flatten();

@@ -52,7 +52,7 @@ struct Pipe {
 impl Pipe {
     fn open() -> Option<Self> {
         let one_more = |open| (open < LIMIT.load(Relaxed)).then_some(open + 1);
-        OPEN.fetch_update(Relaxed, Relaxed, one_more).ok()?;
+        OPEN.try_update(Relaxed, Relaxed, one_more).ok()?;
         let Ok((read, write)) = pipe() else {
             OPEN.fetch_sub(1, Relaxed);
             return None;
@@ -65,7 +65,7 @@ impl Pipe {
 
     fn enlarge(&mut self) {
         let one_more = |large| (large < LARGE_PIPES_MAX).then_some(large + 1);
-        if !self.is_large && LARGE.fetch_update(Relaxed, Relaxed, one_more).is_ok() {
+        if !self.is_large && LARGE.try_update(Relaxed, Relaxed, one_more).is_ok() {
             self.is_large = true;
             if let Err(error) = fcntl_setpipe_size(&self.write, LARGE_PIPE_SIZE) {
                 tracing::debug!(%error, "cannot enlarge a pipe");

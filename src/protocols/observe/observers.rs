@@ -99,7 +99,7 @@ impl Prepared {
         let Some(options) = &self.active.sections.access_log else { return errors };
         match AccessLog::start(options, connect, &mut errors) {
             Ok((mut log, records)) => {
-                log.count = previous.map(|it| it.count.clone()).unwrap_or_default();
+                log.count = previous.map_or_default(|it| it.count.clone());
                 (self.active.access_log, self.records) = (Some(Arc::new(log)), records);
             }
             Err(error) => errors.push(format!("{:#}", anyhow::Error::from(error))),

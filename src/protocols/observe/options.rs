@@ -146,7 +146,7 @@ impl Metrics {
             (self.influx_db2.is_some(), "InfluxDB2"),
             (self.otlp.is_some(), "OTLP"),
         ];
-        backends.iter().find(|(used, _)| *used).map(|(_, name)| *name).unwrap_or_default()
+        backends.iter().find(|(used, _)| *used).map_or_default(|(_, name)| *name)
     }
 }
 

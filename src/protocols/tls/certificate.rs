@@ -182,7 +182,7 @@ impl Pair {
     pub fn serial(&self) -> String {
         let Some(leaf) = self.leaf() else { return String::new() };
         let parsed = X509Certificate::from_der(&leaf).ok();
-        parsed.map(|(_, parsed)| parsed.serial.to_string()).unwrap_or_default()
+        parsed.map_or_default(|(_, parsed)| parsed.serial.to_string())
     }
 
     /// The first certificate of the chain, in DER.

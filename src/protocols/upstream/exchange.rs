@@ -82,7 +82,7 @@ impl<'a> SendOptions<'a> {
             defers_forwarded: false,
             may_dial: true,
             allows_repeat: true,
-            passes: client.map(|client| client.passes).unwrap_or_default(),
+            passes: client.map_or_default(|client| client.passes),
         }
     }
 }
@@ -591,7 +591,7 @@ impl Server {
         requested: Option<&HeaderValue>,
         headers: &HeaderMap,
     ) -> Result<(), ProxyError> {
-        let received = headers.get(UPGRADE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let received = headers.get(UPGRADE).map_or_default(HeaderValue::as_bytes);
         if requested.is_some_and(|requested| requested.as_bytes().eq_ignore_ascii_case(received)) {
             return Ok(());
         }

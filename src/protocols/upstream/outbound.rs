@@ -72,7 +72,7 @@ impl Client {
             BuildError::Url { problem, .. } => invalid(problem),
             other => other,
         })?;
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = uri.query().map_or_default(|query| format!("?{query}"));
         let target = pontoon_http::path::target(format!("{}{query}", uri.path()).into());
         Ok(Self {
             target: target.map_err(|_error| invalid("has no usable path"))?.into(),

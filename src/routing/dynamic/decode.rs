@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
         let kinds = ["certificates", "options", "stores"];
         let [certificates, options, stores] = self.section(node, "tls", kinds)?;
         Some(Tls {
-            certificates: certificates.map(|node| self.certificates(node)).unwrap_or_default(),
+            certificates: certificates.map_or_default(|node| self.certificates(node)),
             options: self.objects(options, "tls.options"),
             stores: self.objects(stores, "tls.stores"),
         })

@@ -41,7 +41,7 @@ fn descend<'a>(value: &'a Value, rest: &str) -> Vec<&'a Value> {
         Some(("*", rest)) => items(value).iter().flat_map(|item| descend(item, rest)).collect(),
         Some((index, rest)) => {
             let item = index.parse::<usize>().ok().and_then(|index| value.get(index));
-            item.map(|item| descend(item, rest)).unwrap_or_default()
+            item.map_or_default(|item| descend(item, rest))
         }
         None => Vec::new(),
     }

@@ -162,7 +162,7 @@ impl Middleware for Guard {
             let earlier = request
                 .exchange()
                 .find_identity(|it| it.scheme == Scheme::Basic && it.middleware == self.name);
-            earlier.map(|identity| (identity.name.clone(), true)).unwrap_or_default()
+            earlier.map_or_default(|identity| (identity.name.clone(), true))
         };
         let Some(user) = self.users.get(&name).filter(|_| fits) else {
             request.exchange().set_rejected_username(name);

@@ -373,7 +373,7 @@ impl Options {
         if let Some((name, _)) = self.plugin.as_ref().and_then(|plugin| plugin.named().next()) {
             return name.clone();
         }
-        self.kinds().first().map(|kind| kind.to_ascii_lowercase()).unwrap_or_default()
+        self.kinds().first().map_or_default(|kind| kind.to_ascii_lowercase())
     }
 }
 

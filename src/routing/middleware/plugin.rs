@@ -131,7 +131,7 @@ impl Registry {
     fn unknown(&self, name: &str) -> BuildError {
         let known: Vec<_> = self.entries().map(|(name, _)| name).collect();
         let nearest = nearest_of(name, known.iter().map(String::as_str));
-        let hint = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+        let hint = nearest.map_or_default(|known| format!("; did you mean `{known}`?"));
         BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}"))
     }
 

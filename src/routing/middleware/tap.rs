@@ -245,7 +245,7 @@ impl Following {
 
 impl Drop for Following {
     fn drop(&mut self) {
-        let taken = self.recorder.as_mut().map(held::Recorder::finish).unwrap_or_default();
+        let taken = self.recorder.as_mut().map_or_default(held::Recorder::finish);
         self.destination.deliver_in_background(self.response_head.record(&taken));
     }
 }

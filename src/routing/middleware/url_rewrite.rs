@@ -182,7 +182,7 @@ impl Redirector {
             .split_once('?')
             .map_or((requested.target, None), |(path, query)| (path, Some(query)));
         let path = self.path.of(path).unwrap_or_else(|| path.to_owned());
-        let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+        let query = query.map_or_default(|query| format!("?{query}"));
         format!("{scheme}://{host}{port}{path}{query}")
     }
 }

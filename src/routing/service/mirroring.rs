@@ -114,7 +114,7 @@ impl Mirroring {
                     let is_behind = u128::from(count) * out_of < u128::from(total) * percent;
                     is_behind.then_some(count + 1)
                 };
-                count.fetch_update(Relaxed, Relaxed, due).is_ok()
+                count.try_update(Relaxed, Relaxed, due).is_ok()
             })
             .map(|(mirror, _)| Arc::clone(&mirror.service))
             .collect()

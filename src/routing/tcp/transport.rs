@@ -46,7 +46,7 @@ impl Transport {
         options: &ServersTransport,
         identity: Option<&Identity>,
     ) -> Result<Arc<Self>, Error> {
-        let tls = options.tls.as_ref().map(tls).unwrap_or_default();
+        let tls = options.tls.as_ref().map_or_default(tls);
         let dial_timeout = options.dial_timeout.positive();
         let keep_alive = match options.dial_keep_alive {
             time if time.is_negative() => None,

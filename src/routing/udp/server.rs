@@ -89,8 +89,7 @@ impl Destination {
             name: if address.is_none() { Name::new(host, port) } else { None },
             address,
             activity: address
-                .map(|address| service.activity(ServerId::new(address, path.as_ref())))
-                .unwrap_or_default(),
+                .map_or_default(|address| service.activity(ServerId::new(address, path.as_ref()))),
             path,
             sockets: Account::default(),
             service: service.clone(),

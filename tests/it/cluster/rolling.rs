@@ -148,7 +148,7 @@ impl Balancer {
         ];
         let mut ticks = interval(WRITES_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for number in 0.. {
+        for number in 0..=usize::MAX {
             ticks.tick().await;
             let Some(place) = self.next() else { continue };
             let (path, route) =
@@ -177,7 +177,7 @@ impl Balancer {
         let mut connection: Option<Reader<TcpStream>> = None;
         tokio::time::sleep(ASKS_EVERY * u32::try_from(client).unwrap() / 50).await;
         let mut ticks = interval(ASKS_EVERY);
-        for number in client.. {
+        for number in client..=usize::MAX {
             ticks.tick().await;
             let _asking = self.asking.read().await;
             if connection

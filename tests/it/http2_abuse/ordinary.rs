@@ -102,7 +102,7 @@ async fn a_refused_upload_goes_on_and_the_answer_stays() {
     let answered = |seen: &Ending| seen.heads.contains_key(&3);
     assert!(peer.until("the next answer", answered).await.status(3, 200));
     assert!(!peer.within(Duration::from_millis(100), |seen| !seen.resets.is_empty()).await);
-    assert!(peer.seen.goaways.is_empty());
+    assert_eq!(peer.seen.goaways, [] as [u32; 0]);
 }
 
 #[tokio::test]

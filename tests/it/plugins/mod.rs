@@ -42,7 +42,7 @@ pub(crate) fn answering(code: &str) -> Vec<u8> {
 pub(crate) const TELLS_OPTIONS: &str = "(call $say (call $config (i32.const 0) (i32.const 1000)))";
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    pontoon_base::hex::lower(&Sha256::digest(bytes))
 }
 
 /// For each plugin a middleware of its name, before `/NAME`. What passes gets 418, as do all other paths.

@@ -13,6 +13,7 @@ use super::program;
 use super::stores::{Store, is_followed, running, status, until};
 use crate::support::h1::Reader;
 use crate::support::running::{Answer, echo, eventually, free_address, send};
+use crate::support::tls::{client_verifier, server_builder};
 
 struct Consul {
     folder: tempfile::TempDir,
@@ -168,14 +169,12 @@ async fn mutual(consul: &Consul, service: &str) -> u16 {
     let mut trusted = rustls::RootCertStore::empty();
     let root = pem(&roots["Roots"][0]["RootCert"]);
     trusted.add(CertificateDer::from_pem_slice(&root).unwrap()).unwrap();
-    let verifier = rustls::server::WebPkiClientVerifier::builder(trusted.into()).build().unwrap();
+    let verifier = client_verifier(trusted).build().unwrap();
     let chain =
         CertificateDer::pem_slice_iter(&pem(&leaf["CertPEM"])).map(Result::unwrap).collect();
     let key = PrivateKeyDer::from_pem_slice(&pem(&leaf["PrivateKeyPEM"])).unwrap();
-    let config = rustls::ServerConfig::builder()
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .unwrap();
+    let config =
+        server_builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

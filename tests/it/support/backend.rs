@@ -15,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::certificates::Identity;
 use super::h1::{Reader, Stream, joined};
+use super::tls::server_builder;
 
 /// One request as a server saw it.
 #[derive(Debug, Clone, Default)]
@@ -88,10 +89,8 @@ impl Backend {
         }
         let listener = TcpListener::bind(address).await.expect("a free port");
         let acceptor = identity.map(|(chain, key)| {
-            let mut config = rustls::ServerConfig::builder()
-                .with_no_client_auth()
-                .with_single_cert(chain, key)
-                .unwrap();
+            let mut config =
+                server_builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
             if kind == "https" {
                 config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             }
@@ -158,7 +157,7 @@ impl Backend {
             };
         };
         let Ok(stream) = acceptor.accept(stream).await else { return };
-        let sni = stream.get_ref().1.server_name().map(ToOwned::to_owned).unwrap_or_default();
+        let sni = stream.get_ref().1.server_name().map_or_default(ToOwned::to_owned);
         match (kind, stream.get_ref().1.alpn_protocol()) {
             ("tcp-tls", _) => self.serve_lines(stream, banner).await,
             (_, Some(b"h2")) => self.serve_h2(stream, Some(sni)).await,

@@ -71,8 +71,7 @@ fn leaf(
 fn strings(value: &Value) -> Vec<String> {
     value
         .as_array()
-        .map(|list| list.iter().map(|one| one.as_str().unwrap().to_owned()).collect())
-        .unwrap_or_default()
+        .map_or_default(|list| list.iter().map(|one| one.as_str().unwrap().to_owned()).collect())
 }
 
 fn write(folder: &Path, file: &Value, text: &str) {

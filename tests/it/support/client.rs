@@ -191,6 +191,7 @@ impl Client<'_> {
         self.request["from"].as_str().unwrap_or("127.0.0.1").parse().unwrap()
     }
 
+    #[expect(clippy::result_large_err, reason = "each caller returns it as its own outcome")]
     async fn connect(&self) -> Result<(Box<dyn Stream>, Option<TlsSeen>), Outcome> {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(self.source(), 0)).unwrap();
@@ -236,8 +237,7 @@ impl Client<'_> {
             names: session
                 .peer_certificates()
                 .and_then(|chain| chain.first())
-                .map(names)
-                .unwrap_or_default(),
+                .map_or_default(names),
             version: match session.protocol_version() {
                 Some(rustls::ProtocolVersion::TLSv1_2) => "TLSv1.2".into(),
                 _ => "TLSv1.3".into(),
@@ -360,7 +360,7 @@ impl Client<'_> {
             outcome.body.extend_from_slice(&data);
             outcome.arrivals.push((outcome.body.len(), Instant::now()));
         }
-        outcome.trailers = incoming.trailers().await?.as_ref().map(list_of).unwrap_or_default();
+        outcome.trailers = incoming.trailers().await?.as_ref().map_or_default(list_of);
         Ok(outcome)
     }
 

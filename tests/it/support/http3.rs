@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 
 use super::certificates::Identity;
 use super::running::{Answer, TIMEOUT};
+use super::tls::client_builder;
 
 /// What clients need to know: whom they trust and who they are. Clones share their TLS sessions.
 #[derive(Clone)]
@@ -34,7 +35,7 @@ impl Trust {
         let certificate = CertificateDer::from_pem_file(folder.join("tls/cert.pem")).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate).unwrap();
-        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let builder = client_builder().with_root_certificates(roots);
         let mut config = match identity {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
             None => builder.with_no_client_auth(),

@@ -15,4 +15,5 @@ pub(crate) mod process;
 pub(crate) mod recorder;
 pub(crate) mod running;
 pub(crate) mod shown;
+pub(crate) mod tls;
 pub(crate) mod waits;

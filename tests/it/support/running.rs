@@ -141,7 +141,6 @@ const LOG_TAIL_LINES: usize = 30;
 pub(crate) struct LogTail(pub(crate) Vec<PathBuf>);
 
 impl Drop for LogTail {
-    #[expect(clippy::print_stderr, reason = "who looks at a failed test reads it")]
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;

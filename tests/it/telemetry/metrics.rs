@@ -1,21 +1,18 @@
 //! Metrics at `StatsD`, Datadog, `InfluxDB` 2 and OpenTelemetry collectors.
 
-use std::sync::Arc;
-
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{Metric, number_data_point};
 use prost::Message as _;
-use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 
 use super::{dynamic, startup};
 use crate::support::collector::{Agent, Collector, Message};
 use crate::support::running::{Running, SOONER_THAN_DEFAULTS, echo, get, within};
+use crate::support::tls::{client_verifier, server_builder};
 
 /// `statsD` and `datadog` with address, pushInterval, prefix and the labels of routers.
 #[tokio::test]
@@ -211,7 +208,7 @@ async fn collectors_are_reached_over_tls() {
     let certificate = CertificateDer::from_pem_file(path("cert.pem")).unwrap();
     let mut known = rustls::RootCertStore::empty();
     known.add(certificate.clone()).unwrap();
-    let asks = WebPkiClientVerifier::builder(Arc::new(known)).build().unwrap();
+    let asks = client_verifier(known).build().unwrap();
     let shown = format!(
         "{{ca: '{}', cert: '{}', key: '{}'}}",
         path("cert.pem"),
@@ -222,7 +219,7 @@ async fn collectors_are_reached_over_tls() {
         [("http", "https://", vec![]), ("grpc", "", vec![b"h2".to_vec()])]
     {
         for (is_strict, tls) in [(true, shown.as_str()), (false, "{insecureSkipVerify: true}")] {
-            let builder = ServerConfig::builder();
+            let builder = server_builder();
             let builder = if is_strict {
                 builder.with_client_cert_verifier(asks.clone())
             } else {

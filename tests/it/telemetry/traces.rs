@@ -57,7 +57,7 @@ impl Span {
     }
 
     fn get(&self, key: &str) -> &str {
-        self.attributes.get(key).map(String::as_str).unwrap_or_default()
+        self.attributes.get(key).map_or_default(String::as_str)
     }
 }
 

@@ -112,7 +112,7 @@ impl Reports {
                 latest.map(|latest| (latest.report, latest.at))
             };
             let report_age = report_and_time.as_ref().map(|(_, at)| at.elapsed());
-            let report = report_and_time.map(|(report, _)| report).unwrap_or_default();
+            let report = report_and_time.map_or_default(|(report, _)| report);
             // This is the version of the replicated state from which the peer has compiled its routing configuration.
             let revision = active_revision(&report);
             // These are the digests of the peer's configuration files, by provider.

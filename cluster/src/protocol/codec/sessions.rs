@@ -20,7 +20,8 @@ fn keys_to_proto(keys: impl Iterator<Item = u128>) -> Bytes {
 }
 
 fn keys_from_proto(bytes: &[u8]) -> impl Iterator<Item = u128> {
-    bytes.chunks_exact(KEY_BYTES).filter_map(|key| key.try_into().ok()).map(u128::from_be_bytes)
+    let (keys, _) = bytes.as_chunks::<KEY_BYTES>();
+    keys.iter().copied().map(u128::from_be_bytes)
 }
 
 /// Checks that `keys` consists of whole keys, and that both other columns have one element for each key.

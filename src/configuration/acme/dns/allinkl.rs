@@ -68,8 +68,7 @@ impl AllInkl {
             .map_err(without_detail)?;
         match response.find("Fault") {
             Some(fault) => {
-                let text =
-                    |name: &str| fault.child(name).map(Element::first_text).unwrap_or_default();
+                let text = |name: &str| fault.child(name).map_or_default(Element::first_text);
                 Err((text("faultstring").to_owned(), text("detail").to_owned()))
             }
             None => Ok(response),
@@ -86,7 +85,7 @@ impl AllInkl {
             "session_update_lifetime": "Y",
         });
         let response = self.send("KasAuth", &input).await.map_err(|(reason, _)| reason)?;
-        let token = response.find("return").map(Element::first_text).unwrap_or_default();
+        let token = response.find("return").map_or_default(Element::first_text);
         Ok((token.to_owned(), SESSION_REUSE))
     }
 
@@ -131,9 +130,8 @@ impl AllInkl {
         // `record_data`. Comparing that value alone would match the record's ancestors too, because `map_value`
         // searches all descendants. So the element's own children are checked first.
         let is_this_record = |element: &&Element| {
-            let text = |key: &str| {
-                element.map_value("key", key).map(Element::first_text).unwrap_or_default()
-            };
+            let text =
+                |key: &str| element.map_value("key", key).map_or_default(Element::first_text);
             element.children.iter().all(|child| child.name == "item")
                 && element
                     .children
@@ -159,8 +157,7 @@ impl TxtRecordClient for AllInkl {
             "record_aux": 0,
         });
         let response = self.call("add_dns_settings", &record).await?;
-        let id =
-            response.map_value("key", "ReturnInfo").map(Element::first_text).unwrap_or_default();
+        let id = response.map_value("key", "ReturnInfo").map_or_default(Element::first_text);
         self.ids.lock().await.insert(txt.value.clone(), id.to_owned());
         Ok(())
     }

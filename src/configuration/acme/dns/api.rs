@@ -193,7 +193,7 @@ pub(super) fn parse_token_response(response: &Value) -> Result<(String, Duration
     let token = response.get("access_token").and_then(Value::as_str);
     let token = token.ok_or("no token was given")?.to_owned();
     // Some servers send the number as a string.
-    let lifetime = response.get("expires_in").map(ToString::to_string).unwrap_or_default();
+    let lifetime = response.get("expires_in").map_or_default(ToString::to_string);
     let lifetime = lifetime.trim_matches('"').parse().unwrap_or(300);
     Ok((token, Duration::from_secs(lifetime)))
 }

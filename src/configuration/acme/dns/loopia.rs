@@ -107,9 +107,8 @@ impl TxtRecordClient for Loopia {
             response.descendants().into_iter().filter(|element| element.name == "struct").collect();
         let mut remaining = records.len();
         for record in &records {
-            let text = |name: &str| {
-                record.map_value("name", name).map(Element::first_text).unwrap_or_default()
-            };
+            let text =
+                |name: &str| record.map_value("name", name).map_or_default(Element::first_text);
             if text("rdata").trim_matches('"') == txt.value {
                 let id = format!("<value><int>{}</int></value>", escape(text("record_id")));
                 self.call_expecting_ok("removeZoneRecord", txt, &id).await?;

@@ -192,7 +192,7 @@ impl TxtRecordClient for Ovh {
             "ttl": self.ttl,
         });
         let added = self.call(Method::POST, &format!("{zone}/record"), record).await?;
-        let id = added.get("id").map(ToString::to_string).unwrap_or_default();
+        let id = added.get("id").map_or_default(ToString::to_string);
         self.ids.lock().insert(txt.value.clone(), id);
         self.call(Method::POST, &format!("{zone}/refresh"), Value::Null).await?;
         Ok(())

@@ -230,7 +230,7 @@ mod tests {
         let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let addresses = [closed.to_string(), there];
         let (values, ()) = tokio::join!(txt_values(&addresses, "a.test."), response);
-        assert!(values.unwrap().is_empty());
+        assert_eq!(values.unwrap(), [""; 0]);
     }
 
     #[test]

@@ -226,7 +226,7 @@ impl Rest {
                     |name| self.placeholder(name, txt, zone_id, ""),
                     str::to_owned,
                 );
-                let actual = element.pointer(pointer).map(to_text).unwrap_or_default();
+                let actual = element.pointer(pointer).map_or_default(to_text);
                 // Some providers return a value in quotes, or a name with a trailing dot.
                 actual.trim_matches('"').trim_end_matches('.').eq_ignore_ascii_case(&expected)
             })
@@ -247,7 +247,7 @@ impl Rest {
     /// success status.
     fn check_success(&self, response: Value) -> Result<Value, String> {
         let is_met = |(pointer, expected): &(&str, &str)| {
-            let actual = response.pointer(pointer).map(to_text).unwrap_or_default();
+            let actual = response.pointer(pointer).map_or_default(to_text);
             // A plain-text response may continue after the expected text.
             actual.eq_ignore_ascii_case(expected)
                 || (pointer.is_empty() && actual.starts_with(expected))

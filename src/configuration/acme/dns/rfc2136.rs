@@ -155,7 +155,8 @@ impl Unsigned {
         if !zone.zone_of(&name) {
             return Err(format!("it is not in the zone `{zone}`"));
         }
-        let data = RData::TXT(TXT::new(vec![txt.value.clone()]));
+        let value = TXT::try_from(txt.value.clone()).map_err(|error| error.to_string())?;
+        let data = RData::TXT(value);
         let message =
             build_message(RecordSet::from(Record::from_rdata(name, self.ttl, data)), zone);
         match send(&self.server, &message).await?.metadata.response_code {

@@ -147,9 +147,7 @@ impl Route53 {
         // The credentials may be the cause, so they are fetched again for the next call.
         self.credentials.forget().await;
         let document = Element::parse(&text).unwrap_or_default();
-        let part = |name: &str| {
-            document.find(name).map(|element| element.text.clone()).unwrap_or_default()
-        };
+        let part = |name: &str| document.find(name).map_or_default(|element| element.text.clone());
         Err(format!("AWS returned {}: {} {}", response.status(), part("Code"), part("Message")))
     }
 
@@ -172,7 +170,7 @@ impl Route53 {
                 )
                 .await?;
             let text = |element: &Element, name: &str| {
-                element.find(name).map(|element| element.text.clone()).unwrap_or_default()
+                element.find(name).map_or_default(|element| element.text.clone())
             };
             for zone in
                 page.descendants().into_iter().filter(|element| element.name == "HostedZone")
@@ -272,7 +270,7 @@ impl TxtRecordSetClient for Route53 {
             };
             has_child("Name", &txt.name) && has_child("Type", "TXT")
         });
-        let records = set.map(Element::descendants).unwrap_or_default();
+        let records = set.map_or_default(Element::descendants);
         let current: Vec<String> = records
             .into_iter()
             .filter(|element| element.name == "Value")

@@ -268,7 +268,7 @@ fn what_lives_shortly_is_tried_again_soon() {
 #[test]
 fn renewal_comes_after_two_thirds_of_the_life_or_when_the_authority_says() {
     let world = |age| World::default().wants(&["a.test"]).holds(&["a.test"], age);
-    assert!(world(50).due().is_empty());
+    assert_eq!(world(50).due(), Vec::<Vec<String>>::new());
     let next = world(50).next().unwrap();
     assert!((NOW + 5 * DAY..=NOW + 10 * DAY).contains(&next));
     assert_eq!(world(60).due().len(), 1);
@@ -392,7 +392,7 @@ fn an_unused_certificate_is_renewed_for_thirty_days_and_removed_on_expiry() {
     let first = unused(0, 1).decide().record_updates[&place(&["a.test"])].clone().unwrap();
     assert_eq!(first.unused_since, NOW);
     assert_eq!(unused(29, 60).due().len(), 1);
-    assert!(unused(30, 60).due().is_empty());
+    assert_eq!(unused(30, 60).due(), Vec::<Vec<String>>::new());
     assert!(unused(30, 60).decide().to_delete.is_empty(), "it is still good");
     let over = unused(40, 90).decide();
     assert_eq!(over.to_delete, [place(&["a.test"])]);
@@ -520,7 +520,7 @@ fn an_order_is_halved_if_no_name_is_known_to_be_at_fault() {
         world(1).records(&all[..2], OrderRecord { next_try: 0, ..failed(1, NOW) });
     assert_eq!(half_failed.due(), [&all[2..]], "a part is tried once for each failure");
     half_failed.running.insert(place(&all[2..]), names(&all[2..]));
-    assert!(half_failed.due().is_empty());
+    assert_eq!(half_failed.due(), Vec::<Vec<String>>::new());
     let half_issued = world(1).records(&all[..2], failed(1, NOW)).holds(&all[2..], 0);
     assert_eq!(half_issued.due(), [["a.test"], ["b.test"]]);
     assert!(world(1).holds(&all, 70).due().is_empty(), "there is time for a retry");
@@ -572,7 +572,7 @@ fn unrequested(all: &[&str], age: u64, record: OrderRecord) -> World {
 fn a_certificate_is_renewed_while_a_host_gets_it() {
     for listed in ["a.test", "*.test"] {
         let world = |age| unrequested(&[listed], age, OrderRecord::default());
-        assert!(world(70).routes(&["x.y.test"]).due().is_empty());
+        assert_eq!(world(70).routes(&["x.y.test"]).due(), Vec::<Vec<String>>::new());
         assert_eq!(world(70).routes(&["a.test"]).due(), [[listed]]);
         assert_eq!(world(70).routes(&["a.test"]).record(&[listed]).unused_since, 0);
         assert_eq!(World { has_catch_all: true, ..world(70) }.due(), [[listed]]);
@@ -596,7 +596,7 @@ fn a_catch_all_keeps_neither_a_former_customer_nor_a_domain_that_has_left() {
         ..unrequested(&["a.test"], 91, failed_for("a.test", failures))
     };
     assert_eq!([1, 17].map(|failures| failing(failures).decide().to_delete.len()), [0, 1]);
-    assert!(failing(17).routes(&["a.test"]).decide().to_delete.is_empty());
+    assert_eq!(failing(17).routes(&["a.test"]).decide().to_delete, []);
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn what_each_router_gets_a_copy_of_counts_for_each() {
             configuration["http"]["routers"][format!("r{n}")] =
                 example()["http"]["routers"]["a"].clone();
         }
-        assert!(keys(&compile_within(200, &configuration)).is_empty());
+        assert_eq!(keys(&compile_within(200, &configuration)), [""; 0]);
         configuration["http"]["middlewares"] =
             json!({"m": {"chain": {"middlewares": vec!["p"; times]}}, "p": part});
         let result = compile_within(200, &configuration);

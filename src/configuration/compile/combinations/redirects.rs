@@ -88,7 +88,7 @@ fn router_of<'a>(plan: &'a Plan, router: &CompiledRouter, url: &Uri) -> Option<&
 /// Simulates the rewrites and redirects of `middlewares` for `url`, and returns the target of the first redirect.
 fn redirect_target(middlewares: &[&MiddlewareEffects<'_>], url: &Uri) -> Option<String> {
     let origin = format!("{}://{}", url.scheme_str()?, url.host()?);
-    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = url.query().map_or_default(|query| format!("?{query}"));
     let mut path = url.path().to_owned();
     for effect in middlewares.iter().flat_map(|middleware| middleware.effects) {
         let old = format!("{origin}{path}{query}");

@@ -150,7 +150,7 @@ impl Comparison<'_> {
             // Look up the host's routers before and after the change. The other hosts of each former router join the
             // group.
             let [old, new] = [&self.old, &self.new]
-                .map(|by_host| by_host.get(&host).map(Vec::as_slice).unwrap_or_default());
+                .map(|by_host| by_host.get(&host).map_or_default(Vec::as_slice));
             for router in old {
                 if group.former_routers.insert(router.name.clone()) {
                     pending.extend(exact_hosts(router));

@@ -47,12 +47,12 @@ pub struct Router {
 impl Router {
     /// Returns the server names (SNI) in its rule.
     pub fn server_names(&self) -> Vec<String> {
-        self.rule.as_ref().map(|rule| rule.server_names()).unwrap_or_default()
+        self.rule.as_ref().map_or_default(|rule| rule.server_names())
     }
 
     /// Returns the patterns by which its rule matches server names that it does not list.
     pub(crate) fn host_filters(&self) -> Vec<router::HostFilter> {
-        self.rule.as_ref().map(|rule| rule.host_filters()).unwrap_or_default()
+        self.rule.as_ref().map_or_default(|rule| rule.host_filters())
     }
 
     /// Returns its `tls` options if it terminates TLS, and `None` if it has none or passes TLS through.
@@ -231,7 +231,7 @@ impl Builder<'_> {
                 None
             }
         };
-        let hosts = rule.as_ref().map(|rule| rule.server_names()).unwrap_or_default();
+        let hosts = rule.as_ref().map_or_default(|rule| rule.server_names());
         // Warn if the router's resolver is asked for a name that no certificate can have.
         if let Some(tls) = &options.tls
             && !tls.passthrough

@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(except(0), ["*.a.test", "x.test"]);
         assert_eq!(except(1), ["*.b.a.test"]);
         assert_eq!(except(2), ["c.b.a.test"]);
-        assert!(except(3).is_empty());
+        assert_eq!(except(3), [""; 0]);
         let hosts = Hosts::new(owned(&["*.a.test", "x.b.a.test", "y.a.test"]), &except(1)).unwrap();
         assert_eq!(hosts.names, ["*.a.test", "y.a.test"]);
         assert_eq!(Hosts::new(owned(&["x.b.a.test"]), &except(1)), None);

@@ -246,7 +246,7 @@ spec:
     for (number, expected) in expected.iter().enumerate() {
         assert_eq!(reported(&listeners[number]["conditions"]), *expected, "listener {number}");
     }
-    assert!(listeners[1]["supportedKinds"].as_array().unwrap().is_empty());
+    assert_eq!(listeners[1]["supportedKinds"], serde_json::json!([]));
     let conditions = reported(&status(&made, "Gateway", "bad")["conditions"]);
     assert_eq!(conditions, ["Accepted=ListenersNotValid", "Programmed=Programmed", resolved]);
 }
@@ -924,7 +924,7 @@ spec:
     });
     assert_eq!(transport, expected);
     let made = cluster("gone");
-    assert!(urls(&made.configuration).is_empty());
+    assert_eq!(urls(&made.configuration), [""; 0]);
     let conditions = reported(&status(&made, "Gateway", "edge")["conditions"]);
     assert_eq!(conditions[2], "!ResolvedRefs=InvalidClientCertificateRef");
 }
@@ -1227,7 +1227,7 @@ fn a_gateway_with_labels_for_its_infrastructure_gets_a_service() {
             translated(&yaml).statuses.into_iter().filter(|one| one.kind.name == "Service");
         services.map(|one| one.value.to_string()).collect()
     };
-    assert!(left(requesting.clone() + &ours).is_empty());
+    assert_eq!(left(requesting.clone() + &ours), [""; 0]);
     assert_eq!(left(GATEWAY.to_owned() + &ours), ["null"], "it is to go");
     let foreign = translated(&(requesting + &there(&serde_json::json!({}))));
     assert!(foreign.statuses.iter().all(|one| one.kind.name != "Service"));
@@ -1261,7 +1261,7 @@ fn a_session_stays_with_its_backend_and_its_server() {
     let (sticky, _) = route("{absoluteTimeout: 1h}");
     assert!(sticky[0]["maxAge"].is_null(), "a cookie of the browser's session: {sticky:?}");
     let (sticky, problems) = route("{type: Header}");
-    assert!(sticky.is_empty());
+    assert_eq!(sticky, [] as [Value; 0]);
     assert_eq!(
         problems,
         ["HTTPRoute `default/r`: sessionPersistence of the type `Header` is not supported"]

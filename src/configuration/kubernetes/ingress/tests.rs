@@ -32,7 +32,7 @@ spec:
     );
     let cluster = pods("web", 80, &["10.0.0.1"]) + &yaml;
     let made = ingresses.translate(&of_yaml(&ingresses.watched(), &cluster));
-    let routers = made.configuration.http.map(|http| http.routers).unwrap_or_default();
+    let routers = made.configuration.http.map_or_default(|http| http.routers);
     routers.values().map(|router| router.rule.to_string()).collect()
 }
 
@@ -302,8 +302,8 @@ status: {loadBalancer: {ingress: [{hostname: lb.test}]}}
         "spec:\n  tls:",
         "status: {loadBalancer: {ingress: [{hostname: lb.test}]}}\nspec:\n  tls:",
     );
-    assert!(translated(&fixed("", "pontoon/edge"), &reported).statuses.is_empty());
-    assert!(translated(&KubernetesIngress::default(), &cluster).statuses.is_empty());
+    assert_eq!(translated(&fixed("", "pontoon/edge"), &reported).statuses, []);
+    assert_eq!(translated(&KubernetesIngress::default(), &cluster).statuses, []);
     let named = options(r#"{"ingressEndpoint": {"hostname": "edge.test"}}"#);
     let wanted = json!({"loadBalancer": {"ingress": [{"hostname": "edge.test"}]}});
     assert_eq!(translated(&named, &cluster).statuses[0].value, wanted);

@@ -121,7 +121,7 @@ impl Step {
     /// Tells where a rejection comes from, and which requests it concerns.
     fn explain(&mut self, annotation: &str, location: Option<&str>) {
         let Action::Reject(problem) = &mut self.action else { return };
-        let location = location.map(|path| format!("location `{path}`: ")).unwrap_or_default();
+        let location = location.map_or_default(|path| format!("location `{path}`: "));
         let requests = match self.condition.as_str() {
             "" => String::new(),
             condition => format!("only for {condition}: "),

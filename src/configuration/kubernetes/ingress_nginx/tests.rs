@@ -522,7 +522,7 @@ spec: {controller: example.test/two}
     let found = |json: &str| {
         let ingresses = NginxIngresses { options: options(json), entry_points: Vec::new() };
         let made = ingresses.translate(&of_yaml(&ingresses.watched(), &cluster));
-        let routers = made.configuration.http.map(|http| http.routers).unwrap_or_default();
+        let routers = made.configuration.http.map_or_default(|http| http.routers);
         let names = routers.into_keys().filter(|name| !name.ends_with("-tls"));
         names.filter_map(|name| name.chars().nth(8)).collect::<String>()
     };

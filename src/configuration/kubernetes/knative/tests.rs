@@ -94,7 +94,7 @@ fn the_status_is_written_once_per_generation() {
     );
     assert_eq!(status["conditions"].as_array().unwrap().len(), 3);
     let reported = INGRESS.replace("spec:\n", "status: {observedGeneration: 3}\nspec:\n");
-    assert!(translated(&options, &reported).statuses.is_empty());
+    assert_eq!(translated(&options, &reported).statuses, []);
 }
 
 #[test]

@@ -296,7 +296,7 @@ impl Reader {
             let Some(directory) = directory.or_else(|| Some(directory_of(files.first()?))) else {
                 continue;
             };
-            let env_files = include.get("env_file").map(paths).unwrap_or_default();
+            let env_files = include.get("env_file").map_or_default(paths);
             let variables = self.variables(&root.scope.variables, &directory, &env_files);
             for path in files {
                 if parents.contains(&path) || parents.len() >= DEPTH_MAX {
@@ -437,5 +437,5 @@ fn implied_files(files: &[File], variables: &Variables) -> Vec<PathBuf> {
     let is_standard = FILE_NAMES.iter().any(|name| path.ends_with(name));
     let overrides = FILE_NAMES.map(|name| path.with_file_name(name.replace('.', ".override.")));
     let found = overrides.into_iter().find(|it| is_standard && it.is_file());
-    found.map(|it| vec![path.clone(), it]).unwrap_or_default()
+    found.map_or_default(|it| vec![path.clone(), it])
 }

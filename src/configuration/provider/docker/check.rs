@@ -175,7 +175,7 @@ impl Check {
             let entry = state.containers.entry(id).or_default();
             (entry.inspected, entry.inspection) = (Some(Instant::now()), None);
             if let Ok(Ok(container)) = response {
-                entry.facts = Some(container.as_ref().map(Facts::of).unwrap_or_default());
+                entry.facts = Some(container.as_ref().map_or_default(Facts::of));
             }
             done.cancel();
         }));

@@ -88,7 +88,7 @@ impl<'a> Known<'a> {
 
     /// A container's errors.
     pub(crate) fn problems(&self, id: &str) -> &[String] {
-        self.parsed.get(id).map(|parsed| parsed.problems.as_slice()).unwrap_or_default()
+        self.parsed.get(id).map_or_default(|parsed| parsed.problems.as_slice())
     }
 
     /// `None` in a cluster.
@@ -314,7 +314,7 @@ mod tests {
     }
 
     fn text(known: &Known<'_>, key: &str) -> String {
-        let value = known.entries().get(key).map(|value| value.to_vec()).unwrap_or_default();
+        let value = known.entries().get(key).map_or_default(|value| value.to_vec());
         String::from_utf8(value).unwrap()
     }
 

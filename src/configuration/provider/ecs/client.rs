@@ -268,7 +268,7 @@ mod tests {
         let xml = xml.replace(four, "<ipv6Address>fd00::12</ipv6Address>");
         assert_eq!(read_instances(&xml).unwrap()[0].address, "fd00::12");
         let none = "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
-        assert!(read_instances(none).unwrap().is_empty());
+        assert_eq!(read_instances(none).unwrap(), []);
         assert!(read_instances("<html>").is_err());
     }
 }

@@ -203,8 +203,8 @@ mod tests {
         let shared = task.running(&definition("bridge"), Some(&machine), false).remove(0);
         assert_eq!((&*shared.address, shared.ports), ("10.0.1.1", vec![(80, 32768)]));
         machine.runs = false;
-        assert!(task.running(&definition("bridge"), Some(&machine), false).is_empty());
-        assert!(task.running(&definition("bridge"), None, false).is_empty());
+        assert_eq!(task.running(&definition("bridge"), Some(&machine), false), []);
+        assert_eq!(task.running(&definition("bridge"), None, false), []);
     }
 
     #[test]

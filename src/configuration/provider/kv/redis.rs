@@ -267,7 +267,7 @@ impl Watched {
     /// Whether notifications are enabled, as far as the server reveals it.
     async fn notifies(&mut self) -> bool {
         let response = self.reader.query(&[b"CONFIG", b"GET", b"notify-keyspace-events"]).await;
-        let flags = response.map(texts).unwrap_or_default().pop().unwrap_or_default();
+        let flags = response.map_or_default(texts).pop().unwrap_or_default();
         // `K` enables keyspace events; `A`, or `$` with `g`, covers writes and deletions of strings.
         flags.contains('K') && (flags.contains('A') || flags.contains('$') && flags.contains('g'))
     }
@@ -284,7 +284,7 @@ impl Watched {
             };
             let mut reply = reply.into_iter();
             let next = reply.next().and_then(text).unwrap_or_default();
-            keys.extend(reply.next().map(texts).unwrap_or_default());
+            keys.extend(reply.next().map_or_default(texts));
             if next == "0" || next.is_empty() {
                 break;
             }
@@ -398,10 +398,8 @@ fn address(parts: &[String]) -> Option<String> {
 
 /// The address of a usable replica. `facts` are the sentinel's alternating names and values.
 fn replica(facts: &[String], disconnected_too: bool) -> Option<String> {
-    let fact = |name: &str| {
-        let mut pairs = facts.chunks_exact(2);
-        pairs.find_map(|pair| (pair.first()? == name).then(|| pair.get(1)).flatten())
-    };
+    let (pairs, _) = facts.as_chunks::<2>();
+    let fact = |name: &str| pairs.iter().find_map(|[key, value]| (key == name).then_some(value));
     let flags: Vec<&str> = fact("flags")?.split(',').collect();
     let down = flags.iter().any(|flag| matches!(*flag, "s_down" | "o_down"));
     let linked = !flags.contains(&"disconnected") && fact("master-link-status")? == "ok";

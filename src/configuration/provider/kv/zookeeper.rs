@@ -376,8 +376,8 @@ mod tests {
         let mut nodes = Nodes { root: "/t".to_owned(), values: BTreeMap::new() };
         assert_eq!(nodes.take("/t", contents("", &["a", "a-b"])), ["/t/a", "/t/a-b"]);
         assert_eq!(nodes.take("/t/a", contents("1", &["x"])), ["/t/a/x"]);
-        assert!(nodes.take("/t/a/x", contents("2", &[])).is_empty());
-        assert!(nodes.take("/t/a-b", contents("3", &[])).is_empty());
+        assert_eq!(nodes.take("/t/a/x", contents("2", &[])), [""; 0]);
+        assert_eq!(nodes.take("/t/a-b", contents("3", &[])), [""; 0]);
         let pairs = |nodes: &Nodes| {
             let pairs = nodes.pairs().into_iter();
             pairs.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")

@@ -270,7 +270,7 @@ mod tests {
         let mut merged = Merged::default();
         merged.put("a", configured("http://1", false));
         merged.put("b", configured("http://2", true));
-        assert!(urls(&merged).is_empty());
+        assert_eq!(urls(&merged), [""; 0]);
         assert!(merged.entries().contains_key("http/routers/web"));
         let reported: Vec<String> = merged.conflicts().collect();
         assert!(

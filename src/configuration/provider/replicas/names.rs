@@ -270,7 +270,7 @@ impl<'a> Names<'a> {
             let similarity = previous.map(|previous| claim.similarity(previous));
             (is_valid, is_guard, similarity, Reverse(oldest_container), &claim.digest)
         });
-        best.map(|(_, claim)| claim.clone()).unwrap_or_default()
+        best.map_or_default(|(_, claim)| claim.clone())
     }
 
     /// Whether any name is contested, so that references may need rewriting.

@@ -54,7 +54,7 @@ pub(super) fn preferred_fallback_hosts<'a>(
             .max();
         (own_releases.as_ref() == Some(*releases), hosts.len(), newest)
     });
-    best_releases.map(hosts_with).unwrap_or_default()
+    best_releases.map_or_default(hosts_with)
 }
 
 impl Merge<'_> {

@@ -317,7 +317,7 @@ fn the_routers_of_a_lost_host_yield_to_their_successors() {
     assert_eq!(merged.objects["http/routers/web"]["rule"], "(Host(`shop`)) && !(Path(`/`))");
     assert_eq!(Merged::new(&hosts[..1]).reached("shop"), "1");
     hosts[0].liveness = Liveness::Expired;
-    assert!(Merged::new(&hosts[..2]).routers("shop").is_empty());
+    assert_eq!(Merged::new(&hosts[..2]).routers("shop"), [] as [&serde_json::Value; 0]);
 }
 
 #[test]

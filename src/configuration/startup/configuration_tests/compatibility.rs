@@ -127,7 +127,7 @@ fn the_compatibility_page_mentions_every_option_that_differs() {
     let page = read(&root().join("docs/COMPATIBILITY.md"));
     let mut states = states();
     states.retain(|(_, state)| matches!(*state, "differs" | "not built"));
-    assert!(!states.is_empty());
+    assert_ne!(states, []);
     states.retain(|(key, _)| {
         let name = key.rsplit('.').next().unwrap();
         !page.contains(&format!("`{name}`")) && !page.contains(&format!(".{name}`"))

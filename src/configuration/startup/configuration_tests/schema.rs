@@ -216,10 +216,11 @@ fn choice(words: &[&str], or_empty: bool) -> Value {
 /// The words that a description begins with: "`a`, `b` or `c`".
 fn listed(description: &str) -> Vec<&str> {
     let parts: Vec<&str> = description.split('`').collect();
-    let is_listed = |pair: &&[&str]| {
+    let is_listed = |pair: &&[&str; 2]| {
         matches!(pair[0], "" | ", " | " or ") && pair[1].chars().all(char::is_alphanumeric)
     };
-    parts.chunks_exact(2).take_while(is_listed).map(|pair| pair[1]).collect()
+    let (pairs, _) = parts.as_chunks::<2>();
+    pairs.iter().take_while(is_listed).map(|pair| pair[1]).collect()
 }
 
 /// The schema of a file for `source`, which may hold the `other` configuration as well, and anchors below `x-…`.

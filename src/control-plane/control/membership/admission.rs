@@ -233,7 +233,7 @@ impl Admission {
             requirements,
             name,
             advertise: application.advertise,
-            advertised_there: own.map(|peer| peer.address.clone()).unwrap_or_default(),
+            advertised_there: own.map_or_default(|peer| peer.address.clone()),
             members: status.peers.iter().map(|peer| peer.address.clone()).collect(),
             secrets: self.secrets.clone(),
             startup,

@@ -87,7 +87,7 @@ fn convert(options: &startup::Cluster, translated: &Options) -> Result<(), Error
 
 /// The mode of `secretFile`, if others than its owner and its group may read or change it.
 fn open_to_all(options: &startup::Cluster) -> Option<String> {
-    let file = Some(&options.secret_file).filter(|_| options.secret.is_empty())?;
+    let file = options.secret.is_empty().then_some(&options.secret_file)?;
     let mode = std::fs::metadata(file).ok()?.permissions().mode() & 0o777;
     (mode & 0o006 != 0).then(|| format!("{mode:o}"))
 }

@@ -120,8 +120,7 @@ pub fn sum_streaks(mut streaks: Vec<(&str, &Streak)>) -> Vec<ClusterStreak> {
     for (peer, Streak { report, .. }) in streaks {
         let earlier = sums.remove(&report.culprit);
         if report.failures > 0 {
-            let (count, mut peers) =
-                earlier.map(|it| (it.report.failures, it.peers)).unwrap_or_default();
+            let (count, mut peers) = earlier.map_or_default(|it| (it.report.failures, it.peers));
             let failures = count.saturating_add(report.failures);
             peers.push(peer.to_owned());
             peers.sort();

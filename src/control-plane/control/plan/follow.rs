@@ -610,7 +610,7 @@ impl PlanUpdater {
         // Log the new problems. Finding a similar name is expensive, so only the first ones get such a hint.
         for (index, line) in lines.difference(&self.logged_problems).enumerate() {
             let hint = if index < HINTS_MAX { compiled.hint(line) } else { None };
-            let hint = hint.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+            let hint = hint.map_or_default(|known| format!("; did you mean `{known}`?"));
             error!("{line}{hint}");
         }
         self.logged_problems = lines;

@@ -88,7 +88,7 @@ impl Probe {
     }
 
     pub(super) fn host(&self) -> String {
-        Url::parse(&self.url).map(|url| url.host()).unwrap_or_default()
+        Url::parse(&self.url).map_or_default(|url| url.host())
     }
 
     /// False if it cannot get worse.
@@ -156,7 +156,7 @@ impl Probe {
             ..Options::default()
         };
         let scheme = if url.is_tls { "https" } else { "http" };
-        let query = url.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = url.uri.query().map_or_default(|query| format!("?{query}"));
         let local = format!("{scheme}://{address}{}{query}", url.uri.path());
         let client = Client::with_transport(&local, Transport::outbound(&options, Route::Direct)?)?;
         let mut headers = url.headers.clone();

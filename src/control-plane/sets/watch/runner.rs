@@ -195,7 +195,7 @@ impl Watcher {
     }
 
     pub(super) fn name(&self) -> String {
-        self.environment.replica.cluster().map(|cluster| cluster.status().name).unwrap_or_default()
+        self.environment.replica.cluster().map_or_default(|cluster| cluster.status().name)
     }
 
     /// Compiles the configuration with `edits`, without effect, and lets `inspect` compare the active one with it.

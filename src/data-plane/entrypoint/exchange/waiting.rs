@@ -324,7 +324,7 @@ impl RequestCopy {
 impl WaitPermit {
     fn acquire(limit: usize) -> Result<Self, ProxyError> {
         let add = |count: usize| (count < limit).then_some(count + 1);
-        if WAITING.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if WAITING.try_update(Relaxed, Relaxed, add).is_err() {
             let reason = "too many requests are waiting for containers to start";
             return Err(ProxyError::Overloaded { reason });
         }

@@ -192,7 +192,7 @@ fn history(call: &Call, model: &Model) -> Result<Option<(&'static str, Value)>, 
             "the conversation is stored in the account of another target",
         ));
     }
-    let mut list = body.get_mut(name).map(Value::take).unwrap_or_default();
+    let mut list = body.get_mut(name).map_or_default(Value::take);
     let before = list.clone();
     if let Value::Array(items) = &mut list {
         items.retain_mut(|item| match call.format {

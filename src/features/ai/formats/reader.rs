@@ -173,7 +173,7 @@ impl Reader {
             Progress { model, input_estimate, tally: Tally::new(call), ..Progress::default() };
         let unsigned = call.translation.as_ref().map(|it| (it.account.clone(), String::new()));
         let mut reader = Self { progress, unsigned, ..Self::default() };
-        reader.spare_id = call.translation.as_ref().map(|it| it.id.clone()).unwrap_or_default();
+        reader.spare_id = call.translation.as_ref().map_or_default(|it| it.id.clone());
         reader.context.clone_from(&call.translation);
         let needs_objects =
             call.format == Format::Gemini || (call.format == Format::Messages && !call.streams);

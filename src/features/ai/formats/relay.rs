@@ -172,7 +172,7 @@ impl Relay {
 
     /// The provider's stream is over, by `failure` or by itself: what the client still has to get.
     pub fn end(&mut self, failure: Option<Failure>) -> Bytes {
-        let last = self.events.rest().map(|event| self.convert(event)).unwrap_or_default();
+        let last = self.events.rest().map_or_default(|event| self.convert(event));
         let is_complete =
             self.progress().stop.is_some() || (self.from == Format::Custom && failure.is_none());
         let ending = if !is_complete {

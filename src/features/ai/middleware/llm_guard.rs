@@ -326,12 +326,8 @@ impl Judges {
 
 impl Step for Judges {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
-        let format = self
-            .0
-            .first()
-            .map(|judge| judge.options.client_request_format)
-            .unwrap_or_default()
-            .of(&request);
+        let format =
+            self.0.first().map_or_default(|judge| judge.options.client_request_format).of(&request);
         let (call, exchange) =
             (body::any_call(&mut request, format).await?, request.exchange().clone());
         if let Some((failure, deny)) = self.judge(&call, &exchange, &call.bytes, false).await {

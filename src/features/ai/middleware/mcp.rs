@@ -194,11 +194,7 @@ impl Step for Mcp {
         let labels = messages.first().map(|message| Labels {
             kind: Kind::Mcp,
             model: text(&message["method"]).to_owned(),
-            response_model: message
-                .pointer("/params/name")
-                .map(text)
-                .unwrap_or_default()
-                .to_owned(),
+            response_model: message.pointer("/params/name").map_or_default(text).to_owned(),
             ..Labels::default()
         });
         let refusal = messages.into_iter().find_map(|message| {

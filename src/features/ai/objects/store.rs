@@ -51,7 +51,7 @@ impl Store {
     }
 
     fn table(&self) -> Table {
-        self.replica.get().map(|it| it.records().table(Kind::AiObjects).clone()).unwrap_or_default()
+        self.replica.get().map_or_default(|it| it.records().table(Kind::AiObjects).clone())
     }
 
     pub(super) fn secrets(&self) -> Vec<Secret> {

@@ -117,7 +117,7 @@ impl Ai {
             targets.reverse();
         }
         if is_sealed(&page.cursor) {
-            page.cursor = access.require(&page.cursor)?.map(|it| it.raw).unwrap_or_default();
+            page.cursor = access.require(&page.cursor)?.map_or_default(|it| it.raw);
             targets = targets
                 .into_iter()
                 .skip_while(|it| Some(it.account.id) != access.required)

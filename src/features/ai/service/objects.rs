@@ -240,7 +240,7 @@ impl Ai {
             return Err(not_found(operation.id));
         }
         for (_, value) in operation.query.iter_mut().filter(|(_, value)| id::is_sealed(value)) {
-            *value = access.require(value)?.map(|it| it.raw).unwrap_or_default();
+            *value = access.require(value)?.map_or_default(|it| it.raw);
         }
         Ok((object, format!("{}/{raw}{}", operation.collection, operation.action)))
     }

@@ -61,7 +61,7 @@ pub struct Selection {
 }
 
 fn day_of(text: &str) -> Result<u64, Error> {
-    let start = text.trim().parse::<Date>().and_then(|date| date.to_zoned(TimeZone::UTC));
+    let start = text.trim().parse::<Date>().and_then(|date| date.to_zoned_datetime(TimeZone::UTC));
     let seconds = start.map_err(|_invalid| Error::Date(text.to_owned()))?.timestamp().as_second();
     Ok(u64::try_from(seconds).unwrap_or(0) / DAY_SECONDS)
 }
@@ -246,8 +246,7 @@ pub fn csv(rows: &[Value]) -> String {
     };
     let line = |row: &Value| {
         let known = |name: &str| row.get(name).filter(|_| name != "cost" || !lacks_cost(row));
-        let cells: Vec<_> =
-            columns.iter().map(|name| known(name).map(cell).unwrap_or_default()).collect();
+        let cells: Vec<_> = columns.iter().map(|name| known(name).map_or_default(cell)).collect();
         cells.join(",")
     };
     std::iter::once(columns.join(","))

@@ -103,7 +103,7 @@ impl Options {
 
     /// The plain options that are set, each with the variable of the Core Rule Set that it stands for, and its value.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
-        let number = |number: Option<u32>| number.map(|it| it.to_string()).unwrap_or_default();
+        let number = |number: Option<u32>| number.map_or_default(|it| it.to_string());
         let types: Vec<_> = self.allowed_content_types.iter().map(|it| format!("|{it}|")).collect();
         [
             (

@@ -264,7 +264,7 @@ fn url_encode(value: &[u8]) -> Vec<u8> {
         match *rest.first()? {
             b' ' => out.push(b'+'),
             byte if byte.is_ascii_alphanumeric() || byte == b'*' => return None,
-            byte => out.extend([b'%'].into_iter().chain(hex_digits(byte))),
+            byte => out.extend(std::iter::once(b'%').chain(hex_digits(byte))),
         }
         rest.get(1..)
     })

@@ -135,7 +135,7 @@ pub(super) fn merge(all: &mut Map<String, Value>, user_info: Value, is_newer: bo
 
 /// `Null` for an opaque token. The signature is not checked.
 pub(super) fn claims_of(token: &str) -> Value {
-    Token::parse(token).map(|token| token.claims).unwrap_or_default()
+    Token::parse(token).map_or_default(|token| token.claims)
 }
 
 /// A claim such as `exp`, which may have a fraction.

@@ -47,8 +47,9 @@ pub(super) fn absolute(text: &str) -> Result<Name, Error> {
     Name::from_ascii(name).ok().ok_or_else(|| Error::Name(text.to_owned()))
 }
 
-pub(super) fn text(value: &str) -> RData {
-    RData::TXT(TXT::from_bytes(value.as_bytes().chunks(255).collect()))
+/// Returns `None` if the value exceeds the 64 kB that a record can hold.
+pub(super) fn text(value: &str) -> Option<RData> {
+    TXT::try_new(value.as_bytes().chunks(255)).ok().map(RData::TXT)
 }
 
 fn convert(data: RecordData) -> Result<RData, Error> {
@@ -64,6 +65,6 @@ fn convert(data: RecordData) -> Result<RData, Error> {
         RecordData::Srv { priority, weight, port, target } => {
             RData::SRV(SRV::new(priority, weight, port, absolute(&target)?))
         }
-        RecordData::Txt(value) => text(&value),
+        RecordData::Txt(value) => text(&value).ok_or(Error::TextTooLong)?,
     })
 }

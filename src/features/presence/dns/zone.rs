@@ -203,7 +203,8 @@ impl Zone {
         if is_challenge {
             set.ttl_seconds = TXT_TTL_SECONDS;
         }
-        set.data.extend(values.iter().filter(|value| !value.is_empty()).map(|value| text(value)));
+        let values = values.iter().filter(|value| !value.is_empty());
+        set.data.extend(values.filter_map(|value| text(value)));
         (!(is_challenge && answers.is_cut_off && set.data.is_empty())).then_some(set)
     }
 }

@@ -44,7 +44,7 @@ impl Presence {
         let status = if is_in_traffic { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         // The endpoint may be public, so the detail, which names services and peers, stays in the API.
         let verdict = peers.own.verdict(address);
-        let reason = verdict.reason.map(|it| format!(" ({})", name_of(it))).unwrap_or_default();
+        let reason = verdict.reason.map_or_default(|it| format!(" ({})", name_of(it)));
         plain_text(status, format!("{}{reason}\n", name_of(verdict.grade)))
     }
 }

@@ -75,7 +75,7 @@ pub(crate) fn problems(peers: &Peers, now: Instant) -> Vec<Problem> {
         let Some(hint) = remedy(reason).filter(|hint| seen.insert(*hint)) else { continue };
         let is_drained = reason == Reason::Drain;
         let address = row.address.filter(|_| !is_drained && own.verdict.reason != row.reason);
-        let place = address.map(|address| format!(" at {address}")).unwrap_or_default();
+        let place = address.map_or_default(|address| format!(" at {address}"));
         let effect = if row.in_traffic {
             "It still gets clients, for lack of better peers"
         } else {
@@ -115,8 +115,7 @@ pub(crate) fn problems(peers: &Peers, now: Instant) -> Vec<Problem> {
 pub(crate) fn families(peers: &Peers, now: Instant) -> [Family; 2] {
     let (mut grades, mut traffic) = (Vec::new(), Vec::new());
     for row in rows(peers, &peers.name, &peers.own, now) {
-        let address =
-            || Label::new("address", row.address.map(|it| it.to_string()).unwrap_or_default());
+        let address = || Label::new("address", row.address.map_or_default(|it| it.to_string()));
         let labels = vec![
             address(),
             Label::new("grade", name_of(row.grade)),

@@ -194,7 +194,7 @@ impl Keeper {
 
     /// Notes that a call begins.
     pub(super) fn begin(&mut self, name: &str, now: Instant) {
-        let attempted = self.names.get(name).map(|it| self.writes(it, now)).unwrap_or_default();
+        let attempted = self.names.get(name).map_or_default(|it| self.writes(it, now));
         if let Some(name) = self.names.get_mut(name) {
             (name.attempted, name.is_writing) = (attempted, false);
         }
@@ -298,7 +298,7 @@ impl Keeper {
             Role::Stranded => name.restore.is_over(now),
         };
         let published = name.published.as_ref().filter(|_| may_write && !self.is_dry_run);
-        published.map(|it| self.outstanding(&it.addresses)).unwrap_or_default()
+        published.map_or_default(|it| self.outstanding(&it.addresses))
     }
 }
 

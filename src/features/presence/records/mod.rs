@@ -69,7 +69,7 @@ impl Records {
                 return false;
             }
             let worst = keeper.names.iter().max_by_key(|(_, state)| state.error().is_some());
-            worst.map(|(name, _)| name.clone()).unwrap_or_default()
+            worst.map_or_default(|(name, _)| name.clone())
         };
         self.provider.update(&name, &|_| Vec::new()).await.is_ok()
     }

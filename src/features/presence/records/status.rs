@@ -210,7 +210,7 @@ fn names(keeper: &Keeper) -> Vec<NameStatus> {
             name: name.clone(),
             wanted: keeper.wanted(state),
             published: published.map(|it| it.addresses.clone()),
-            foreign: published.map(|it| &it.addresses - &known).unwrap_or_default(),
+            foreign: published.map_or_default(|it| &it.addresses - &known),
             ttl_seconds: published.and_then(|it| it.ttl_seconds),
             error: state.error().map(str::to_owned),
         });

@@ -171,7 +171,7 @@ pub fn flags<S: AsRef<str>>(arguments: &[S]) -> Result<Document, Error> {
     for (path, value, line) in found {
         let added = dotted.put(segments(path), value, line);
         added.map_err(|message| {
-            let argument = lines.get(line - 1).map(String::as_str).unwrap_or_default();
+            let argument = lines.get(line - 1).map_or_default(String::as_str);
             fail(line, format!("`{argument}`: {message}"))
         })?;
     }

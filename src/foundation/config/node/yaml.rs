@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Option<Position>), Problem> {
     for event in parser.by_ref() {
         let (event, span) =
             event.map_err(|error| Problem::new(position(*error.marker()), error.info()))?;
-        if matches!(event, Event::DocumentEnd) {
+        if matches!(event, Event::DocumentEnd { .. }) {
             break;
         }
         builder.take(event, position(span.start))?;
@@ -31,14 +31,14 @@ fn position(mark: Marker) -> Position {
 
 /// Where another document says something.
 fn second<'a>(parser: Parser<'a, StrInput<'a>>) -> Option<Position> {
-    let mut events = parser.filter(|event| !matches!(event, Ok((Event::Comment(..), _))));
+    let mut events = parser.filter(|event| !matches!(event, Ok((Event::Comment { .. }, _))));
     let start = events.find_map(|event| match event {
-        Ok((Event::DocumentStart(..), span)) => Some(span.start),
+        Ok((Event::DocumentStart { .. }, span)) => Some(span.start),
         _ => None,
     })?;
     match events.next() {
-        Some(Ok((Event::Scalar(text, ScalarStyle::Plain, ..), _)))
-            if matches!(&*text, "" | "~") =>
+        Some(Ok((Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. }, _)))
+            if matches!(&*value, "" | "~") =>
         {
             None
         }
@@ -93,22 +93,22 @@ struct Weight {
 impl Builder {
     fn take(&mut self, event: Event<'_>, position: Position) -> Result<(), Problem> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                let plain = matches!(style, ScalarStyle::Plain);
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
+                let plain = matches!(style, ScalarStyle::Plain { .. });
                 if plain && tag.is_none() && text == "<<" && self.wants_key() {
                     return self.key(Key::Merge, position);
                 }
                 let node = scalar(&text, plain, tag.as_deref(), position)?;
-                self.value(node, anchor, Some(&text))
+                self.value(node, anchor_id, Some(&text))
             }
-            Event::SequenceStart(_, anchor, _) => {
-                self.open(anchor, position, Content::List(Vec::new()))
+            Event::SequenceStart { anchor_id, .. } => {
+                self.open(anchor_id, position, Content::List(Vec::new()))
             }
-            Event::MappingStart(_, anchor, _) => {
-                self.open(anchor, position, Content::Map(Map::default()))
+            Event::MappingStart { anchor_id, .. } => {
+                self.open(anchor_id, position, Content::Map(Map::default()))
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close(),
-            Event::Alias(anchor) => self.alias(anchor, position),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(),
+            Event::Alias { anchor_id, .. } => self.alias(anchor_id, position),
             // Begin and end of stream and document, comments.
             _ => Ok(()),
         }

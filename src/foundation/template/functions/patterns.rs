@@ -22,10 +22,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
         }
         "regexFind" => {
             let found = text(1)?;
-            regex(&text(0)?)?
-                .find(&found)
-                .map(|found| found.as_str().to_owned())
-                .unwrap_or_default()
+            regex(&text(0)?)?.find(&found).map_or_default(|found| found.as_str().to_owned())
         }
         "regexReplaceAll" => regex_replaced(&regex(&text(0)?)?, &text(1)?, &text(2)?)?,
         "regexFindAll" => {

@@ -133,7 +133,7 @@ impl Line<'_> {
 
     fn request(&self, kept: &mut Kept<'_, impl Members>) {
         let summary = self.summary;
-        let authority = summary.host.map(header_text).unwrap_or_default();
+        let authority = summary.host.map_or_default(header_text);
         let (host, port) = split_host(&authority);
         kept.text(Field::RequestAddr, &authority);
         kept.number(Field::RequestContentSize, summary.request_bytes);

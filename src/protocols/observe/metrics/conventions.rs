@@ -90,7 +90,7 @@ impl Key {
         }
         let secure = match &self.whose {
             Side::Server { host, secure } => {
-                let host = host.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
+                let host = host.as_ref().map_or_default(HeaderValue::as_bytes);
                 labels.push(Label::new("server.address", String::from_utf8_lossy(host)));
                 *secure
             }

@@ -119,7 +119,7 @@ impl Tracer {
             request_headers: names(&options.captured_request_headers),
             response_headers: names(&options.captured_response_headers),
             safe_parameters: options.safe_query_params.clone(),
-            metered: metrics.map(metered).unwrap_or_default(),
+            metered: metrics.map_or_default(metered),
             queue,
         }
     }

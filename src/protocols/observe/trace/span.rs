@@ -60,7 +60,7 @@ impl Span {
             trace_id: context.ids.trace.to_vec(),
             span_id: context.ids.span.to_vec(),
             trace_state: state.unwrap_or_default().to_owned(),
-            parent_span_id: parent.map(|parent| parent.span.to_vec()).unwrap_or_default(),
+            parent_span_id: parent.map_or_default(|parent| parent.span.to_vec()),
             flags: SAMPLED | HAS_IS_REMOTE | if remote { IS_REMOTE } else { 0 },
             name,
             kind: match kind {
@@ -229,11 +229,11 @@ fn lossy(value: &HeaderValue) -> Cow<'_, str> {
 }
 
 fn first<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
-    headers.get(name).map(lossy).unwrap_or_default()
+    headers.get(name).map_or_default(lossy)
 }
 
 fn user_agent(headers: &HeaderMap) -> KeyValue {
-    text("user_agent.original", headers.get(USER_AGENT).map(lossy).unwrap_or_default())
+    text("user_agent.original", headers.get(USER_AGENT).map_or_default(lossy))
 }
 
 fn protocol(version: Version) -> &'static str {

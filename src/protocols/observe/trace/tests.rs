@@ -131,7 +131,7 @@ fn the_callers_decision_is_followed() {
     let (ids, recorded) = tracer.begin(&mut broken, &incoming(Traces::Minimal)).unwrap();
     assert!(recorded.is_none() && !ids.sampled, "the rate is 0");
     assert!(!broken.headers.contains_key(&TRACESTATE));
-    assert!(taken().is_empty());
+    assert_eq!(taken(), []);
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl<const LEN: usize> Hour<LEN> {
         let seconds = (now.saturating_sub(self.since) + 1).min(MOMENT);
         let mut sum = Count::default();
         for ago in 0..seconds {
-            sum.add(now.checked_sub(ago).map(|step| self.moment.at(step)).unwrap_or_default());
+            sum.add(now.checked_sub(ago).map_or_default(|step| self.moment.at(step)));
         }
         (sum, seconds)
     }

@@ -92,7 +92,7 @@ impl Path {
         }
         let container = owner.map(|owner| owner.container.clone());
         let server = ServerKey { protocol, host: host.to_owned(), port, container };
-        let owners = owner.map(|owner| owner.peers.clone()).unwrap_or_default();
+        let owners = owner.map_or_default(|owner| owner.peers.clone());
         let allows_detour = owner.is_none() && placement.fallback.unwrap_or(true);
         let kind = match network {
             _ if owner.is_none() => Kind::Shared { allows_detour },

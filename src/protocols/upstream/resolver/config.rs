@@ -97,7 +97,7 @@ impl<T> Cached<T> {
 fn with_environment(text: &str) -> String {
     let host = pontoon_base::host::name();
     let domain = host.split_once('.').map_or("", |(_, domain)| domain);
-    let search = env::var("LOCALDOMAIN").map(|list| format!("search {list}")).unwrap_or_default();
+    let search = env::var("LOCALDOMAIN").map_or_default(|list| format!("search {list}"));
     let options = env::var("RES_OPTIONS").unwrap_or_default();
     format!("search {domain}\n{text}\n{search}\noptions {options}")
 }

@@ -96,7 +96,7 @@ impl Records {
                 .as_ref()
                 .filter(|_| self.returns != 0)
                 .map_or(0, |it| it.returns.saturating_add(has_returned.into()));
-            let listing = earlier.map(|known| known.listing).unwrap_or_default();
+            let listing = earlier.map_or_default(|known| known.listing);
             listing.set_removed(false);
             self.known.push(Known {
                 record,

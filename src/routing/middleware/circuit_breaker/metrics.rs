@@ -115,7 +115,7 @@ impl Metrics {
                 .as_ref()
                 .map_or(0.0, |slots| Latency::quantile(slots, *quantile));
         }
-        let slots = self.ratios.get(index).map(<[_; RATIO_SLOTS]>::as_slice).unwrap_or_default();
+        let slots = self.ratios.get(index).map_or_default(<[_; RATIO_SLOTS]>::as_slice);
         let sum =
             |part: fn(&(u32, u32)) -> u32| slots.iter().map(|slot| u64::from(part(slot))).sum();
         let (counted, among): (u64, u64) = (sum(|slot| slot.0), sum(|slot| slot.1));
@@ -143,7 +143,7 @@ impl Latency {
 
     fn bucket(latency: Duration) -> usize {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).min(3_600_000_000);
-        let shift = (u64::BITS - micros.leading_zeros()).saturating_sub(7);
+        let shift = micros.bit_width().saturating_sub(7);
         let base = if shift == 0 { 0 } else { 64 * u64::from(shift) };
         usize::try_from(base + (micros >> shift)).unwrap_or(0)
     }

@@ -118,7 +118,7 @@ impl Encoder {
 /// The logarithm of the window. It is memory, of which more than the body is of no use; streams of unknown length live
 /// long and may be many.
 fn window(length: Option<u64>) -> u32 {
-    let bits = length.map_or(17, |length| u64::BITS - length.leading_zeros());
+    let bits = length.map_or(17, u64::bit_width);
     bits.clamp(10, 20)
 }
 

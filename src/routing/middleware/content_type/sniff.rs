@@ -108,8 +108,9 @@ fn is_mp4(data: &[u8]) -> bool {
     let Some(brands) = length.checked_sub(8).and_then(|length| brands.get(..length)) else {
         return false;
     };
+    let (brands, _) = brands.as_chunks::<4>();
     // The second one is a version.
-    brands.chunks_exact(4).enumerate().any(|(at, brand)| at != 1 && brand.starts_with(b"mp4"))
+    brands.iter().enumerate().any(|(at, brand)| at != 1 && brand.starts_with(b"mp4"))
 }
 
 fn is_binary(byte: u8) -> bool {

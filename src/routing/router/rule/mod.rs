@@ -88,7 +88,7 @@ pub enum RuleError {
 impl RuleError {
     /// The words for the rule of an HTTP router.
     pub fn to_http_reason(&self) -> Reason {
-        let remedy = self.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        let remedy = self.remedy().map_or_default(|remedy| format!("; {remedy}"));
         self.reason(Kind::Matcher, format!("{self}{remedy}")).with_brief(self.brief() + &remedy)
     }
 
@@ -141,7 +141,7 @@ impl RuleError {
         let text = match self {
             Self::Parse { rule, source } => format!("invalid rule: \"{rule}\" , {source}"),
             Self::Matcher { rule, source, .. } => {
-                let remedy = self.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+                let remedy = self.remedy().map_or_default(|remedy| format!("; {remedy}"));
                 format!("error while adding rule {rule}: {source}{remedy}")
             }
             Self::TooLong { .. } => self.to_string(),

@@ -58,7 +58,7 @@ fn domain<M: MatcherKind>(matcher: &str, pattern: &str, syntax: Syntax) -> Optio
 /// What every host that matches a regular expression ends with, in lower case; empty if that is unknown.
 pub(crate) fn required_suffix(pattern: &str) -> String {
     let ends = ends(pattern.trim_start_matches("(?i)"), Syntax::V3);
-    ends.map(|it| it.suffix.to_ascii_lowercase()).unwrap_or_default()
+    ends.map_or_default(|it| it.suffix.to_ascii_lowercase())
 }
 
 fn literal<M: MatcherKind>(matcher: &str, argument: &str) -> Option<Tree<M>> {

@@ -65,7 +65,7 @@ impl Load {
     /// Counts a request as in flight and returns true, unless `limit` are in flight already.
     pub(crate) fn try_add_in_flight(&self, limit: usize) -> bool {
         let increment = |count: usize| (count < limit).then(|| count + 1);
-        self.in_flight.fetch_update(Relaxed, Relaxed, increment).is_ok()
+        self.in_flight.try_update(Relaxed, Relaxed, increment).is_ok()
     }
 
     pub(crate) fn remove_in_flight(&self) {

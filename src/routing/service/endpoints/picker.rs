@@ -44,7 +44,7 @@ impl Picker {
         previous: Option<&Self>,
     ) -> Self {
         let strategy = config.policy.strategy;
-        let phases = previous.map(Self::phases).unwrap_or_default();
+        let phases = previous.map_or_default(Self::phases);
         // Neither `wrr` nor `hrw` reads a member's load, so each server gets an empty load counter.
         let servers = config
             .servers

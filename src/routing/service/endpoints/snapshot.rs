@@ -119,7 +119,7 @@ impl<'a, U: Upstream> Builder<'a, U> {
         let loses_check = |old: &Policy| {
             old.schedule.is_some() || (old.passive.is_some() && policy.passive.is_none())
         };
-        let known = previous.map(EndpointSnapshot::all).unwrap_or_default();
+        let known = previous.map_or_default(EndpointSnapshot::all);
         Self {
             policy,
             previous: known.iter().map(|endpoint| (&*endpoint.id, endpoint)).collect(),

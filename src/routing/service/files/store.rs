@@ -71,7 +71,7 @@ impl MemoryReservation {
     fn new(size: u64) -> Option<Self> {
         let size = usize::try_from(size).ok()?;
         let add_size = |used: usize| Some(used + size).filter(|sum| *sum <= MEMORY_BYTES_MAX);
-        MEMORY_BYTES.fetch_update(Relaxed, Relaxed, add_size).ok().map(|_| Self(size))
+        MEMORY_BYTES.try_update(Relaxed, Relaxed, add_size).ok().map(|_| Self(size))
     }
 }
 

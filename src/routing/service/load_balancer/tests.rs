@@ -114,7 +114,7 @@ fn servers_that_cannot_be_asked_are_left_out_with_a_warning() {
     let [empty, port, mode] = service.warnings() else { panic!("{:?}", service.warnings()) };
     assert!(empty.starts_with("error parsing server URL : "), "{empty}");
     assert!(port.contains("http://b:99999") && mode.contains("`gprc`"), "{port} {mode}");
-    assert!(built(json!({"servers": [{"url": "http://127.0.0.1"}]}), None).warnings().is_empty());
+    assert_eq!(built(json!({"servers": [{"url": "http://127.0.0.1"}]}), None).warnings(), [""; 0]);
 }
 
 /// Its routers have to stay: a wider one would take their requests past their middlewares.

@@ -39,7 +39,7 @@ pub(super) struct TcpServer {
 impl Upstream for TcpServer {
     const CONNECTION_TEST: Option<ConnectionTest<Self>> = Some(|Self { server, header }| {
         Box::pin(async move {
-            let header = header.map(Version::header_of_our_own).unwrap_or_default();
+            let header = header.map_or_default(Version::header_of_our_own);
             let name =
                 server.socket_address().map_or("the server".into(), |it| it.to_string().into());
             server

@@ -66,7 +66,7 @@ impl TcpProbe {
         Ok(Self {
             upstream,
             port,
-            header: header.map(Version::header_of_our_own).unwrap_or_default(),
+            header: header.map_or_default(Version::header_of_our_own),
             send: options.send.clone(),
             expect: options.expect.clone(),
             timeout,

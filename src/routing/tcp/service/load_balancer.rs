@@ -104,7 +104,7 @@ impl LoadBalancer {
         if passes::is_loop(client.tcp()) {
             return Err(Error::Loop);
         }
-        let header = self.header.map(|version| version.header(remote, local)).unwrap_or_default();
+        let header = self.header.map_or_default(|version| version.header(remote, local));
         let preamble = Preamble { proxy_header: &header, starttls };
         // Boxed, so that an established connection does not keep that memory.
         let mut connected = Box::pin(connect(&self.endpoints, preamble)).await?;

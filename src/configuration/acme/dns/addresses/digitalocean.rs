@@ -42,7 +42,7 @@ impl AddressApi for DigitalOcean {
                     .eq_ignore_ascii_case(relative_name_or_at_sign(name, zone));
                 if has_name && is_address_type_rejecting_cname(text_at(found, "/type"))? {
                     records.push(AddressRecord {
-                        id: found.get("id").map(ToString::to_string).unwrap_or_default(),
+                        id: found.get("id").map_or_default(ToString::to_string),
                         ..AddressRecord::new(text_at(found, "/data"), number_at(found, "/ttl"))?
                     });
                 }

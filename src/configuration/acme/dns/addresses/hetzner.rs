@@ -36,7 +36,7 @@ impl Hetzner {
     async fn wait_for_action(&self, mut response: Value) -> Result<(), ApiError> {
         while text_at(&response, "/action/status") == "running" {
             sleep(POLL_INTERVAL).await;
-            let id = response.pointer("/action/id").map(ToString::to_string).unwrap_or_default();
+            let id = response.pointer("/action/id").map_or_default(ToString::to_string);
             response = self.0.get(&format!("/actions/{}", url_encode(&id))).await?;
         }
         if text_at(&response, "/action/status") == "error" {

@@ -147,7 +147,7 @@ fn the_database_of_another_project_never_stands_in() {
     assert_eq!(["a", "b", "c"].map(|it| at(it, &hosts).databases()), [["1"], ["2"], ["1"]]);
     for name in ["a", "c"] {
         let stopped = at(name, &hosts).then_at(name, &[staging(2)]);
-        assert!(stopped.databases().is_empty());
+        assert_eq!(stopped.databases(), [""; 0]);
         assert_eq!(stopped.then_at(name, &[staging(3)]).databases(), ["3"]);
     }
 }

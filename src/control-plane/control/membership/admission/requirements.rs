@@ -103,7 +103,7 @@ impl Requirements {
         let (tcp, udp) = (&report.streams.tcp, &report.streams.udp);
         let http_sites = |router: &str| sites(router, compiled.hosts(router));
         let tcp_sites = |router: &str| {
-            sites(router, tcp.routers.get(router).map(|it| it.server_names()).unwrap_or_default())
+            sites(router, tcp.routers.get(router).map_or_default(|it| it.server_names()))
         };
         let udp_sites = |router: &str| sites(router, Vec::new());
 
@@ -208,7 +208,7 @@ impl<'a> Object<'a> {
         let is_headers = option.to_ascii_lowercase().ends_with("headers");
         let Some(members) = value.as_object().filter(|_| !is_headers) else { return };
         let owners = value.pointer("/owner/peers").and_then(Value::as_array);
-        let owners = owners.map(Vec::as_slice).unwrap_or_default();
+        let owners = owners.map_or_default(Vec::as_slice);
         if !owners.is_empty() && owners.iter().all(|owner| owner != self.newcomer) {
             return;
         }

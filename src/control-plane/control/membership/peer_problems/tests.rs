@@ -127,7 +127,7 @@ fn the_minority_is_named_with_its_options_but_without_their_values() {
         ["a: `accessLog` is not set on a. `providers.consul.token` differs."]
     );
     assert!(!serde_json::to_string(&sent).unwrap().contains("s3cret"));
-    assert!(compared(["a", "b", "c"], &digests(odd, "rotated"), &usual).is_empty());
+    assert_eq!(compared(["a", "b", "c"], &digests(odd, "rotated"), &usual), [""; 0]);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_voter_may_lack_floating_addresses_and_a_standby_the_responder() {
     let floating = |ip: &str| cluster(json!({"floatingAddresses": [{"address": ip}]}));
     let (plain, one, other) = (cluster(json!({})), floating("192.0.2.1"), floating("192.0.2.2"));
     let names = ["a", "b", "c"];
-    assert!(compared(names, &plain, &one).is_empty());
+    assert_eq!(compared(names, &plain, &one), [""; 0]);
     let statuses = names.map(peer);
     let peers = statuses.iter().zip([&plain, &one, &other]);
     let peers: Vec<_> = peers.map(|(status, digests)| options::Peer { status, digests }).collect();
@@ -144,7 +144,7 @@ fn a_voter_may_lack_floating_addresses_and_a_standby_the_responder() {
     assert_eq!(details, ["`cluster.floatingAddresses[0].address` differs."]);
 
     let dns = cluster(json!({"dns": {"zone": "a.test"}}));
-    assert!(compared(names, &cluster(json!({"standby": true})), &dns).is_empty());
+    assert_eq!(compared(names, &cluster(json!({"standby": true})), &dns), [""; 0]);
     assert_eq!(compared(names, &plain, &dns), ["a: `cluster.dns` is not set on a."]);
 }
 
@@ -153,5 +153,5 @@ fn ports_are_compared_only_between_machines() {
     let [odd, usual] =
         [":81", ":80"].map(|it| digests(json!({"entryPoints": {"web": {"address": it}}}), "key"));
     assert_eq!(compared(["a", "b", "c"], &odd, &usual), ["a: `entryPoints.web.address` differs."]);
-    assert!(compared(["127.0.0.1", "127.0.0.2", "localhost"], &odd, &usual).is_empty());
+    assert_eq!(compared(["127.0.0.1", "127.0.0.2", "localhost"], &odd, &usual), [""; 0]);
 }

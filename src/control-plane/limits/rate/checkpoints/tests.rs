@@ -66,7 +66,7 @@ fn cleaning_deletes_what_has_refilled_is_dated_ahead_or_has_no_owner() {
 proptest! {
     #[test]
     fn damaged_entries_cause_no_panic(key: String, bytes: Vec<u8>) {
-        let of = Key::parse(&key).map(|key| key.of).unwrap_or_default();
+        let of = Key::parse(&key).map_or_default(|key| key.of);
         if let Some(record) = Record::decode(&bytes) {
             let (limits, now) = (Limits::alone(), Instant::now());
             limits.restore(of, &record.at(Duration::MAX), Origin::ThisPeer, now);

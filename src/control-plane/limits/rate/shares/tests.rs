@@ -533,7 +533,7 @@ fn who_speaks_otherwise_or_too_late_gets_no_leases() {
     let now = Duration::from_secs(1);
     let stranger = Question { fingerprint: 8, ..question(1, vec![claim(1, 1.0)]) };
     let answer = shares.answer("0", &stranger, true, now).unwrap();
-    assert!(answer.grants.is_empty());
+    assert_eq!(answer.grants, []);
     assert!(shares.answer("0", &question(1, Vec::new()), true, now).is_none(), "overtaken");
     assert!(shares.answer("c", &question(1, Vec::new()), true, now).is_none(), "nobody");
 }

@@ -8,7 +8,7 @@ use crate::seal::Signer;
 
 pub(crate) fn read(reader: &mut Reader, event: &Value) {
     reader.identify_by_gateway();
-    let whole = event.pointer("/output/message/content").map(items).unwrap_or_default();
+    let whole = event.pointer("/output/message/content").map_or_default(items);
     let streamed = ["/contentBlockStart/start", "/contentBlockDelta/delta"].into_iter();
     for block in whole.iter().chain(streamed.filter_map(|place| event.pointer(place))) {
         read_block(reader, block);

@@ -12,7 +12,7 @@ use crate::writer::Writer;
 pub(crate) fn read(reader: &mut Reader, answer: &Value) {
     reader.identify(&answer["responseId"], &answer["modelVersion"]);
     if let Some(candidate) = items(&answer["candidates"]).first() {
-        for part in candidate.pointer("/content/parts").map(items).unwrap_or_default() {
+        for part in candidate.pointer("/content/parts").map_or_default(items) {
             read_part(reader, part);
         }
         reader.stop(&candidate["finishReason"]);

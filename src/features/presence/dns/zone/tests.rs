@@ -110,7 +110,7 @@ fn static_records_serve_name_servers_and_mail() {
     let glue: Vec<_> =
         glue.iter().map(|it| format!("{} {} {}", it.name, it.ttl, it.data)).collect();
     assert_eq!(glue, ["ns1.edge.test. 300 192.0.2.1"]);
-    assert!(ask(&query("edge.test.", NS), Transport::UdpLimited).additionals.is_empty());
+    assert_eq!(ask(&query("edge.test.", NS), Transport::UdpLimited).additionals, []);
 }
 
 #[test]

@@ -95,8 +95,7 @@ impl Exchange {
         let by_head = transaction.request_head();
         let (body, rest) = transaction
             .request_body_limit()
-            .map(|limit| self.body.split_at(limit.bytes.min(self.body.len())))
-            .unwrap_or_default();
+            .map_or_default(|limit| self.body.split_at(limit.bytes.min(self.body.len())));
         let response = http::Response::builder().header("content-type", "text/html; charset=utf-8");
         let response = response.body(()).expect("a valid response").into_parts().0;
         let refusal = by_head

@@ -44,11 +44,17 @@ async fn tls_records_that_a_batch_leaves_are_not_encrypted_again() {
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-    let server = rustls::ServerConfig::builder().with_no_client_auth();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let server = rustls::ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let server = server.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
-    let client =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let client = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let (near, far) = batch::testing::narrow_pair().await;
     far.set_nodelay(true).unwrap();
     let accepting = tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(near);
