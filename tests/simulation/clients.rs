@@ -117,7 +117,7 @@ impl Client {
         let documents = self.cluster.replica().documents();
         let entry =
             documents.documents.get(API_DOCUMENT).and_then(|document| document.entries.get(key));
-        entry.map(|entry| entry.revision).unwrap_or_default()
+        entry.map_or_default(|entry| entry.revision)
     }
 
     /// Returns the operation's number, and the newest revision that it must see.

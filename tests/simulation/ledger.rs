@@ -238,7 +238,7 @@ impl Ledger {
         require!(!self.rejected.contains(author), "rejected-write", "{author} is at {revision}");
         if let Some(expected) = self.expectations.get(author) {
             let found = change.keys.first().and_then(|key| key.previous.as_ref());
-            let found = found.map(|entry| entry.revision).unwrap_or_default();
+            let found = found.map_or_default(|entry| entry.revision);
             require!(found == *expected, "compare-and-set", "{author}: {found} is not {expected}");
         }
         let ahead = stamp_ms.saturating_sub(true_clock_ms());

@@ -69,7 +69,7 @@ pub(crate) async fn write(client: &Client, key: &str) {
         format!("record-{}", ledger.writes)
     };
     let records = client.cluster.replica().records();
-    let old = records.table(CONTENDED).get(key).map(|record| record.revision).unwrap_or_default();
+    let old = records.table(CONTENDED).get(key).map_or_default(|record| record.revision);
     let writes = vec![
         Write { ttl_ms: LONG_TTL_MS, ..Write::put(UNIQUE, &*unique, &*unique) },
         Write { expected: Expected::unchanged_since(old), ..Write::put(CONTENDED, key, &*unique) },

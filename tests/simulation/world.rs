@@ -175,7 +175,7 @@ impl World {
     }
 
     pub(crate) fn revision(&self, peer: usize) -> Revision {
-        self.cluster(peer).map(|cluster| cluster.replica().documents().revision).unwrap_or_default()
+        self.cluster(peer).map_or_default(|cluster| cluster.replica().documents().revision)
     }
 
     /// The peer that runs the leader's duties in the newest term.
