@@ -145,6 +145,33 @@ fn of_a_file_the_first_document_counts() {
 }
 
 #[test]
+fn any_number_of_lines_can_be_commented_out_anywhere() {
+    let lines = [
+        "---",
+        "a:",
+        "  b:",
+        "    - c",
+        "    -",
+        "      d: [",
+        "        e,",
+        "        f]",
+        "  g: {h:",
+        "    i}",
+        "  empty:",
+        "j:",
+        "- k",
+        "---",
+    ];
+    let expected = shown(&yaml(&lines.join("\n")).unwrap());
+    let comments = ["# url: http://old.test"; 5000].join("\n");
+    for position in 0..=lines.len() {
+        let (before, after) = lines.split_at(position);
+        let text = [before, &[comments.as_str()], after].concat().join("\n");
+        assert_eq!(yaml(&text).map(|root| shown(&root)), Ok(expected.clone()), "{position}");
+    }
+}
+
+#[test]
 fn alias_bombs_and_deep_nesting_are_bounded() {
     let mut bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for i in 1..9 {

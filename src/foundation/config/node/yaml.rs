@@ -30,8 +30,7 @@ fn position(mark: Marker) -> Position {
 }
 
 /// Where another document says something.
-fn second<'a>(parser: Parser<'a, StrInput<'a>>) -> Option<Position> {
-    let mut events = parser.filter(|event| !matches!(event, Ok((Event::Comment { .. }, _))));
+fn second<'a>(mut events: Parser<'a, StrInput<'a>>) -> Option<Position> {
     let start = events.find_map(|event| match event {
         Ok((Event::DocumentStart { .. }, span)) => Some(span.start),
         _ => None,
@@ -109,7 +108,7 @@ impl Builder {
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(),
             Event::Alias { anchor_id, .. } => self.alias(anchor_id, position),
-            // Begin and end of stream and document, comments.
+            // The start and the end of the stream and of a document add nothing to the tree.
             _ => Ok(()),
         }
     }
