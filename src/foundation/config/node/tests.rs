@@ -163,7 +163,7 @@ fn any_number_of_lines_can_be_commented_out_anywhere() {
         "---",
     ];
     let expected = shown(&yaml(&lines.join("\n")).unwrap());
-    let comments = ["# url: http://old.test"; 5000].join("\n");
+    let comments = "# url: http://old.test\n".repeat(5000);
     for position in 0..=lines.len() {
         let (before, after) = lines.split_at(position);
         let text = [before, &[comments.as_str()], after].concat().join("\n");
