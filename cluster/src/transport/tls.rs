@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519,
 };
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::WebPkiClientVerifier;
@@ -107,7 +107,7 @@ fn issue_certificate(
 ) -> Result<CertifiedKeyPair, Error> {
     let (authority, key) = derive_authority(secret)?;
     let issuer = Issuer::new(authority, key);
-    let leaf_key = KeyPair::generate()?;
+    let leaf_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     // A machine without a clock battery starts in 1970, and must still trust the other peers.
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.extended_key_usages =

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use pontoon_base::date;
 use pontoon_config::host_pattern::certificate_wildcard;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::pem::PemObject;
@@ -280,7 +281,17 @@ fn ip_text(bytes: &[u8]) -> Option<String> {
 /// The one crypto provider of this process: aws-lc-rs, post-quantum key exchange preferred.
 pub fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+    PROVIDER.get_or_init(|| {
+        // rustls would prefer P-384 to X25519. A client sends a key share for its first classical group too: that of
+        // X25519 is part of the post-quantum one, whereas that of P-384 costs a further, slow key generation.
+        let kx_groups = vec![
+            kx_group::X25519MLKEM768,
+            kx_group::X25519,
+            kx_group::SECP256R1,
+            kx_group::SECP384R1,
+        ];
+        Arc::new(CryptoProvider { kx_groups, ..default_provider() })
+    })
 }
 
 /// All certificates that handshakes choose from.
@@ -379,7 +390,7 @@ fn generate_default() -> Result<Pair, CertificateError> {
     let now = date::utc(pontoon_base::clock::now());
     parameters.not_before = now - Duration::from_hours(24);
     parameters.not_after = now + Duration::from_hours(365 * 24);
-    let key = rcgen::KeyPair::generate().map_err(failed)?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = parameters.self_signed(&key).map_err(failed)?;
     Pair::from_pem(&certificate.pem(), &key.serialize_pem())
 }
@@ -401,6 +412,34 @@ mod tests {
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
         Arc::new(Pair::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap())
+    }
+
+    #[test]
+    fn the_generated_default_has_a_p256_key() {
+        let certified = generated_default().unwrap().key();
+        let (_, leaf) = X509Certificate::from_der(&certified.cert[0]).unwrap();
+        assert_eq!(leaf.public_key().parsed().unwrap().key_size(), 256);
+    }
+
+    #[test]
+    fn a_client_offers_the_post_quantum_group_and_then_the_fastest_ones() {
+        use rustls::NamedGroup::{X25519, X25519MLKEM768, secp256r1, secp384r1};
+
+        let config = rustls::ClientConfig::builder_with_provider(provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let name = "a.test".try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
+        let mut sent = Vec::new();
+        client.write_tls(&mut sent).unwrap();
+
+        let mut acceptor = rustls::server::Acceptor::default();
+        acceptor.read_tls(&mut sent.as_slice()).unwrap();
+        let accepted = acceptor.accept().map_err(|(error, _)| error).unwrap().unwrap();
+        let offered = accepted.client_hello().named_groups().unwrap();
+        assert_eq!(offered, [X25519MLKEM768, X25519, secp256r1, secp384r1]);
     }
 
     #[test]

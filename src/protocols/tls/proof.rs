@@ -97,7 +97,7 @@ fn identifier_of(server_name: &str) -> String {
 /// Builds the configuration that presents a challenge certificate for `name`, with the digest of the key authorization
 /// (RFC 8737 §3). Returns `None` if `name` is not valid in a certificate.
 pub fn build_challenge_config(name: &str, digest: &[u8; 32]) -> Option<Arc<ServerConfig>> {
-    let key = rcgen::KeyPair::generate().ok()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).ok()?;
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest)];
     let certificate = params.self_signed(&key).ok()?;

@@ -14,7 +14,7 @@ use pontoon_tls::certificate::private_key;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    NameConstraints, SigningKey as _,
+    NameConstraints, PKCS_ECDSA_P256_SHA256, SigningKey as _,
 };
 
 use super::{Chain, Error};
@@ -73,7 +73,7 @@ impl Signer {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.name_constraints = (!domains.is_empty()).then(|| constraints(domains));
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok(Self { chain: Chain::read(&params.self_signed(&key)?.pem())?, key })
     }
 
@@ -112,7 +112,7 @@ impl Signer {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let chain = pem("CERTIFICATE", &self.sign(params, &key)?) + &self.chain.intermediates_pem();
         Ok(Issued { names: names.to_vec(), chain, key: key.serialize_pem().into() })
     }

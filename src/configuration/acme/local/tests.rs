@@ -53,6 +53,16 @@ fn a_certificate_lives_at_most_825_days_and_never_longer_than_its_root() {
 }
 
 #[test]
+fn a_root_and_its_certificates_have_p256_keys() {
+    let signer = Signer::generate(&[], NOW).unwrap();
+    let issued = signer.issue(&["a.lan".to_owned()], &options(&[]), NOW).unwrap();
+    for pem in [signer.to_pem_with_key(), issued.key] {
+        let key = KeyPair::from_pem(pem.expose()).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}
+
+#[test]
 fn a_constrained_root_permits_nothing_else_of_either_type() {
     let names = ["a.lan", "*.a.lan", "a.example", "10.0.0.1", "192.0.2.1", "fd00::1"];
     for (domains, expected) in [

@@ -8,7 +8,7 @@ use der::{Any, DateTime};
 use pontoon_base::date;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, SigningKey,
+    Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey,
 };
 use x509_ocsp::{OcspGeneralizedTime, ResponseBytes};
 
@@ -21,11 +21,16 @@ struct Authority {
     der: CertificateDer<'static>,
 }
 
+/// A key for the signature algorithm that [`response`] names.
+fn p256_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 fn authority(name: &str) -> Authority {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
+    let key = p256_key();
     let der = params.self_signed(&key).unwrap().der().clone();
     Authority { issuer: Issuer::new(params, key), der }
 }
@@ -40,7 +45,7 @@ impl Authority {
             params.custom_extensions =
                 vec![CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 1], access)];
         }
-        let key = KeyPair::generate().unwrap();
+        let key = p256_key();
         let leaf = params.signed_by(&key, &self.issuer).unwrap();
         let issuer = pem(&self.der);
         let chain = leaf.pem() + if with_issuer { &issuer } else { "" };
@@ -55,7 +60,7 @@ impl Authority {
         if may {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::OcspSigning];
         }
-        let key = KeyPair::generate().unwrap();
+        let key = p256_key();
         let der = params.signed_by(&key, &self.issuer).unwrap().der().to_vec();
         (key, der)
     }
@@ -183,7 +188,7 @@ fn only_the_issuer_and_its_delegates_may_answer() {
     let (key, der) = authority.delegate(true);
     assert_eq!(by(&key, std::slice::from_ref(&der)), Ok(()));
     assert_eq!(by(&key, &[]), Err(Error::Signature), "without its certificate");
-    assert_eq!(by(&KeyPair::generate().unwrap(), &[der]), Err(Error::Signature), "another's key");
+    assert_eq!(by(&p256_key(), &[der]), Err(Error::Signature), "another's key");
     let (key, der) = authority.delegate(false);
     assert_eq!(by(&key, &[der]), Err(Error::Signature), "not for OCSP");
     let stranger = self::authority("one");
