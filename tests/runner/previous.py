@@ -31,9 +31,10 @@ OUTDATED = ROOT / "tests/outdated.toml"
 PREFIX = "previous::"
 # Where released files are today, as prefixes of their old and new paths. The first match counts.
 MOVES: dict[str, str] = {}
-# Code of the released Rust tests that no longer compiles with our crates or the libraries, and its equivalent today.
+# Code of the released Rust tests that depends on that release's crates or libraries, and its equivalent today.
 CHANGED_INTERFACES = {
     "level::OWN": "level::CURRENT",
+    '["level"] == 6)': '["level"] == pontoon_cluster::level::CURRENT)',
     'format!("{:x}", Sha256::digest(bytes))': "pontoon_base::hex::lower(&Sha256::digest(bytes))",
 }
 # Released tests that depend on an idle machine, which only a later version of them can change.
@@ -68,11 +69,16 @@ def unpack() -> bool:
     # `include!` rejects the inner attributes of a crate root.
     lines = (tree / "tests/it/main.rs").read_text().splitlines(keepends=True)
     (tree / "tests/it/modules.rs").write_text("".join(line for line in lines if line.startswith("mod ")))
-    for path in (tree / "tests/it").rglob("*.rs"):
-        for old, new in CHANGED_INTERFACES.items():
-            path.write_text(path.read_text().replace(old, new))
     tree.rename(SOURCE)
     return True
+
+
+def adapt_rust_tests() -> None:
+    """Runs before each build, because the unpacked tree may be older than an entry of CHANGED_INTERFACES."""
+    for path in (SOURCE / "tests/it").rglob("*.rs"):
+        for old, new in CHANGED_INTERFACES.items():
+            if old in (text := path.read_text()):
+                path.write_text(text.replace(old, new))
 
 
 @cache
@@ -192,6 +198,7 @@ def promises(binary: Path) -> Test:
 
 
 def rust_tests(binary: Path) -> Iterator[Test]:
+    adapt_rust_tests()
     environment = {"PREVIOUS_SOURCE": str(SOURCE), "TESTED_BINARY": str(binary)}
     output = stdout_of(*rust.BUILD, "--workspace", "--test=previous", environment=environment)
     artifact = {**rust.executables(output)[0], "manifest_path": SOURCE / "Cargo.toml"}
