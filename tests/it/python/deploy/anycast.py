@@ -157,8 +157,8 @@ class Systemd(unittest.TestCase):
         self.assertEqual(set(state.split()), {"inactive", "disabled"})
 
         configure, start, _ = blocks("guides/ANYCAST.md", "Set up each peer", "sh")
-        entry_points = f'  shared: {{address: "[{IPV6}]:8443"}}\\n  traefik: {{address: "127.0.0.1:8080"}}'
-        guest.run(f"""sed -i 's/^entryPoints:/ping: {{}}\\n&\\n{entry_points}/' {STARTUP}
+        entry_point = f'  shared: {{address: "[{IPV6}]:8443"}}'
+        guest.run(f"""sed -i 's/^entryPoints:/ping: {{}}\\n&\\n{entry_point}/' {STARTUP}
             echo edge-1 >/etc/hostname; hostname edge-1; echo 127.0.0.1 localhost edge-1 >/etc/hosts
             {configure}
             {start}""")
