@@ -11,6 +11,7 @@ use tokio_rustls::TlsConnector;
 use crate::support::client::TrustsAll;
 use crate::support::h1::Reader;
 use crate::support::running::{CERTIFICATE, Running, ask, echo, eventually, get, send};
+use crate::support::tls::client_builder;
 
 const STARTUP: &str = "
 entryPoints:
@@ -186,9 +187,7 @@ async fn a_guard_that_breaks_in_a_reload_closes_its_router_until_it_is_fixed() {
 /// The status for a request to `name` over TLS; `None` if the connection is closed.
 async fn over_tls(running: &Running, name: &str, path: &str) -> Option<u16> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = client_builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustsAll(provider)))
         .with_no_client_auth();

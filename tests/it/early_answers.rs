@@ -12,6 +12,7 @@ use tokio_rustls::TlsConnector;
 use crate::support::backend::Backend;
 use crate::support::client::TrustsAll;
 use crate::support::running::{CERTIFICATE, Running, echo, eventually, free_address, get, raw};
+use crate::support::tls::client_builder;
 
 const STARTUP: &str = "
 entryPoints:
@@ -71,9 +72,7 @@ async fn upload<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, path: &str) ->
 async fn uploads_that_are_refused_at_once_get_their_answer() {
     let (_backend, running) = scene().await;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = client_builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustsAll(provider)))
         .with_no_client_auth();

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::watch;
@@ -16,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::support::running::{Running, TIMEOUT, eventually, get};
+use crate::support::tls::{client_verifier, server_builder};
 
 const STARTUP: &str = "
 entryPoints:
@@ -76,12 +76,8 @@ impl TrustDomain {
         let (certificate, key) = self.svid(path);
         let mut roots = RootCertStore::empty();
         roots.add(self.bundle.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
+        let verifier = client_verifier(roots);
+        let config = server_builder()
             .with_client_cert_verifier(verifier.build().unwrap())
             .with_single_cert(
                 vec![certificate],

@@ -113,9 +113,7 @@ async fn chain(peers: &Peers, peer: usize, name: &str) -> Vec<String> {
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let stream = TlsConnector::from(config).connect(name, stream).await.unwrap();
     let digests = stream.get_ref().1.peer_certificates().unwrap().iter().map(Sha256::digest);
-    digests
-        .map(|digest| digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
-        .collect()
+    digests.map(|digest| pontoon_base::hex::lower(&digest)).collect()
 }
 
 fn by_name(list: &Value, key: &str) -> Value {

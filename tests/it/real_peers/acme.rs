@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use x509_parser::public_key::PublicKey;
@@ -12,6 +12,7 @@ use x509_parser::public_key::PublicKey;
 use super::pebble::{Pebble, PebbleOptions, port};
 use crate::cluster::peers::exchange;
 use crate::support::running::{Running, eventually, free_address};
+use crate::support::tls::client_builder;
 
 /// The certificate that `address` shows for `name`, if it is one of `root`; leaf first.
 pub(crate) async fn shown(
@@ -19,14 +20,9 @@ pub(crate) async fn shown(
     name: &str,
     root: &CertificateDer<'static>,
 ) -> Option<Vec<CertificateDer<'static>>> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = client_builder().with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(address).await.ok()?;
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.ok()?;

@@ -15,6 +15,7 @@ use super::{ask, bind, by_name, chain, compare, proxied, serve, settled, unpack}
 use crate::cluster::peers::{ALL, Peers, run, text};
 use crate::support::h1::Reader;
 use crate::support::running::{Answer, eventually, send};
+use crate::support::tls::server_builder;
 
 const SERVER_PORTS: [u16; 3] = [25911, 25912, 25913];
 const CA_PORT: u16 = 25914;
@@ -95,10 +96,7 @@ async fn serve_refusing_ca(host: &str) -> String {
     let listener = bind(&format!("{host}:{CA_PORT}")).await;
     let identity = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = server_builder()
         .with_no_client_auth()
         .with_single_cert(vec![identity.cert.der().clone()], key)
         .unwrap();
