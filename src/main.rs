@@ -7,6 +7,9 @@ mod cli;
 
 use std::process::ExitCode;
 
+// This dependency only selects features, as the workspace's manifest explains. Cargo would report it as unused.
+use futures_executor as _;
+
 fn main() -> ExitCode {
     cli::main()
 }

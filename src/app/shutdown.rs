@@ -173,6 +173,7 @@ async fn is_scaled_down(options: &startup::Cluster) -> bool {
 }
 
 #[cfg(not(feature = "kubernetes"))]
+#[expect(clippy::unused_async, reason = "the caller awaits it in either build")]
 async fn is_scaled_down(_: &startup::Cluster) -> bool {
     false
 }

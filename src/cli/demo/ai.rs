@@ -48,7 +48,10 @@ pub(super) fn model_response(path: &str, body: Vec<u8>) -> Option<(u16, &'static
     use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
     use pontoon_base::clock;
 
-    let format = Some(Format::of_path(path)).filter(|format| *format != Format::Custom)?;
+    let format = Format::of_path(path);
+    if format == Format::Custom {
+        return None;
+    }
     let call = Call::parse(format, body.into()).ok()?;
 
     // Only a request in Anthropic's format, `Format::Messages`, succeeds. The service's first target uses OpenAI's
@@ -70,6 +73,12 @@ pub(super) fn model_response(path: &str, body: Vec<u8>) -> Option<(u16, &'static
         if call.streams { "text/event-stream" } else { "application/json" },
         reply.write(&call, clock::coarse_seconds()).into(),
     ))
+}
+
+/// A build without the AI gateway makes no model calls.
+#[cfg(not(feature = "ai"))]
+pub(super) fn model_response(_: &str, _: Vec<u8>) -> Option<(u16, &'static str, Vec<u8>)> {
+    None
 }
 
 fn chat_request(model: &str) -> Value {

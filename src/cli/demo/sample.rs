@@ -102,11 +102,8 @@ async fn serve_connection(mut stream: TcpStream, name: &str) -> std::io::Result<
         }
 
         let target = head.split(' ').nth(1).unwrap_or("/");
-        #[cfg(feature = "ai")]
         let model_response =
             super::ai::model_response(target, buffer.get(..length).unwrap_or_default().to_vec());
-        #[cfg(not(feature = "ai"))]
-        let model_response = None;
         buffer.drain(..length);
         let (status, media_type, body) =
             model_response.unwrap_or_else(|| site_response(name, target, &head));
