@@ -23,8 +23,9 @@ pub fn cookie(bytes: &[u8]) {
     }
     if let Some(found) = sticky.find(&headers) {
         assert!(found.index < targets.len());
-        let text = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-        assert!(text.collect::<String>().contains('='), "found without a pair");
+        // The lines are searched as bytes, because another cookie on the same line need not be ASCII.
+        let mut lines = headers.get_all(header::COOKIE).iter();
+        assert!(lines.any(|line| line.as_bytes().contains(&b'=')), "found without a pair");
     }
     // Behind what the client has of others.
     for index in 0..targets.len() {

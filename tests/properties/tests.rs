@@ -294,3 +294,8 @@ fn configurations_of_the_fixtures_hold() {
     }
     assert!(seen > 20, "{seen}");
 }
+
+#[test]
+fn cookies_hold_beside_a_cookie_that_is_not_ascii() {
+    super::cookie("app\napp=canary; city=Zürich".as_bytes());
+}
