@@ -24,7 +24,7 @@ BLOG_SERVER, DNS_API, PUBLIC = "10.0.0.9", "10.0.0.101", "198.51.100"
 # These commands occupy the reader's terminal until Ctrl-C.
 FOREGROUND = re.compile(r"pontoon( proxy --email .*)?")
 # These blocks of the README build programs, draw a picture, or are run by deploy/own_cluster.py.
-OTHER_BLOCKS = ["visitors\n", "cargo run -- demo", "cargo install", "pontoon-jepsen live"]
+OTHER_BLOCKS = ["visitors\n", "cargo run --no-default-features -- demo", "cargo install", "pontoon-jepsen live"]
 TRAEFIK = """\
 # Kept from Traefik.
 [entryPoints.web]
