@@ -13,6 +13,8 @@
 //!    on at once.
 //! 3. [`Gate::open_all`] makes all entry points listen. [`Gate::open`] can open some of them earlier.
 //!
+//! An entry point with HTTP/3 treats the first packet of a QUIC connection like a SYN.
+//!
 //! An entry point that has opened stays open, and so does a socket that already listens, such as one from systemd.
 
 use std::collections::BTreeSet;
@@ -96,6 +98,11 @@ impl Gate {
     #[inline]
     pub(super) fn is_plan_partial(&self) -> bool {
         self.is_plan_partial.load(Ordering::Acquire)
+    }
+
+    /// Whether closed entry points leave attempts to connect without a reply, instead of refusing them.
+    pub(super) fn drops_syns(&self) -> bool {
+        self.state.lock().drops_syns
     }
 
     /// Makes the sockets of the entry point `name` listen, and returns `None`, if the gate allows it. Otherwise the

@@ -1,6 +1,7 @@
-//! Stateless resets of HTTP/3 connections whose packets reach another peer.
+//! HTTP/3 in a cluster: connections whose packets reach another peer, and clients of a peer that has not joined.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -8,9 +9,9 @@ use super::peers::{ALL, Peers};
 use crate::support::http3::{Client, Switch, Trust};
 use crate::support::running::{eventually, write_certificate};
 
-#[tokio::test]
-async fn a_peer_resets_the_clients_of_another_only_after_that_has_crashed() {
-    let mut peers = Peers::prepare(
+/// Three peers that have HTTP/3 and a certificate, but no site. They are not started yet.
+async fn prepare_peers() -> (Peers, Trust) {
+    let peers = Peers::prepare(
         "metrics: {prometheus: {}}\nproviders: {file: {directory: '{home}/dynamic'}}",
     )
     .await;
@@ -24,9 +25,32 @@ async fn a_peer_resets_the_clients_of_another_only_after_that_has_crashed() {
         let dynamic = json!({"tls": {"certificates": [pair]}}).to_string();
         fs::write(peers.home(peer).join("dynamic/tls.yml"), dynamic).unwrap();
     }
+    (peers, Trust::of(&root))
+}
+
+#[tokio::test]
+async fn a_peer_that_has_not_joined_ignores_clients_for_five_seconds_and_then_refuses_them() {
+    let (mut peers, trust) = prepare_peers().await;
+    let started = Instant::now();
+    peers.spawn(&[0]).await;
+    let error = Client::connect(peers.web(0), "localhost", &trust).await.err().expect("a refusal");
+    assert!(error.contains("refused"), "{error}");
+    // This is a lower bound, so a slow machine cannot fail it.
+    assert!(started.elapsed() >= Duration::from_secs(5), "refused after {:?}", started.elapsed());
+
+    peers.spawn(&[1, 2]).await;
+    eventually("a connection", || async {
+        Client::connect(peers.web(0), "localhost", &trust).await.ok()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_peer_resets_the_clients_of_another_only_after_that_has_crashed() {
+    let (mut peers, trust) = prepare_peers().await;
     peers.spawn(&ALL).await;
     peers.wait_leader(&ALL).await;
-    let (trust, first) = (Trust::of(&root), peers.web(0));
+    let first = peers.web(0);
     let connect = async || {
         let switch = Switch::to(first).await;
         let mut client = eventually("the certificate", || async {

@@ -158,9 +158,19 @@ async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group) {
 
 fn start(core: &Arc<Core>, incoming: Incoming) {
     let entry = core.entry.load();
-    if entry.h3.is_none() || core.entry.is_removed() || core.entry.is_closed() {
+    if entry.h3.is_none() || core.entry.is_removed() {
         core.shared.drops.add(Reason::Shutdown, 1);
         incoming.refuse();
+        return;
+    }
+    if core.entry.is_closed() {
+        core.shared.drops.add(Reason::Shutdown, 1);
+        // A client that gets no reply sends its first packet again, and by then this peer has usually joined.
+        if entry.gate.drops_syns() {
+            incoming.ignore();
+        } else {
+            incoming.refuse();
+        }
         return;
     }
     let under_way = Arc::strong_count(&core.handshakes) - 1;
