@@ -29,6 +29,7 @@ use pontoon_startup as startup;
 
 use crate::documents::{Edits, Store};
 use crate::providers::publish::edits_between;
+use crate::providers::{files, hosts};
 
 /// The revision of a local document as a whole is at least this. Documents are compared by revision, so it must be
 /// higher than any that the log ever reaches. The entries within the document have ordinary revisions.
@@ -164,10 +165,11 @@ impl Overlay {
             let is_first_stored =
                 std::mem::replace(&mut local.replaces, newer.revision) == Revision(0);
 
-            // The stored document wins if it is the first of its name, equals the local document, or was published
-            // clearly later. Otherwise the leader may have read the source before this peer did, and the local document
-            // stays.
-            let stored_wins = is_first_stored
+            // The stored document wins if it equals the local document, or was published clearly later. Otherwise the
+            // leader may have read the source before this peer did, and the local document stays. A document that was
+            // made from this machine alone, without a stored one to start from, yields in any case: the files may be
+            // outdated, and the containers of the other hosts are missing.
+            let stored_wins = (is_first_stored && has_source_on_each_machine(name))
                 || has_same_content(newer, &local.document)
                 || is_clearly_later(
                     published_ms(replica, name, newer),
@@ -188,6 +190,12 @@ impl Overlay {
         self.version += u64::from(has_changed);
         has_changed
     }
+}
+
+/// Whether each peer reads another source for the document `name`: its own files, or its own Docker host. The internal
+/// documents count as such, because they hold the hosts' inventories and the decisions of their merge.
+fn has_source_on_each_machine(name: &str) -> bool {
+    name == files::PROVIDER || hosts::is_merged_document(name) || is_internal(name)
 }
 
 fn has_same_content(one: &Document, other: &Document) -> bool {
@@ -313,8 +321,9 @@ mod tests {
         Entries::from([("http/routers/a".into(), value.into())])
     }
 
-    fn served(store: &Store) -> Vec<u8> {
-        store.served_document("http").unwrap().entries["http/routers/a"].bytes.to_vec()
+    fn served(store: &Store, name: &str) -> String {
+        let document = store.served_document(name).unwrap();
+        String::from_utf8(document.entries["http/routers/a"].bytes.to_vec()).unwrap()
     }
 
     #[tokio::test]
@@ -328,12 +337,12 @@ mod tests {
             let store = Store::alone();
             store.replace("http", &entries("first")).await.unwrap();
             store.replace_locally("http", &entries("local"));
-            assert_eq!(served(&store), b"local");
+            assert_eq!(served(&store, "http"), "local");
             store
                 .overlay()
                 .send_modify(|it| it.documents.get_mut("http").unwrap().made_ms = made_ms);
             store.replace("http", &entries(stored)).await.unwrap();
-            assert_eq!(served(&store), expected.as_bytes());
+            assert_eq!(served(&store, "http"), expected);
             assert_eq!(!store.stored_and_overlay().overlay.is_empty(), is_local);
         }
     }
@@ -349,14 +358,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blank_peer_serves_nothing_that_it_replays_and_then_only_that() {
-        let store = Store::alone();
-        store.overlay().send_modify(|overlay| overlay.is_blank = true);
-        store.replace("http", &entries("stored")).await.unwrap();
-        assert!(store.served_document("http").is_none());
-        store.replace_locally("http", &entries("local"));
-        assert_eq!(served(&store), b"local");
-        store.overlay().send_modify(|overlay| overlay.is_blank = false);
-        assert_eq!(served(&store), b"stored");
+    async fn a_blank_peer_hides_the_log_and_later_keeps_only_what_shared_sources_gave_it() {
+        for (name, after_joining) in [
+            ("http", "local"),
+            ("kubernetescrd", "local"),
+            ("swarm", "local"),
+            ("file", "stored"),
+            ("docker", "stored"),
+            ("docker-edge-1", "stored"),
+            (".docker-edge-1", "stored"),
+        ] {
+            let store = Store::alone();
+            store.overlay().send_modify(|overlay| overlay.is_blank = true);
+            store.replace(name, &entries("stored")).await.unwrap();
+            assert!(store.served_document(name).is_none());
+            store.replace_locally(name, &entries("local"));
+            assert_eq!(served(&store, name), "local");
+            store.overlay().send_modify(|overlay| overlay.is_blank = false);
+            assert_eq!(served(&store, name), after_joining, "{name}");
+        }
     }
 }

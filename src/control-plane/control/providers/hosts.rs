@@ -188,6 +188,11 @@ fn has_reserved_name(conflicts: &Conflicts) -> bool {
     conflicts.has_expired_claim(u64::MAX)
 }
 
+/// Whether the merger writes the document `name`, which is then `docker` or `docker-PEER`.
+pub(crate) fn is_merged_document(name: &str) -> bool {
+    name == PROVIDER || peer_of(name).is_some()
+}
+
 /// Returns `PEER` for the document name `docker-PEER`.
 fn peer_of(document: &str) -> Option<&str> {
     document.strip_prefix(PROVIDER)?.strip_prefix('-')

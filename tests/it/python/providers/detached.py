@@ -375,6 +375,25 @@ class EmptyPeer(Three):
             self.until(lambda: seen[-1:], [GUARDED])
         self.assertEqual(set(seen), {REFUSED, GUARDED})
 
+    def test_it_keeps_a_guard_that_it_has_read_before_the_leader(self):
+        peer = self.serve(GuardedHttp, has_file=False)
+        self.empty(peer)
+        self.change(peer, "one", "two", guarded=["one"])
+        for other in self.others(peer):
+            other.process.send_signal(signal.SIGSTOP)
+        self.start(peer)
+        self.serves(peer, "one", GUARDED)
+        with self.watching(lambda: self.visit(peer, "one.http.test")) as seen:
+            for other in self.others(peer):
+                other.process.send_signal(signal.SIGCONT)
+            # Only a peer with the cluster's state knows that a site does not exist.
+            self.until(lambda: self.visit(peer, "unknown.test"), 404)
+            self.assertEqual(self.visit(peer, "one.http.test"), GUARDED)
+            for other in self.others(peer):
+                self.change(other, "one", "two", guarded=["one"])
+            self.until(self.unexpected_problems, [])
+        self.assertEqual(set(seen), {GUARDED})
+
     def test_an_ordinary_replacement_fails_no_visitor(self):
         peer = self.serve(has_file=False)
         self.write(peer, routes("one"))
