@@ -44,7 +44,7 @@ pub(super) fn document(urls: &[String]) -> Value {
 /// The status, media type and body with which a sample server responds as an AI provider. Returns `None` if the request
 /// is not a model call.
 #[cfg(feature = "ai")]
-pub(super) fn model_response(path: &str, body: Vec<u8>) -> Option<(u16, &'static str, Vec<u8>)> {
+pub(super) fn model_response(path: &str, body: &[u8]) -> Option<(u16, &'static str, Vec<u8>)> {
     use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
     use pontoon_base::clock;
 
@@ -52,7 +52,7 @@ pub(super) fn model_response(path: &str, body: Vec<u8>) -> Option<(u16, &'static
     if format == Format::Custom {
         return None;
     }
-    let call = Call::parse(format, body.into()).ok()?;
+    let call = Call::parse(format, body.to_vec().into()).ok()?;
 
     // Only a request in Anthropic's format, `Format::Messages`, succeeds. The service's first target uses OpenAI's
     // format, so it always appears overloaded.
@@ -77,7 +77,7 @@ pub(super) fn model_response(path: &str, body: Vec<u8>) -> Option<(u16, &'static
 
 /// A build without the AI gateway makes no model calls.
 #[cfg(not(feature = "ai"))]
-pub(super) fn model_response(_: &str, _: Vec<u8>) -> Option<(u16, &'static str, Vec<u8>)> {
+pub(super) fn model_response(_: &str, _: &[u8]) -> Option<(u16, &'static str, Vec<u8>)> {
     None
 }
 

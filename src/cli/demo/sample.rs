@@ -103,7 +103,7 @@ async fn serve_connection(mut stream: TcpStream, name: &str) -> std::io::Result<
 
         let target = head.split(' ').nth(1).unwrap_or("/");
         let model_response =
-            super::ai::model_response(target, buffer.get(..length).unwrap_or_default().to_vec());
+            super::ai::model_response(target, buffer.get(..length).unwrap_or_default());
         buffer.drain(..length);
         let (status, media_type, body) =
             model_response.unwrap_or_else(|| site_response(name, target, &head));
