@@ -1,17 +1,14 @@
 //! A router whose guard is broken never leaves its requests to a broader router.
 
 use std::fs;
-use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
-use crate::support::client::TrustsAll;
 use crate::support::h1::Reader;
 use crate::support::running::{CERTIFICATE, Running, ask, echo, eventually, get, send};
-use crate::support::tls::client_builder;
+use crate::support::tls::trusting_connector;
 
 const STARTUP: &str = "
 entryPoints:
@@ -186,14 +183,9 @@ async fn a_guard_that_breaks_in_a_reload_closes_its_router_until_it_is_fixed() {
 
 /// The status for a request to `name` over TLS; `None` if the connection is closed.
 async fn over_tls(running: &Running, name: &str, path: &str) -> Option<u16> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = client_builder()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(TrustsAll(provider)))
-        .with_no_client_auth();
     let socket = TcpStream::connect(running.address("web")).await.unwrap();
     let server_name = ServerName::try_from(name.to_owned()).unwrap();
-    let stream = TlsConnector::from(Arc::new(config)).connect(server_name, socket).await.ok()?;
+    let stream = trusting_connector().connect(server_name, socket).await.ok()?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {name}\r\n\r\n");
     Some(send(&mut Reader::new(stream), request.as_bytes()).await.ok()?.status)
 }

@@ -1,18 +1,15 @@
 //! Answers of the proxy itself: that they reach clients which are still sending, and what the logs tell of them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use crate::support::backend::Backend;
-use crate::support::client::TrustsAll;
 use crate::support::running::{CERTIFICATE, Running, echo, eventually, free_address, get, raw};
-use crate::support::tls::client_builder;
+use crate::support::tls::trusting_connector;
 
 const STARTUP: &str = "
 entryPoints:
@@ -71,12 +68,7 @@ async fn upload<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, path: &str) ->
 #[tokio::test]
 async fn uploads_that_are_refused_at_once_get_their_answer() {
     let (_backend, running) = scene().await;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = client_builder()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(TrustsAll(provider)))
-        .with_no_client_auth();
-    let connector = TlsConnector::from(Arc::new(config));
+    let connector = trusting_connector();
     for (path, answer) in [("/user", 401), ("/small", 413), ("/elsewhere", 307)] {
         let stream = TcpStream::connect(running.address("web")).await.unwrap();
         assert_eq!(upload(stream, path).await, format!("HTTP/1.1 {answer}"), "{path}");
