@@ -76,7 +76,14 @@ pub(super) async fn serve_until(
                 drop(timeout(grace, relay.drain()).await);
             }
         };
-        tokio::join!(serving.ports.drain(), relayed, handover.stop(grace));
+        // The DNS responder keeps answering while the last requests finish.
+        let unlisted = async {
+            if let Some(presence) = &presence {
+                sleep(accept_grace).await;
+                presence.mark_ports_closed();
+            }
+        };
+        tokio::join!(serving.ports.drain(), relayed, unlisted, handover.stop(grace));
     };
     let grace = tokio::select! {
         () = drain => CONTROL_GRACE,

@@ -238,6 +238,11 @@ impl Presence {
         }
     }
 
+    /// Notes that the entry points no longer accept connections, so that DNS answers omit this peer even as the last resort.
+    pub fn mark_ports_closed(&self) {
+        self.0.state.lock().peers.has_closed_ports = true;
+    }
+
     async fn wait_while(&self, condition: fn(&Election, &Peers, Instant) -> bool) {
         let holds = || {
             let state = self.0.state.lock();

@@ -46,6 +46,8 @@ pub(crate) struct Peers {
     pub(crate) own: Report,
     /// Raft's view, which includes members that this process has never heard.
     pub(crate) reaches_majority: bool,
+    /// Whether this peer is stopping, and its entry points no longer accept connections.
+    pub(crate) has_closed_ports: bool,
     /// Longer than [`SILENCE_MAX`] where heartbeats are rare.
     pub(crate) silence_max: Duration,
     /// Notified when the members change, or one of them may have other addresses.
@@ -69,6 +71,7 @@ impl Peers {
             name,
             own,
             reaches_majority: true,
+            has_closed_ports: false,
             silence_max: SILENCE_MAX,
             updated: Arc::default(),
             last_change: None,

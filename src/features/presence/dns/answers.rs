@@ -38,11 +38,17 @@ struct Entry<'a> {
     grade: Grade,
 }
 
-/// The addresses for visitors. Empty only on a peer that is not ready and has never heard of the rest of its cluster, so the
-/// peers of a cluster that has worked cannot all fail a query.
+/// The addresses for visitors. They can be empty only on a peer that has closed its ports, or that is not ready and has never
+/// heard of the rest of its cluster. So the running peers of a cluster that has worked cannot all fail a query.
 pub(crate) fn select(peers: &Peers, now: Instant) -> BTreeSet<IpAddr> {
+    let is_whole_cluster = peers.own.voters.iter().eq([&peers.name]);
+    // Closed ports are not even a last resort, as long as a resolver has another peer to ask.
+    let omits_itself = peers.has_closed_ports && !is_whole_cluster;
     let mut entries = Vec::new();
     for (peer, report) in peers.alive(now) {
+        if omits_itself && peer == peers.name {
+            continue;
+        }
         let entry =
             |&address: &IpAddr| Entry { peer, address, grade: peers.fitness(peer, address, now) };
         entries.extend(report.addresses.iter().map(entry));
@@ -66,7 +72,6 @@ pub(crate) fn select(peers: &Peers, now: Instant) -> BTreeSet<IpAddr> {
         silent.iter().copied().filter(|address| peers.probe(*address) == result).collect()
     };
     let (proven, unknown) = (with_result(Some(true)), with_result(None));
-    let is_whole_cluster = peers.own.voters.iter().eq([&peers.name]);
     if !peers.own.ready && !is_whole_cluster && silent.is_empty() && peers.alive(now).count() == 1 {
         return BTreeSet::new();
     }
@@ -129,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_peer_that_has_never_met_its_cluster_has_no_answer() {
+    fn a_peer_that_has_met_its_cluster_names_those_that_may_serve() {
         let report = |last: u8, ready: bool| Report {
             ready,
             addresses: vec![IpAddr::from([192, 0, 2, last])],
@@ -150,10 +155,15 @@ mod tests {
         assert_eq!([text(&answers.sites), text(&answers.name_servers)], ["2", "1 3"]);
         assert!(!answers.is_cut_off && Answers::new(&peers, later).is_cut_off);
         assert_eq!(text(&select(&peers, later)), "1 2 3", "cut off, and unable to serve");
+        peers.has_closed_ports = true;
+        assert_eq!(text(&select(&peers, later)), "2 3", "cut off, and finishing its last requests");
+        peers.has_closed_ports = false;
         peers.own.ready = true;
         assert_eq!(text(&select(&peers, later)), "1", "the last survivor");
         peers.set_members(&[]);
         (peers.own.ready, peers.own.voters) = (false, ["a".to_owned()].into());
         assert_eq!(text(&select(&peers, now)), "1", "a cluster of one");
+        peers.has_closed_ports = true;
+        assert_eq!(text(&select(&peers, now)), "1", "a cluster of one that restarts");
     }
 }
