@@ -18,7 +18,7 @@ use pontoon_provider::replicas::surroundings::{EntryPoint, RoutingSettings};
 use pontoon_provider::replicas::usability::{ObjectRef, TLS_OPTIONS, Usability};
 use serde_json::{Value as Json, json};
 
-use super::{PROVIDER, peer_of};
+use super::{PROVIDER, is_merged_document};
 
 /// The name of a temporary provider that holds the objects under trial, so that those of the active plan stay as they
 /// are.
@@ -49,7 +49,7 @@ impl Trial<'_> {
     /// Returns the `http` or `tcp` routers of the other providers, without those that only get requests from a parent
     /// router.
     pub(super) fn other_routers(&self, protocol: &str) -> Vec<Json> {
-        let is_other = |name: &str| name != PROVIDER && name != INTERNAL && peer_of(name).is_none();
+        let is_other = |name: &str| name != INTERNAL && !is_merged_document(name);
         let sources =
             self.sources.iter().filter(|(name, _)| is_other(name)).map(|(_, source)| source);
         if protocol == "tcp" {
