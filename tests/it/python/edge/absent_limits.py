@@ -2,6 +2,7 @@
 
 import itertools
 import signal
+import time
 import unittest
 
 from kit.needs import needs
@@ -9,6 +10,7 @@ from mixed import WithPreviousPeer
 from support import Case, eventually
 
 BURST = 30
+CHECKPOINT_SECONDS = 5
 SOURCE = {"requestHeaderName": "X-Key"}
 DAILY = {"average": BURST, "period": "24h", "burst": BURST, "sourceCriterion": SOURCE}
 new_keys = (f"client {number}" for number in itertools.count())
@@ -44,6 +46,23 @@ class Three(Limited):
         self.await_burst(present)
         self.await_burst(present[:1])
         self.assertLessEqual(self.admitted(exhausted, present), len(present))
+
+    def test_a_peer_that_has_just_restarted_keeps_what_it_has_inherited(self):
+        self.route({"rateLimit": DAILY})
+        self.await_burst([0, 1, 2])
+        leader, restarted = self.leader(), self.follower()
+        absent = next(peer for peer in self.peers if peer not in (leader, restarted))
+        restarted.kill()
+        self.start(restarted)
+        absent.kill()
+        self.addCleanup(self.start, absent)
+        busy = self.peers.index(leader)
+        self.await_burst([busy])
+        key, spent = next(new_keys), BURST * 2 // 3
+        self.assertEqual({self.get(headers={"X-Key": key}, peer=busy).status for _ in range(spent)}, {200})
+        # In its first seconds, the restarted peer reads the checkpoints of the others.
+        time.sleep(CHECKPOINT_SECONDS + 1)
+        self.assertEqual(self.admitted(key, [busy]), BURST - spent)
 
     def test_a_frozen_follower_leaves_its_share_until_it_returns(self):
         self.route({"rateLimit": DAILY})

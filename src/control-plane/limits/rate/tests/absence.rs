@@ -84,6 +84,25 @@ fn a_client_that_arrives_before_a_failure_is_noticed_gets_its_burst() {
 }
 
 #[test]
+fn the_checkpoints_of_other_members_take_no_inherited_tokens() {
+    for (peers, absent) in MINORITIES {
+        for (fault, spent) in FAULTS.into_iter().flat_map(|it| [(it, 2), (it, 15), (it, 29)]) {
+            for busy in [1, if absent.contains(&0) { 2 } else { 0 }] {
+                let mut world = started(peers, rate(1, 3600, 30), 1, 1);
+                inflict(&mut world, fault, absent);
+                world.run(DETECTION);
+                assert_eq!(burst(&mut world, &[busy], 0, spent), spent);
+                world.run(100);
+                world.restore_checkpoints(1);
+                let rest = burst(&mut world, &[busy], 0, 60);
+                let case = format!("{fault:?} of {absent:?} among {peers}, {spent} at {busy}");
+                assert_eq!(spent + rest, 30, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_client_keeps_what_it_had_left_and_gets_nothing_back() {
     for (peers, absent) in MINORITIES {
         for (fault, spent) in FAULTS.into_iter().flat_map(|it| [(it, 1), (it, 12), (it, 30)]) {

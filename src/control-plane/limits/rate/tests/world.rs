@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use pontoon_replica::limits::borrowing::{Broker, Peer, Request, Response, Round};
 use pontoon_replica::limits::{
-    Decision, Flights, Identity, Limits, OnNoQuorum, Pending, Protocol, Rate, Rates, Taken, Timing,
-    Turn,
+    Decision, Flights, Identity, Limits, OnNoQuorum, Origin, Pending, Protocol, Rate, Rates, Taken,
+    Timing, Turn,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -176,6 +176,16 @@ impl World {
     pub(super) fn restart(&mut self, peer: usize, lends: bool) {
         self.nodes[peer] = self.node(self.nodes.len(), lends);
         self.sync(peer);
+    }
+
+    /// Gives `reader` the checkpoints of the other peers, as the log does in the first seconds of a process.
+    pub(super) fn restore_checkpoints(&mut self, reader: usize) {
+        let now = self.instant();
+        for (_, writer) in self.nodes.iter().enumerate().filter(|(peer, _)| *peer != reader) {
+            for (of, checkpoint) in writer.limits.take_changes(1024, 0, now) {
+                self.nodes[reader].limits.restore(of, &checkpoint, Origin::Member, now);
+            }
+        }
     }
 
     pub(super) fn request(&mut self, peer: usize, source: u32) {

@@ -119,10 +119,14 @@ impl Limits {
                 Origin::Member => (checkpoint.whole.max(0.0), false),
                 Origin::FormerMember => (checkpoint.whole.max(0.0), true),
             };
-            bucket.tokens -= (tokens - most).max(0.0);
             bucket.whole -= (whole - checkpoint.whole).max(0.0);
             bucket.is_changed |= is_changed;
-            bucket.estimate_inheritance(now);
+            // A checkpoint that removes no tokens says nothing new about the other parts. During an absence this bucket
+            // spends its own tokens first, so an estimate from them would discard what it has inherited.
+            if tokens > most {
+                bucket.tokens -= tokens - most;
+                bucket.estimate_inheritance(now);
+            }
         });
     }
 }
