@@ -202,6 +202,34 @@ fn concurrent_requests_get_exactly_the_burst_from_the_first_moment() {
 }
 
 #[test]
+fn a_client_gets_its_last_token_while_late_messages_move_it() {
+    for seed in 0..100 {
+        for rotates in [true, false] {
+            let mut world = started(3, rate(5, 3600, 5), 1, seed);
+            world.run(3000);
+            world.jitter = 60;
+            for number in 0..5 {
+                let peer = if rotates { number % 3 } else { world.random.random_range(0..3) };
+                assert_eq!(burst(&mut world, &[peer], 0, 1), 1, "seed {seed}, request {number}");
+                let pause = world.random.random_range(0..200);
+                world.run(pause);
+            }
+        }
+    }
+}
+
+#[test]
+fn requests_that_contend_for_the_last_tokens_are_decided_within_a_few_rounds() {
+    for seed in 0..20 {
+        let mut world = started(3, rate(5, 3600, 30), 1, seed);
+        let route: Vec<_> = (0..7).map(|_| world.random.random_range(0..3)).collect();
+        assert_eq!(burst(&mut world, &route, 0, 120), 30);
+        let longest = world.outcomes.iter().map(|outcome| outcome.decided - outcome.sent).max();
+        assert!(longest < Some(150), "seed {seed}: {longest:?} ms");
+    }
+}
+
+#[test]
 fn retry_after_is_the_time_of_the_next_token_at_every_peer() {
     for route in [&[1][..], &[0, 1, 2]] {
         let mut world = started(3, rate(100, 3600, 100), 1, 1);

@@ -68,6 +68,8 @@ pub(super) struct World {
     round_trip: u64,
     /// Of messages between peers.
     pub(super) loss: f64,
+    /// Every other message takes up to so much longer than the peers expect, as between busy machines.
+    pub(super) jitter: u64,
     term: u64,
     leader: Option<(usize, Shares)>,
     events: BTreeMap<u64, Vec<Event>>,
@@ -102,6 +104,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             round_trip,
             loss: 0.0,
+            jitter: 0,
             term: 0,
             leader: None,
             events: BTreeMap::new(),
@@ -337,7 +340,11 @@ impl World {
         if from != to && (is_cut || self.random.random_bool(self.loss)) {
             return;
         }
-        let latency = self.round_trip / 2 + self.random.random_range(0..=1 + self.round_trip / 20);
+        let mut latency =
+            self.round_trip / 2 + self.random.random_range(0..=1 + self.round_trip / 20);
+        if self.jitter > 0 && self.random.random_bool(0.5) {
+            latency += self.random.random_range(0..=self.jitter);
+        }
         let deliver = move |world: &mut Self| {
             if world.nodes.get(to).is_some_and(|node| node.is_up) {
                 event(world);

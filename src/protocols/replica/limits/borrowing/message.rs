@@ -9,6 +9,8 @@ pub(super) const ITEMS_MAX: usize = 11_000;
 const TOKENS: u8 = 0;
 const YIELDING_TOKENS: u8 = 1;
 const SLOTS: u8 = 2;
+/// The value of `is_borrowing` on the wire that also sets `is_leveling`. Older releases read every value but 0 as true.
+const LEVELING: u8 = 2;
 
 /// One round's call, which is equal for all lenders.
 #[derive(Debug, Clone, PartialEq)]
@@ -78,6 +80,8 @@ pub(crate) struct TokenReply {
     pub(crate) whole: f64,
     /// Tokens may be on their way to the lender, so that no reply shows them.
     pub(crate) is_borrowing: bool,
+    /// No request of the lender waits for those tokens, so it can lend them once they have arrived.
+    pub(crate) is_leveling: bool,
     /// The lender has just started, and does not have its share yet.
     pub(crate) is_starting: bool,
 }
@@ -122,7 +126,9 @@ impl Response {
         for reply in &self.replies {
             match reply {
                 Reply::Tokens(reply) => {
-                    bytes.extend([TOKENS, reply.is_borrowing.into(), reply.is_starting.into()]);
+                    let round =
+                        if reply.is_leveling { LEVELING } else { reply.is_borrowing.into() };
+                    bytes.extend([TOKENS, round, reply.is_starting.into()]);
                     write_floats(&mut bytes, &[reply.given, reply.left, reply.part, reply.whole]);
                 }
                 Reply::Slots(slots) => {
@@ -171,9 +177,17 @@ fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
 fn read_reply(reader: &mut Reader<'_>) -> Option<Reply> {
     match reader.take()? {
         [TOKENS] => {
-            let [is_borrowing, is_starting] = reader.take()?.map(|byte| byte != 0);
+            let [round, starting] = reader.take()?;
             let [given, left, part, whole] = reader.floats()?;
-            Some(Reply::Tokens(TokenReply { given, left, part, whole, is_borrowing, is_starting }))
+            Some(Reply::Tokens(TokenReply {
+                given,
+                left,
+                part,
+                whole,
+                is_borrowing: round != 0,
+                is_leveling: round == LEVELING,
+                is_starting: starting != 0,
+            }))
         }
         [SLOTS] => reader.take().map(u32::from_le_bytes).map(Reply::Slots),
         _ => None,
@@ -204,7 +218,10 @@ mod tests {
 
     fn response() -> Response {
         let tokens = TokenReply { given: 0.5, left: 1.0, is_starting: true, ..Default::default() };
-        Response { boot: 1, replies: vec![Reply::Tokens(tokens), Reply::Slots(3)] }
+        let borrowing = TokenReply { is_borrowing: true, ..tokens };
+        let leveling = TokenReply { is_leveling: true, ..borrowing };
+        let replies = [tokens, borrowing, leveling].map(Reply::Tokens);
+        Response { boot: 1, replies: [&replies[..], &[Reply::Slots(3)]].concat() }
     }
 
     #[test]

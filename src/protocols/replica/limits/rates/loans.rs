@@ -340,6 +340,7 @@ impl Bucket {
             part: self.refill_part(context),
             whole: self.whole + waiting,
             is_borrowing: self.is_borrowing(),
+            is_leveling: self.is_borrowing() && waiting == 0.0,
             is_starting: context.is_starting(),
         }
     }
@@ -423,6 +424,12 @@ impl Bucket {
         }
     }
 
+    /// The tokens of the whole bucket that neither this peer nor a lender knows to be spent; none if no lender has responded.
+    fn unspent(&self, replies: &[TokenReply]) -> f64 {
+        let theirs = replies.iter().map(|reply| reply.whole).reduce(f64::min);
+        theirs.map_or(0.0, |theirs| theirs.min(self.whole + self.waiting()))
+    }
+
     /// Rejects the requests that another round would not help in time.
     fn reject_waiters(&mut self, round: &RoundInfo, replies: &[TokenReply], context: &Context<'_>) {
         let (now, rate) = (context.now, context.rate);
@@ -436,6 +443,8 @@ impl Bucket {
         let is_contended =
             is_balanced && !is_exhausted && replies.iter().any(|reply| reply.is_borrowing);
         let timeout = context.conditions.map_or(0.0, |conditions| conditions.timeout);
+        let is_leveling = replies.iter().any(|reply| reply.is_leveling);
+        let unspent = if is_balanced && !is_exhausted { self.unspent(replies) } else { 0.0 };
         let grace = rate.wait_max + NEGLIGIBLE_SECONDS + 2.0 * context.round_trip();
         let Some(loan) = &mut self.loan else { return };
         for mut waiter in std::mem::take(&mut loan.waiters) {
@@ -443,7 +452,12 @@ impl Bucket {
             if expects || delay <= 0.0 {
                 waiter.rounds = waiter.rounds.min(1);
             }
+            // An unspent token that no reply shows may be moving between peers. Where a rejection would send the client away
+            // for long, the request waits for one more round, and for as long as a lender levels its part.
+            let is_missing =
+                delay > BACKOFF_MAX && unspent >= loan.waiters.len() as f64 + 1.0 - ROUNDING;
             let may_pass = expects
+                || (is_missing && (is_leveling || waiter.rounds <= 1))
                 || waiter.rounds < if is_contended { CONTENDED_ROUNDS } else { 1 }
                 || delay <= (waiter.due + grace - now).max(0.0);
             if may_pass && now < waiter.due + timeout {
