@@ -63,6 +63,10 @@ impl Response {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
+    fn is_chunked(&self) -> bool {
+        self.header("transfer-encoding").is_some_and(|value| value.eq_ignore_ascii_case("chunked"))
+    }
+
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -124,9 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         deadline: Instant,
     ) -> Result<Response, Error> {
         (self.reusable, self.sent) = (false, None);
-        let response = timeout_at(deadline, self.exchange(request))
-            .await
-            .map_err(|_elapsed| Error::Timeout)??;
+        let response = before(deadline, self.exchange(request)).await?;
         let close = response.header("connection").is_some_and(|value| {
             value.split(',').any(|token| token.trim().eq_ignore_ascii_case("close"))
         });
@@ -135,6 +137,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn exchange(&mut self, request: &Request<'_>) -> Result<Response, Error> {
+        let mut response = self.begin(request).await?;
+        response.body = self.body(&response).await?;
+        Ok(response)
+    }
+
+    /// Sends a request, and reads the head of its final response.
+    async fn begin(&mut self, request: &Request<'_>) -> Result<Response, Error> {
         let Request { method, target, host, headers, body } = request;
         let mut text = format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\n");
         for (name, value) in *headers {
@@ -150,12 +159,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.stream.write_all(request.get(taken..).unwrap_or_default()).await?;
         self.stream.flush().await?;
         loop {
-            let mut response = self.head().await?;
-            if (100..200).contains(&response.status) {
-                continue;
+            let response = self.head().await?;
+            if !(100..200).contains(&response.status) {
+                return Ok(response);
             }
-            response.body = self.body(&response).await?;
-            return Ok(response);
         }
     }
 
@@ -184,36 +191,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if matches!(head.status, 204 | 304) {
             return Ok(Vec::new());
         }
-        if head
-            .header("transfer-encoding")
-            .is_some_and(|value| value.eq_ignore_ascii_case("chunked"))
-        {
-            return self.chunks().await;
+        let mut body = Vec::new();
+        if head.is_chunked() {
+            while self.chunk(&mut body).await?.is_some() {}
+            return Ok(body);
         }
         let length = head.header("content-length").ok_or(Error::Malformed("no length"))?;
         let length = length.parse().map_err(|_error| Error::Malformed("no length"))?;
-        let mut body = Vec::new();
         self.take(length, &mut body).await?;
         Ok(body)
     }
 
-    async fn chunks(&mut self) -> Result<Vec<u8>, Error> {
-        let mut body = Vec::new();
-        let mut left = BODY_BYTES_MAX;
-        loop {
-            let line = self.line(&mut left).await?;
-            let size = line.split(';').next().unwrap_or_default().trim();
-            let size = usize::from_str_radix(size, 16)
-                .map_err(|_error| Error::Malformed("no chunk size"))?;
-            if size == 0 {
-                while !self.line(&mut left).await?.is_empty() {}
-                return Ok(body);
-            }
-            self.take(size, &mut body).await?;
-            if !self.line(&mut left).await?.is_empty() {
-                return Err(Error::Malformed("an unterminated chunk"));
-            }
+    /// Adds the next chunk to `body`, and returns it. `None` at the end of the body.
+    async fn chunk<'a>(&mut self, body: &'a mut Vec<u8>) -> Result<Option<&'a [u8]>, Error> {
+        let mut left = HEAD_BYTES_MAX;
+        let line = self.line(&mut left).await?;
+        let size = line.split(';').next().unwrap_or_default().trim();
+        let size =
+            usize::from_str_radix(size, 16).map_err(|_error| Error::Malformed("no chunk size"))?;
+        if size == 0 {
+            while !self.line(&mut left).await?.is_empty() {}
+            return Ok(None);
         }
+        self.take(size, body).await?;
+        if !self.line(&mut left).await?.is_empty() {
+            return Err(Error::Malformed("an unterminated chunk"));
+        }
+        Ok(body.get(body.len() - size..))
     }
 
     /// Adds exactly `length` bytes to `body`.
@@ -253,9 +257,38 @@ pub(crate) async fn once(
     Connection::open(address, deadline).await?.send(request, deadline).await
 }
 
+/// As [`once`], but in a stream of server-sent events `limit` begins again with each event. A keep-alive comment does not count.
+pub(crate) async fn once_streamed(
+    address: &str,
+    request: &Request<'_>,
+    limit: Duration,
+) -> Result<Response, Error> {
+    let mut deadline = Instant::now() + limit;
+    let mut connection = Connection::open(address, deadline).await?;
+    let mut response = before(deadline, connection.begin(request)).await?;
+    if !response.is_chunked() {
+        response.body = before(deadline, connection.body(&response)).await?;
+        return Ok(response);
+    }
+    while let Some(chunk) = before(deadline, connection.chunk(&mut response.body)).await? {
+        if chunk.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"data:")) {
+            deadline = Instant::now() + limit;
+        }
+    }
+    Ok(response)
+}
+
+async fn before<T>(
+    deadline: Instant,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    timeout_at(deadline, step).await.map_err(|_elapsed| Error::Timeout)?
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -293,6 +326,32 @@ mod tests {
         {
             assert!(!answered(answer).await.unwrap_err().before_sending(), "{answer}");
         }
+    }
+
+    /// What comes of a server that takes twice the limit to send `event` twenty times.
+    async fn streamed(event: &str) -> Result<Response, Error> {
+        let limit = Duration::from_secs(2);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = async {
+            let (mut stream, _) = listener.accept().await?;
+            let _bytes = stream.read(&mut [0; 1024]).await?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await?;
+            for _ in 0..20 {
+                sleep(limit / 10).await;
+                stream.write_all(format!("{:x}\r\n{event}\r\n", event.len()).as_bytes()).await?;
+            }
+            stream.write_all(b"0\r\n\r\n").await
+        };
+        let request = Request { method: "GET", target: "/", host: "a", ..Request::default() };
+        tokio::join!(once_streamed(&address, &request, limit), server).0
+    }
+
+    #[tokio::test]
+    async fn only_events_extend_the_time_of_a_stream() {
+        let (events, comments) = tokio::join!(streamed("data: a\n\n"), streamed(": ping\n\n"));
+        assert_eq!(events.unwrap().text(), "data: a\n\n".repeat(20));
+        assert!(matches!(comments, Err(Error::Timeout)), "{comments:?}");
     }
 
     #[tokio::test]

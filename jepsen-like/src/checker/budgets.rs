@@ -11,8 +11,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::excuses::Tally;
-use crate::journal::{Completion, Delivery, History};
-use crate::workload::budgets::{LIMIT, denies};
+use crate::journal::{Completion, Delivery, FaultPeriod, History};
+use crate::nemesis::Kind;
+use crate::workload::budgets::{LIMIT, RESPONSE_TIMEOUT, denies};
 use lapse::StateLoss;
 use share::Shares;
 
@@ -115,6 +116,8 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             && !outages.any(|outage| outage.overlaps(one.start, one.end))
         {
             wrong.push(format!("{one} got no complete response from a peer that was up"));
+        } else if one.delivery != Delivery::Lost && is_slow_without_cause(one, history) {
+            wrong.push(format!("{one} took more than {RESPONSE_TIMEOUT:?} for one stream"));
         }
     }
     for denies in [true, false] {
@@ -135,6 +138,15 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// A stream may take longer than a single response only where its leases wait for a slow disk.
+fn is_slow_without_cause(one: &Completion, history: &History) -> bool {
+    let delays_leases = |fault: &FaultPeriod| {
+        fault.fault == Kind::Sync.name() && fault.from <= one.end && one.start <= fault.to
+    };
+    one.end > one.start.after(RESPONSE_TIMEOUT)
+        && !(denies(one.team) && history.troubles.iter().any(delays_leases))
 }
 
 /// The quotas that can have an excuse, and those that hold only because tokens may have been forgotten.

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::RunContext;
-use crate::http::{Request, Response, once};
+use crate::http::{Request, Response, once_streamed};
 use crate::journal::{Completion, Delivery, FaultPeriod};
 use crate::model::{self, Prompt};
 use crate::nemesis::Kind;
@@ -35,8 +35,9 @@ const LOAD_TEAM: usize = 3;
 const SPLIT_DURATION: Duration = Duration::from_secs(6);
 /// A client abandons a team after this many rejections, because a killed peer's reservations are never released.
 const REJECTIONS_MAX: usize = 3;
-/// A request may wait 20 s for tokens that others have reserved, and 10 s for a lease.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
+/// A request may wait 20 s for tokens that others have reserved, and 10 s for a lease. A stream takes one lease after another,
+/// so there it applies to each event.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// How long using up a quota may take without faults.
@@ -216,7 +217,7 @@ async fn request_completion(
         body: &question.body(),
     };
     let start = setting.clock.now();
-    let response = once(address, &request, RESPONSE_TIMEOUT).await;
+    let response = once_streamed(address, &request, RESPONSE_TIMEOUT).await;
     let delivery = response.map_or(Delivery::Lost, |response| read(question, &response));
     let (end, stream) = (setting.clock.now(), question.stream);
     let completion = Completion { team, peer, stream, start, end, delivery: delivery.clone() };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::history::{Outage, Timestamp};
-use crate::journal::{FaultPeriod, GuestMembership};
+use crate::journal::GuestMembership;
 
 const PEERS: usize = 3;
 
@@ -65,6 +65,21 @@ fn nothing_excuses_deny() {
     holds(&history);
     history.completions.push(Completion { team: 0, ..completion(60, Delivery::Tokens(1)) });
     finds(&history, "5101 tokens, but `deny` allows 5100");
+}
+
+#[test]
+fn only_leases_on_a_slow_disk_excuse_a_long_stream() {
+    let stream = |team, seconds: u64, fault| {
+        let mut history = History { troubles: vec![fault], ..history(0) };
+        let delivered = completion(60, Delivery::Tokens(1));
+        history.completions.push(Completion { team, end: at(60 + seconds), ..delivered });
+        history
+    };
+    holds(&stream(0, 35, trouble("sync", 30, 50)));
+    holds(&stream(0, 36, trouble("sync", 30, 90)));
+    finds(&stream(0, 36, trouble("sync", 30, 50)), "took more than 35s");
+    finds(&stream(0, 36, trouble("partition", 30, 90)), "took more than 35s");
+    finds(&stream(1, 36, trouble("sync", 30, 90)), "took more than 35s");
 }
 
 #[test]
