@@ -50,9 +50,9 @@ pub struct RateLimit {
     pub redis: Option<Redis>,
     /// Pontoon extension. `peer`: each peer has its own buckets, as in Traefik. `cluster`: all peers together admit at most
     /// `burst + average × window + slack` in any window, where `slack` is one request per peer. Each peer decides within its share,
-    /// and borrows from the others when that is used up. Such a request waits for a few round trips, and for at most a second or ten
-    /// round trips if a peer is silent. A restart adds at most `burst / peers`; a bucket that takes over a minute to refill
-    /// forgets only its last seconds. Default: `cluster` if a cluster is configured, otherwise `peer`.
+    /// and borrows from the others when that is used up. Such a request waits for a few round trips, and for 0.5 to 5 s if a peer is
+    /// silent. A restart adds at most `burst / peers`; a bucket that takes over a minute to refill forgets only its last seconds.
+    /// Default: `cluster` if a cluster is configured, otherwise `peer`.
     pub scope: Option<Scope>,
     /// Pontoon extension. What a peer admits with scope `cluster` after some seconds without a leader that has a quorum. `share`:
     /// `average / peers`. `allow`: everything. `deny`: nothing. A majority uses the shares of absent peers, so only `deny` keeps the
