@@ -1,6 +1,8 @@
 """What clients have spent of a slow rate limit outlasts restarts and takeovers."""
 
+import json
 import random
+import shutil
 import time
 import unittest
 
@@ -80,6 +82,37 @@ class Three(Limited):
         self.spend("bob", 15)
         self.await_checkpoints()
         self.assertEqual(self.admitted("ann"), 0)
+
+
+class LostCluster(Limited):
+    PEERS = 3
+
+    def test_a_single_peer_restores_the_parts_of_all(self):
+        self.route({"rateLimit": DAILY})
+        self.exhaust("ann")
+        self.spend("modest", 10)
+        self.await_checkpoints()
+        backup = str(self.root / "backup")
+        self.command("cluster", "backup", backup)
+        for peer in self.peers:
+            peer.kill()
+
+        founder = self.peers[0]
+        shutil.rmtree(founder.home / "data")
+        startup = json.loads(founder.startup_file.read_text())
+        cluster = startup["cluster"]
+        cluster["initialPeers"] = {cluster["name"]: cluster["address"]}
+        founder.startup_file.write_text(json.dumps(startup))
+        founder.spawn()
+        founder.wait()
+        eventually(lambda: self.api("GET", "cluster").json.get("leader"))
+        self.command("cluster", "restore", backup, "--force")
+
+        eventually(lambda: self.get(headers={"X-Key": str(time.monotonic())}).status == 200)
+        self.assertEqual(self.get(headers={"X-Key": "ann"}).status, 429)
+        statuses = [self.get(headers={"X-Key": "modest"}).status for _ in range(BURST)]
+        # Parts are only nearly level, which can cost the last token.
+        self.assertIn(statuses.count(200), [BURST - 11, BURST - 10])
 
 
 class OnePeer(Limited):

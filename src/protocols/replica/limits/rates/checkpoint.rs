@@ -112,6 +112,10 @@ impl Limits {
         self.buckets.update(of, now, create, |bucket| {
             let [tokens, whole] = bucket.projected(now);
             let (most, is_changed) = match origin {
+                // This peer is now the only member, as after a restored backup. The other parts were as full as its own.
+                Origin::ThisPeer if checkpoint.even < 1.0 && rules.even >= 1.0 => {
+                    ((checkpoint.tokens / checkpoint.even).min(checkpoint.whole).max(0.0), true)
+                }
                 Origin::ThisPeer => {
                     let stored = checkpoint.tokens.min(checkpoint.rate.full(rules.even));
                     (stored, stored > tokens + OUTDATED_TOKENS)
