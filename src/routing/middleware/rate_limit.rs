@@ -227,7 +227,11 @@ impl Limiter {
                 let now = Instant::now();
                 match without {
                     OnNoQuorum::Allow if !self.limits.has_quorum(now) => Ok(Wait::ZERO),
-                    OnNoQuorum::Deny if !self.limits.has_quorum(now) => Err(Wait::from_secs(1)),
+                    OnNoQuorum::Deny if !self.limits.has_quorum(now) => {
+                        self.tally.count(false);
+                        let reason = "the limit has `onNoQuorum: deny`, and has no quorum";
+                        return Some(because(reason, refusal(Wait::from_secs(1))));
+                    }
                     _ => {
                         let decision = rates.acquire(&self.source.of(request), now);
                         match decision {

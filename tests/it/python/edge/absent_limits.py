@@ -78,6 +78,20 @@ class Three(Limited):
         self.assertLessEqual(self.admitted(exhausted, [0, 1, 2]), BURST // 3)
 
 
+class Minority(Limited):
+    def test_a_rejection_names_the_missing_quorum(self):
+        self.route({"rateLimit": {**DAILY, "onNoQuorum": "deny"}})
+        self.await_burst([0, 1, 2])
+        for peer in self.peers[1:]:
+            peer.kill()
+
+        def is_explained():
+            status = self.get(headers={"X-Key": next(new_keys)}).status
+            return status == 429 and "has no quorum" in self.command("tail", "--no-follow")
+
+        eventually(is_explained, 30)
+
+
 @needs(stage="upgrade", given="PONTOON_TEST_PREVIOUS")
 class Mixed(WithPreviousPeer, Limited):
     def test_a_peer_takes_only_its_own_half_of_an_absent_share(self):
