@@ -288,8 +288,10 @@ class Files(Case):
         self.route(
             service={"failover": {"service": "down", "fallback": "fixed"}}, services={"down": down, "fixed": fixed}
         )
-        response = eventually(lambda: (response := self.get()).status == 503 and response)
-        self.assertEqual((response.json, response.headers["Retry-After"]), ({"up": False}, "5"))
+        # A request at the moment of the change could get the 503 of the first service.
+        eventually(lambda: "DOWN" in self.api("GET", "http/services/down@file").json["serverStatus"].values())
+        response = self.get()
+        self.assertEqual((response.status, response.json, response.headers["Retry-After"]), (503, {"up": False}, "5"))
         with self.stream("/", {}) as (send, read_until):
             read_until(b"false}")
             send(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n")
