@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 
 from .model import Test, stdout_of
-from .rust import BINARY_VARIABLE, Workspace
+from .rust import BINARY_VARIABLE, Workspace, config_arguments
 
 # Tests that begin with one of these use a feature that this binary lacks.
 NEEDS_DEFAULT_FEATURES = (
@@ -60,7 +60,8 @@ def tests(workspace: Workspace, built: list[Test]) -> list[Test]:
     target = workspace.target / "edge"
     # The builds share their libraries, but this binary must not replace the one that the other stages test.
     directories = {"CARGO_TARGET_DIR": str(target), "CARGO_BUILD_BUILD_DIR": str(workspace.target)}
-    stdout_of("cargo", "build", "-p", "pontoon", "--no-default-features", environment=directories)
+    command = ["cargo", "build", *config_arguments(), "-p", "pontoon", "--no-default-features"]
+    stdout_of(*command, environment=directories)
     binary = os.environ["PONTOON_TEST_EDGE"] = str(target / "debug/pontoon")
     return [
         replace(test, stage="features", environment={**test.environment, BINARY_VARIABLE: binary})

@@ -202,7 +202,8 @@ def promises(binary: Path) -> Test:
 def rust_tests(binary: Path) -> Iterator[Test]:
     adapt_rust_tests()
     environment = {"PREVIOUS_SOURCE": str(SOURCE), "TESTED_BINARY": str(binary)}
-    output = stdout_of(*rust.BUILD, "--workspace", "--test=previous", environment=environment)
+    command = [*rust.BUILD, *rust.config_arguments(), "--workspace", "--test=previous"]
+    output = stdout_of(*command, environment=environment)
     artifact = {**rust.executables(output)[0], "manifest_path": SOURCE / "Cargo.toml"}
     return (replace(test, stage="release") for test in rust.tests_in(artifact, "pontoon") if test.stage == "it")
 

@@ -47,6 +47,12 @@ def lint_while_building() -> None:
     os.environ["RUSTC_WORKSPACE_WRAPPER"] = "clippy-driver"
 
 
+def config_arguments() -> list[str]:
+    """Every build of the root workspace needs them, or it would compile the workspace again."""
+    path = os.environ.get("PONTOON_TEST_CARGO_CONFIG")
+    return ["--config", path] if path else []
+
+
 class Workspace:
     def __init__(self) -> None:
         metadata = json.loads(stdout_of("cargo", "metadata", "--no-deps", "--format-version=1"))
@@ -90,14 +96,14 @@ class Workspace:
 
     def build(self, selection: Selection) -> Iterator[Test]:
         names = {package["manifest_path"]: name for name, package in self.packages.items()}
-        for artifact in executables(stdout_of(*BUILD, *self.target_arguments(selection))):
+        for artifact in executables(stdout_of(*BUILD, *config_arguments(), *self.target_arguments(selection))):
             package = names[artifact["manifest_path"]]
             # `--all-targets` also builds the benchmarks, which would run instead of listing tests.
             if selection.package in ("", package) and artifact["target"]["test"]:
                 yield from tests_in(artifact, package)
         targets = (target for package in self.packages.values() for target in package["targets"])
         if not selection.package and any(target["doctest"] for target in targets):
-            command = ["cargo", "test", "--workspace", "--doc"]
+            command = ["cargo", "test", "--workspace", "--doc", *config_arguments()]
             yield Test("unit", "doc", command, scheduling=Scheduling.BACKGROUND, lock="cargo")
 
 

@@ -12,7 +12,14 @@ from pathlib import Path
 
 from .model import CACHE, RELEASES, SetupError, Test, stdout_of
 
-INPUTS = ["PONTOON_TEST_CRS", "PONTOON_TEST_GATEWAY_API", "PONTOON_TEST_MODEL", "PONTOON_TEST_RELEASES", *RELEASES]
+INPUTS = [
+    "PONTOON_TEST_CARGO_CONFIG",
+    "PONTOON_TEST_CRS",
+    "PONTOON_TEST_GATEWAY_API",
+    "PONTOON_TEST_MODEL",
+    "PONTOON_TEST_RELEASES",
+    *RELEASES,
+]
 # The exit status of tests/previous in a shallow clone.
 NO_HISTORY = 3
 # The argument of tests/peers for each stage.
