@@ -92,12 +92,14 @@ async fn sessions_are_known_by_what_clients_send_and_servers_can_be_drained() {
         let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\n{header}\r\n");
         backend(&send(&mut reader, request.as_bytes()).await.unwrap())
     };
+    // A session's server is a hash of its value and of the servers' random ports, so equal values meet on one server in
+    // all services. With 37 different values, fewer than three servers are used once in 10^10 runs.
     let mut used = std::collections::BTreeSet::new();
     for user in 0..12 {
         for (path, header) in [
-            ("/header".to_owned(), format!("X-User: {user}\r\n")),
+            ("/header".to_owned(), format!("X-User: header-{user}\r\n")),
             (format!("/query?user={user}"), String::new()),
-            ("/cookie".to_owned(), format!("Cookie: user={user}\r\n")),
+            ("/cookie".to_owned(), format!("Cookie: user=cookie-{user}\r\n")),
             ("/client".to_owned(), String::new()),
         ] {
             let first = ask(path.clone(), header.clone()).await;
