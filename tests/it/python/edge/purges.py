@@ -159,6 +159,7 @@ class Three(Case):
         eventually(lambda: b"waiting for a quorum" not in self.api("GET", "problems").raw)
         eventually(lambda: [self.versions(page) for page in [kept, tagged, named]] == [[1] * 3, [2] * 3, [2] * 3])
 
+    @needs("its own peers, since an invalidation may share a hash slot with any URL", stage="it", alone=True)
     def test_with_shared_fetch_neither_a_writer_nor_a_reload_gets_an_old_copy(self):
         self.cache(sharedFetch=True)
         pages = [Page() for _ in range(20)]
