@@ -21,8 +21,12 @@ pub(super) fn start(startup: &Startup, store: &Store, tasks: &Group) -> Result<A
     // Peers before level 4 share limits only if they agree on this value, so it is their default and does not adapt.
     let election = options.election_timeout.map_or(Duration::from_millis(500), Into::into);
     let timing = Timing::new(interval, election);
-    let settings =
-        Settings { timing, peers: expected_peers(cluster, options), seed: rand::random() };
+    let settings = Settings {
+        timing,
+        peers: expected_peers(cluster, options),
+        is_joining: !options.join.is_empty() && cluster.status().peers.is_empty(),
+        seed: rand::random(),
+    };
     let limits = rate::start(cluster, settings, tasks)?;
     Ok(Checkpoints::start(limits, replica, clock, settings.seed, tasks))
 }

@@ -67,6 +67,7 @@ async fn serve(client: Client, traffic: Shared, denies: bool) {
     let settings = Settings {
         timing: Timing::new(ms(50), ms(500)),
         peers: peers.try_into().unwrap_or(u32::MAX),
+        is_joining: false,
         seed: client.dice.number(),
     };
     let limits = match rate::start(&client.cluster, settings, &tasks) {

@@ -12,6 +12,7 @@ mod shares;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -56,6 +57,8 @@ pub struct Settings {
     pub timing: Timing,
     /// How many members to assume until the log says.
     pub peers: u32,
+    /// Whether this peer has yet to be added to a cluster that exists without it.
+    pub is_joining: bool,
     /// Random, and different at each start.
     pub seed: u64,
 }
@@ -63,7 +66,7 @@ pub struct Settings {
 /// Starts the exchange, and returns the limits that limiters count by.
 pub fn start(
     cluster: &Cluster,
-    Settings { timing, peers, seed }: Settings,
+    Settings { timing, peers, is_joining, seed }: Settings,
     tasks: &Group,
 ) -> Result<Arc<Limits>, SecretError> {
     let limits =
@@ -75,6 +78,7 @@ pub fn start(
         offset: Duration::from_nanos(seed >> 2),
         cluster: Mutex::new((Protocol::Sequential, Vec::new())),
         member_count: Mutex::new(MemberCount::new(peers)),
+        is_joining: AtomicBool::new(is_joining),
         shares: Mutex::default(),
         needs_peers: Notify::new(),
         summoned: Notify::new(),
@@ -208,6 +212,8 @@ struct ShareAllocator {
     offset: Duration,
     cluster: Mutex<(Protocol, Vec<Member>)>,
     member_count: Mutex<MemberCount>,
+    /// True until a joining peer has heard from its cluster.
+    is_joining: AtomicBool,
     /// Of one term.
     shares: Mutex<Option<(u64, Shares)>>,
     needs_peers: Notify,
@@ -217,18 +223,29 @@ struct ShareAllocator {
 impl ShareAllocator {
     /// Divides the limits among the members that the log names, or that the other peers report.
     fn count_members(&self, status: &Status, reported_members: Option<u32>) {
+        if !status.peers.is_empty() {
+            self.record_contact();
+        }
         let includes_this_peer = status.peers.iter().any(|peer| peer.name == status.name);
         let mut count = self.member_count.lock();
         count.follow_log(status.peers.len(), includes_this_peer);
         count.follow_reports(reported_members);
-        self.limits.set_members(count.get());
+        self.limits.set_members(count.get(), Instant::now());
     }
 
     /// Makes this peer's share smaller if the caller is a member that it did not know of.
     fn count_caller(&self, peer: &str) {
+        self.record_contact();
         let mut count = self.member_count.lock();
         if count.record_caller(peer) {
-            self.limits.set_members(count.get());
+            self.limits.set_members(count.get(), Instant::now());
+        }
+    }
+
+    /// The first call or log entry from its cluster shows a joining peer that it has become a member.
+    fn record_contact(&self) {
+        if self.is_joining.swap(false, Ordering::Relaxed) {
+            self.limits.record_join(Instant::now());
         }
     }
 

@@ -11,6 +11,8 @@
 //!   elected its successor by then.
 //! - A new leader grants nothing until every peer has acknowledged one of its marks, or that time has passed.
 //!
+//! A change of the members is treated like a new leader, and every peer must also have counted the new members.
+//!
 //! A silent peer's even share stays reserved. Once that peer must have given up its share of the limiters that yield, each answer
 //! lets the others use it. When it returns, its answers are provisional until they have stopped.
 
@@ -198,10 +200,12 @@ impl Shares {
         2 * voters().filter(|(_, peer)| confirms(peer)).count() > voters().count()
     }
 
-    /// Whether no lease of an earlier leader is unknown.
+    /// Whether no lease of an earlier leader is unknown, and no peer still has the larger share of a smaller cluster.
     fn knows_all(&self, now: Duration) -> bool {
-        now >= self.since + self.terms.takeover
-            || self.peers.iter().all(|peer| peer.is_understood && peer.acknowledged.is_some())
+        let is_up_to_date = |peer: &Peer| {
+            peer.is_understood && peer.acknowledged.is_some() && peer.even <= self.even() + SAME
+        };
+        now >= self.since + self.terms.takeover || self.peers.iter().all(is_up_to_date)
     }
 
     /// Gives a peer its part of the shares that silent peers have given up.

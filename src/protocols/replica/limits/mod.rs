@@ -103,6 +103,8 @@ struct Shared {
     /// Bits of the time at which the last question was sent whose answer was not provisional: 0 until there is a first one.
     granted: AtomicU64,
     is_new: AtomicBool,
+    /// Bits of the time at which this process joined its cluster: 0 if it began as a member.
+    joined: AtomicU64,
     /// How many limiters need to know whether there is a quorum.
     watchers: AtomicU32,
     /// Bits of the [`Absence`] of the peers that have yielded, as the last answer had it: 0 parts if it had none.
@@ -201,6 +203,7 @@ impl Limits {
             heard: AtomicU64::new(0),
             granted: AtomicU64::new(0),
             is_new: AtomicBool::new(true),
+            joined: AtomicU64::new(0),
             watchers: AtomicU32::new(0),
             yielded_parts: AtomicU64::new(0),
             yielded_since: AtomicU64::new(0),
@@ -319,7 +322,8 @@ impl Limits {
         let first = if self.is_new() {
             // The process before this one may have lent its share.
             let less = shared.terms().less.max(shared.timing.terms(Protocol::Pipelined).less);
-            Share::of_new_process(SPARE * even, less.as_secs_f32())
+            let joined = f64::from_bits(shared.joined.load(Ordering::Relaxed));
+            Share::of_new_process(SPARE * even, joined + less.as_secs_f64())
         } else {
             Share::EVEN
         };
@@ -338,7 +342,7 @@ impl Limits {
         let Some(shared) = self.shared.as_ref().filter(|_| rules.even < 1.0) else { return rules };
         let granted = f64::from_bits(shared.granted.load(Ordering::Relaxed));
         if granted <= 0.0 {
-            Rules { first: Share::of_new_process(SPARE * rules.even, f32::INFINITY), ..rules }
+            Rules { first: Share::of_new_process(SPARE * rules.even, f64::INFINITY), ..rules }
         } else if now >= granted + YIELD_AFTER.as_secs_f64() {
             Rules { even: SPARE * rules.even, ..rules }
         } else {
@@ -432,12 +436,35 @@ impl Limits {
     }
 
     /// The cluster has so many peers now.
-    pub fn set_members(&self, members: u32) {
+    pub fn set_members(&self, members: u32, now: Instant) {
         let Some(shared) = &self.shared else { return };
         let members = members.max(1);
-        let before = shared.members.swap(members, Ordering::Relaxed);
+        let before = shared.members.load(Ordering::Relaxed);
+        // This comes first, because a request would cap a full bucket at the new share, and it would then shrink twice.
+        if members > before {
+            self.shrink_shared_buckets(1.0 / f64::from(members), self.seconds(now));
+        }
+        shared.members.store(members, Ordering::Relaxed);
         if members < before {
             self.buckets.for_each(|_, bucket| bucket.grow(f64::from(before) / f64::from(members)));
+        }
+    }
+
+    /// Leaves out the buckets of limiters with `scope: peer`, which are in the same table.
+    fn shrink_shared_buckets(&self, smaller_even: f64, now: f64) {
+        let shared_limiters: BTreeMap<_, _> = self.rates.all().into_iter().collect();
+        self.buckets.for_each(|of, bucket| {
+            if let Some(rates) = shared_limiters.get(&of.limiter) {
+                rates.shrink(of.source, bucket, smaller_even, now);
+            }
+        });
+    }
+
+    /// This process has become a member. It waits for its share from now on, however long ago it started, because the other
+    /// members need time to reduce theirs.
+    pub fn record_join(&self, now: Instant) {
+        if let Some(shared) = &self.shared {
+            shared.joined.store(self.seconds(now).to_bits(), Ordering::Relaxed);
         }
     }
 

@@ -23,6 +23,10 @@ use super::{Limits, YIELD_AFTER};
 const BALANCED_INTERVAL_MIN: f64 = 0.01;
 /// A bucket that takes more seconds to refill would miss the tokens that are lost when a lease moves.
 const LEASED_REFILL_MAX: f64 = 10.0;
+/// A bucket that takes more seconds to refill keeps its tokens when a member joins. A debt would make it reject clients that
+/// are within their limit for too long, since the new member's full part discards its refill meanwhile. The fraction allows for
+/// rounding.
+const DEBT_REFILL_MAX: f64 = 1.001;
 /// A bucket that takes more seconds to refill gets checkpoints. The fraction allows for rounding.
 const SLOW_REFILL: f64 = 60.001;
 
@@ -237,6 +241,13 @@ impl Rates {
             bucket.refill_inheritance(&context);
             bucket.lease(lease, now, rules);
         });
+    }
+
+    /// Prepares a bucket for the smaller even share of a cluster that grows.
+    pub(super) fn shrink(&self, source: u64, bucket: &mut Bucket, smaller_even: f64, now: f64) {
+        if self.rate.refill_time(1.0) <= DEBT_REFILL_MAX {
+            bucket.shrink(smaller_even, &self.context(source, now));
+        }
     }
 
     fn with_bucket<T>(

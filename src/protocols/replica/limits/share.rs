@@ -49,8 +49,8 @@ impl Share {
 
     /// What a process has for its first `seconds`, unless a leader tells it otherwise.
     #[expect(clippy::cast_possible_truncation, reason = "six digits are enough")]
-    pub(super) const fn of_new_process(part: f64, seconds: f32) -> Self {
-        Self { part: part as f32, renewed: 0.0, more: 0.0, less: seconds }
+    pub(super) const fn of_new_process(part: f64, seconds: f64) -> Self {
+        Self { part: part as f32, renewed: 0.0, more: 0.0, less: seconds as f32 }
     }
 
     /// The part that a source had which came before this new process had heard of anybody.

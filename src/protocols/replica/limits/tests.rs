@@ -91,6 +91,36 @@ fn limits_after_a_while() -> usize {
 }
 
 #[test]
+fn a_peer_that_joins_long_after_its_start_waits_for_its_share_again() {
+    let limits = limits(2);
+    let (rates, joined) = (rates(&limits, 1.0, 32.0), limits.started + 60 * SECOND);
+    assert_eq!(admitted(&rates, b"ann", joined), 16, "it serves while it waits to be added");
+    limits.record_join(joined);
+    assert_eq!(admitted(&rates, b"bob", joined + SECOND), 1);
+    assert_eq!(admitted(&rates, b"cy", joined + 2 * SECOND), 16, "no leader has responded");
+}
+
+#[test]
+fn a_new_member_takes_its_part_only_from_shared_buckets_that_refill_quickly() {
+    let limits = limits(1);
+    let quick = Rate { interval: 1.0 / 32.0, burst: 32.0, wait_max: 0.0 };
+    let shared = |name, rate| {
+        limits.rates(&Identity { kind: "rate", name, user: "r@file", options: b"{}" }, rate)
+    };
+    let slower = shared("slower", Rate { interval: 1.0 / 16.0, ..quick });
+    let (own, quick) = (limits.own_rates(quick), shared("quick", quick));
+    let (start, joined) = (limits.started, limits.started + 3 * SECOND / 4);
+    for rates in [&quick, &slower, &own] {
+        assert_eq!(admitted(rates, b"ann", start), 32);
+    }
+    heard(&limits, start);
+    limits.set_members(2, joined);
+    assert_eq!(admitted(&quick, b"ann", joined), 8, "the new member has 16 of the 24 tokens");
+    assert_eq!(admitted(&slower, b"ann", joined), 6, "it has refilled at the new share");
+    assert_eq!(admitted(&own, b"ann", joined), 24);
+}
+
+#[test]
 fn leases_end_by_themselves_and_overtaken_answers_do_not_count() {
     let limits = limits(2);
     let (rates, start) = (rates(&limits, 1e-3, 128.0), limits.started);

@@ -2,6 +2,7 @@
 
 mod absence;
 mod cost;
+mod joining;
 mod world;
 
 use std::collections::BTreeMap;

@@ -45,6 +45,8 @@ pub(super) struct Node {
     flights: Option<Arc<Flights>>,
     pub(super) is_up: bool,
     pub(super) is_isolated: bool,
+    /// The members that it counts for as long as it has not applied a change of them.
+    pub(super) outdated_members: Option<u32>,
     /// When it was last up and connected.
     reported: u64,
 }
@@ -140,6 +142,7 @@ impl World {
             flights: None,
             is_up: true,
             is_isolated: false,
+            outdated_members: None,
             reported: self.now,
         }
     }
@@ -276,7 +279,8 @@ impl World {
 
     fn sync(&mut self, peer: usize) {
         let (limits, sent, term) = (self.nodes[peer].limits.clone(), self.instant(), self.term);
-        limits.set_members(self.nodes.len().try_into().unwrap());
+        let members = self.nodes.len().try_into().unwrap();
+        limits.set_members(self.nodes[peer].outdated_members.unwrap_or(members), sent);
         if let Some(broker) = &self.nodes[peer].broker {
             let others = (0..self.nodes.len()).filter(|other| *other != peer).map(|other| {
                 let level = if self.nodes[other].broker.is_some() { 5 } else { 4 };

@@ -211,6 +211,18 @@ impl Bucket {
         }
     }
 
+    /// Gives up the tokens by which the even share is about to shrink, because a new member begins with a full part.
+    ///
+    /// A part that has fewer tokens goes into debt, so what a source has spent stays spent.
+    pub(super) fn shrink(&mut self, smaller_even: f64, context: &Context<'_>) {
+        self.refresh(context);
+        // A peer that is starting, or has yielded its share, does not hold these tokens.
+        let has_even_share = self.share.first().is_none() && self.even > smaller_even;
+        if has_even_share {
+            self.tokens -= self.rate.full(self.even) - self.rate.full(smaller_even);
+        }
+    }
+
     pub(super) fn lease(&mut self, lease: &Lease, now: f64, rules: &Rules) {
         self.fill(now, rules);
         self.listed = true;
