@@ -23,9 +23,8 @@ use super::{Limits, YIELD_AFTER};
 const BALANCED_INTERVAL_MIN: f64 = 0.01;
 /// A bucket that takes more seconds to refill would miss the tokens that are lost when a lease moves.
 const LEASED_REFILL_MAX: f64 = 10.0;
-/// A bucket that takes more seconds to refill keeps its tokens when a member joins. A debt would make it reject clients that
-/// are within their limit for too long, since the new member's full part discards its refill meanwhile. The fraction allows for
-/// rounding.
+/// A bucket that takes more seconds to refill keeps its tokens when a member joins. If the new member fails before the parts
+/// are level, a debt would make such a bucket reject clients within their limit for too long. The fraction allows for rounding.
 const DEBT_REFILL_MAX: f64 = 1.001;
 /// A bucket that takes more seconds to refill gets checkpoints. The fraction allows for rounding.
 const SLOW_REFILL: f64 = 60.001;

@@ -34,7 +34,7 @@ fn peak_across_a_join(limit: Rate, lag: u64, seed: u64) -> f64 {
 }
 
 #[test]
-fn a_new_member_adds_nothing_to_the_burst_of_a_fast_limit() {
+fn a_new_member_adds_nothing_to_a_bucket_that_refills_within_a_second() {
     for limit in [rate(100, 1, 30), rate(500, 1, 100)] {
         for lag in [0, 400, 1500] {
             for seed in 0..30 {
@@ -46,32 +46,36 @@ fn a_new_member_adds_nothing_to_the_burst_of_a_fast_limit() {
     }
 }
 
-/// A client has spent tokens at one peer, and a member joins `time_before` milliseconds later. Returns how many requests of
-/// a burst pass `time_after` milliseconds after that, and how many one bucket admits.
-fn burst_after_a_join(
-    mut world: World,
-    spent: usize,
-    time_before: u64,
-    time_after: u64,
-) -> (usize, usize) {
-    assert_eq!(burst(&mut world, &[1], 0, spent), spent);
+/// The members before and after a join.
+const GROWTHS: [(usize, usize); 6] = [(1, 2), (1, 3), (2, 3), (3, 4), (3, 5), (5, 6)];
+
+/// A client has spent tokens at one peer, and the cluster has just grown, `time_before` milliseconds later.
+fn joined(limit: Rate, (before, after): (usize, usize), spent: usize, time_before: u64) -> World {
+    let mut world = started(before, limit, 2, 1);
+    // A single peer hears from no leader, so only time ends the smaller share with which its process begins.
+    world.run(1000);
+    assert_eq!(burst(&mut world, &[before - 1], 0, spent), spent);
     world.run(time_before);
-    world.resize(world.nodes.len() + 1);
-    world.run(time_after);
-    let passed = burst(&mut world, &[1], 0, 30);
-    (passed, ideal(&world) - spent)
+    world.resize(after);
+    world
 }
 
 #[test]
-fn a_client_keeps_what_it_had_left_when_a_member_joins() {
-    for members in 2..=5 {
-        for spent in [1, 10, 20, 30] {
-            // Between these times after the join, the full part of the new member discards its refill.
-            for (time_before, time_after) in [(100, 10), (900, 10), (100, 2000)] {
-                let world = started(members, rate(30, 1, 30), 2, 1);
-                let (passed, ideal) = burst_after_a_join(world, spent, time_before, time_after);
-                let case = format!("{members} members, {spent} spent {time_before} ms before");
-                assert!(passed >= ideal, "{case}, {time_after} ms after: {passed} of {ideal}");
+fn a_client_keeps_its_tokens_and_their_refill_when_members_join() {
+    for growth in GROWTHS {
+        for (spent, time_before) in [(1, 10), (10, 100), (20, 100), (30, 100), (30, 900)] {
+            for time_after in [10, 200, 600, 1000, 1500, 2500] {
+                for peer in [0, growth.1 - 1] {
+                    let mut world = joined(rate(30, 1, 30), growth, spent, time_before);
+                    world.run(time_after);
+                    let passed = burst(&mut world, &[peer], 0, 30);
+                    let expected = ideal(&world) - spent;
+                    assert!(
+                        passed >= expected,
+                        "{growth:?} members, {spent} spent {time_before} ms before: \
+                         {passed} of {expected} passed at peer {peer} after {time_after} ms"
+                    );
+                }
             }
         }
     }
@@ -79,8 +83,9 @@ fn a_client_keeps_what_it_had_left_when_a_member_joins() {
 
 #[test]
 fn a_slower_limit_has_refilled_in_the_usual_time_after_a_join() {
-    for members in 2..=5 {
-        let world = started(members, rate(30, 10, 30), 2, 1);
-        assert_eq!(burst_after_a_join(world, 30, 100, 10_000), (30, 30), "{members} members");
+    for growth in GROWTHS {
+        let mut world = joined(rate(30, 10, 30), growth, 30, 100);
+        world.run(10_000);
+        assert_eq!(burst(&mut world, &[0], 0, 30), 30, "{growth:?} members");
     }
 }

@@ -290,7 +290,8 @@ impl World {
             broker.update(others.collect(), Duration::from_millis(self.round_trip), sent);
         }
         let Some((leader, _)) = self.leader else { return };
-        let question = limits.question(sent).unwrap();
+        // A single peer has nobody to share with.
+        let Some(question) = limits.question(sent) else { return };
         self.send(peer, leader, move |world| {
             let (name, now) = (peer.to_string(), Duration::from_millis(world.now));
             if world.term == term

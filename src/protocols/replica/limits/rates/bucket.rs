@@ -220,6 +220,7 @@ impl Bucket {
         let has_even_share = self.share.first().is_none() && self.even > smaller_even;
         if has_even_share {
             self.tokens -= self.rate.full(self.even) - self.rate.full(smaller_even);
+            self.level_with_new_member(context);
         }
     }
 

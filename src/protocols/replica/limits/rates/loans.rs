@@ -17,6 +17,7 @@ use super::{Context, Rates, Taken, duration};
 use crate::limits::SPARE;
 use crate::limits::borrowing::message::{TokenReply, TokenRequest};
 use crate::limits::borrowing::{DEFERRAL, Pending, Priority, RoundInfo, Waiter};
+use crate::limits::timing::LESS;
 
 /// Fractions of tokens add up to a whole one only within this error.
 pub(super) const ROUNDING: f64 = 1e-9;
@@ -58,6 +59,8 @@ pub(super) struct Loan {
     /// When the next round is due with waiters, and without.
     next_round: f64,
     next_leveling: f64,
+    /// Until then, a new member may get the full part that this part has to be leveled with.
+    new_member_until: f64,
     /// When the responsive peers together have a token again.
     retry_at: f64,
     backoff_until: f64,
@@ -211,6 +214,7 @@ impl Bucket {
                     .retry_at
                     .max(loan.backoff_until)
                     .max(loan.next_leveling)
+                    .max(loan.new_member_until)
                     .max(loan.overload.end);
             has_expired && loan.waiters.is_empty() && loan.round.is_none()
         });
@@ -220,6 +224,9 @@ impl Bucket {
     pub(super) fn schedule(&mut self, context: &Context<'_>, is_behind: bool) {
         let priority = if self.waiting() > 0.0 {
             Priority::Urgent
+        } else if self.awaits_new_member(context) {
+            // This peer may not know the new member's name yet, so the limit need not be balanced already.
+            Priority::Background
         } else if !self.is_balanced(context) {
             return;
         } else if is_behind {
@@ -228,6 +235,18 @@ impl Bucket {
             self.report_priority(context, 2.0 * self.tokens < self.capacity(context))
         };
         self.enqueue(context, priority);
+    }
+
+    /// Keeps leveling this part for as long as a new member may wait for its share. That member's part begins full, and
+    /// would discard its refill until the next request of the source.
+    pub(super) fn level_with_new_member(&mut self, context: &Context<'_>) {
+        self.loan.get_or_insert_default().new_member_until = context.now + LESS.as_secs_f64();
+        self.schedule(context, false);
+    }
+
+    fn awaits_new_member(&self, context: &Context<'_>) -> bool {
+        self.loan.as_ref().is_some_and(|loan| context.now < loan.new_member_until)
+            && self.tokens + context.imbalance_max() < context.rate.full(context.rules.even)
     }
 
     /// Clients are told what remains, so the other peers should know it too.
