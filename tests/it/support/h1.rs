@@ -128,7 +128,9 @@ impl<S: AsyncRead + Unpin> Reader<S> {
                 return Err(std::io::Error::other("the body ends early"));
             }
         }
-        body.bytes.extend(self.buffer.drain(..length));
+        // Extending from the drain would copy byte by byte in an unoptimized build.
+        body.bytes.extend_from_slice(&self.buffer[..length]);
+        self.buffer.drain(..length);
         body.arrivals.push((body.bytes.len(), Instant::now()));
         Ok(())
     }
