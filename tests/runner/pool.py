@@ -24,7 +24,7 @@ from .model import Scheduling, Test
 
 CORES = len(os.sched_getaffinity(0))
 SAMPLE_SECONDS = 0.5
-# Another test starts if at least this share of the CPU time was unused.
+# One more test may run if at least this share of the CPU time was unused.
 SPARE_SHARE = 0.4
 # A virtual machine whose host withholds more than this share runs half as many tests. Each burst of work then lasts so
 # long that several at once would make the clusters miss their heartbeats.
@@ -74,6 +74,7 @@ class StolenTime:
 class Load:
     def __init__(self) -> None:
         self.sampled, self.ticks = time.monotonic(), self.read_ticks(set())
+        self.limit, self.peak = CORES, 0
 
     @staticmethod
     def read_ticks(background: set[int]) -> tuple[int, int]:
@@ -88,12 +89,19 @@ class Load:
                     spare += sum(map(int, fields[11:15]))
         return spare, sum(map(sum, rows))
 
-    def admits_another(self, background: set[int]) -> bool:
-        """True at most once for each sample, so that the next one shows the effect."""
-        if time.monotonic() - self.sampled < SAMPLE_SECONDS:
-            return False
-        before, self.ticks, self.sampled = self.ticks, self.read_ticks(background), time.monotonic()
-        return self.ticks[0] - before[0] > SPARE_SHARE * (self.ticks[1] - before[1])
+    def tests_max(self, running: int, background: set[int]) -> int:
+        """How many tests may run until the next sample.
+
+        It grows by one for each sample, so that the next shows the effect. A test that ends is replaced at once, or
+        short tests would start only as often as samples are taken.
+        """
+        self.peak = max(self.peak, running)
+        if time.monotonic() - self.sampled >= SAMPLE_SECONDS:
+            before, self.ticks, self.sampled = self.ticks, self.read_ticks(background), time.monotonic()
+            has_spare = self.ticks[0] - before[0] > SPARE_SHARE * (self.ticks[1] - before[1])
+            self.limit = max(CORES, self.peak + 1) if has_spare else CORES
+            self.peak = running
+        return self.limit
 
 
 def remove_stale_clock_files(directory: Path = Path("/dev/shm")) -> None:
@@ -234,7 +242,7 @@ class Pool:
         if scheduling is Scheduling.EXCLUSIVE:
             return shared == 0
         background = {it.child.pid for it in self.running.values() if it.test.scheduling is Scheduling.BACKGROUND}
-        return shared < self.shared_max and (shared < CORES or self.load.admits_another(background))
+        return shared < min(self.shared_max, self.load.tests_max(shared, background))
 
     def start_tests(self, scheduling: Scheduling) -> None:
         pending = self.pending[scheduling]

@@ -6,9 +6,10 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from .model import Scheduling, Test
-from .pool import Pool, remove_stale_clock_files
+from .pool import CORES, SAMPLE_SECONDS, Load, Pool, remove_stale_clock_files
 from .python import ONE_PASSED
 from .report import repetition
 
@@ -34,6 +35,24 @@ class PoolTests(unittest.TestCase):
         scripts = ["mkdir held && sleep 0.1 && rmdir held"] * 3
         self.assertEqual(self.failures(scripts, lock="one"), [""] * 3)
         self.assertEqual(self.failures(scripts, scheduling=Scheduling.EXCLUSIVE), [""] * 3)
+
+    def test_ended_tests_are_replaced_only_while_cpu_time_is_left(self):
+        load = Load()
+
+        def limit_after_sample(running, spare_percent):
+            load.sampled -= SAMPLE_SECONDS
+            ticks = (load.ticks[0] + spare_percent, load.ticks[1] + 100)
+            with mock.patch.object(load, "read_ticks", return_value=ticks):
+                return load.tests_max(running, set())
+
+        # The clock stands still, so that only `limit_after_sample` causes samples.
+        self.enterContext(mock.patch("time.monotonic", return_value=1000.0))
+        load.sampled = 1000.0
+        self.assertEqual(limit_after_sample(CORES, 90), CORES + 1)
+        self.assertEqual([load.tests_max(running, set()) for running in (CORES + 1, CORES)], [CORES + 1] * 2)
+        self.assertEqual(limit_after_sample(CORES, 90), CORES + 2, "a test had just ended")
+        self.assertEqual(limit_after_sample(CORES + 2, 10), CORES)
+        self.assertEqual(limit_after_sample(CORES + 2, 90), CORES + 3)
 
     def test_only_the_clock_files_of_dead_processes_are_removed(self):
         # Process ids stay below this limit.
