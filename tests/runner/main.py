@@ -43,7 +43,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from . import drills, edge, linters, previous, python, rust, setup
+from . import drills, edge, linters, previous, python, rust, setup, simulation
 from .model import (
     BINARY_STAGES,
     BLACK_BOX_STAGES,
@@ -111,12 +111,12 @@ def select(options: argparse.Namespace, workspace: rust.Workspace) -> Selection:
     return Selection(stages, package, filters[1:])
 
 
-def build(selection: Selection, workspace: rust.Workspace) -> list[Test]:
+def build(selection: Selection, workspace: rust.Workspace, defers_unit_tests: bool = False) -> list[Test]:
     is_needed = {"unit", "features", *BLACK_BOX_STAGES}.intersection(selection.stages)
-    checks = [rust.simulation(), *linters.tests(), *drills.tests(workspace.binary)]
-    built = list(workspace.build(selection)) if is_needed else []
+    checks = [simulation.build(), *linters.tests(), *drills.tests(workspace.binary)]
+    built = list(workspace.build(selection, defers_unit_tests)) if is_needed else []
     without_features = edge.tests(workspace, built) if "features" in selection.stages else []
-    return checks + built + without_features + previous.tests(selection, workspace.binary, built)
+    return built + checks + without_features + previous.tests(selection, workspace.binary, built)
 
 
 def list_tests(selection: Selection, workspace: rust.Workspace) -> None:
@@ -131,7 +131,8 @@ def prepare(selection: Selection, workspace: rust.Workspace, report: Report) -> 
     # Downloads overlap with the compiler. There is one worker because apt has one lock.
     with ThreadPoolExecutor(max_workers=1) as installer:
         installations = {stage: installer.submit(setup.install, stage) for stage in selection.stages}
-        tests = build(selection, workspace)
+        # Only a run with the stage `faults` leaves enough CPU time unused to build beside its tests.
+        tests = build(selection, workspace, defers_unit_tests={"unit", "faults"} <= set(selection.stages))
     ready = []
     for stage, installation in installations.items():
         try:

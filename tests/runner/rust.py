@@ -12,11 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from .model import ROOT, Scheduling, Selection, SetupError, Test, stdout_of
+from .model import Scheduling, Selection, SetupError, Test, stdout_of
 
-# A cargo workspace of its own.
-SIMULATION = ROOT / "tests/simulation"
-BUILD = ["cargo", "test", "--no-run", "--message-format=json-render-diagnostics"]
+JSON_MESSAGES = "--message-format=json-render-diagnostics"
+BUILD = ["cargo", "test", "--no-run", JSON_MESSAGES]
+# The targets with tests of other stages than `unit`.
+BLACK_BOX_TARGETS = ["--workspace", "--test=it", "--test=short", "--bin=pontoon-jepsen"]
 # Tells the tests that `--binary` has named a binary, and where it is.
 BINARY_VARIABLE = "PONTOON_TEST_BINARY"
 ONE_PASSED = r"test result: ok\. 1 passed"
@@ -94,13 +95,29 @@ class Workspace:
             return ["--workspace", f"--bin={selection.package}", *(test for test in tests if test != "--test=it")]
         return ["-p", "pontoon", "-p", selection.package, "--lib", *tests]
 
-    def build(self, selection: Selection) -> Iterator[Test]:
+    def built_tests(self, output: str, selected_package: str = "") -> Iterator[Test]:
+        """The tests of the binaries that cargo's messages name."""
         names = {package["manifest_path"]: name for name, package in self.packages.items()}
-        for artifact in executables(stdout_of(*BUILD, *config_arguments(), *self.target_arguments(selection))):
+        for artifact in executables(output):
             package = names[artifact["manifest_path"]]
             # `--all-targets` also builds the benchmarks, which would run instead of listing tests.
-            if selection.package in ("", package) and artifact["target"]["test"]:
+            if selected_package in ("", package) and artifact["target"]["test"]:
                 yield from tests_in(artifact, package)
+
+    def build(self, selection: Selection, defers_unit_tests: bool) -> Iterator[Test]:
+        """If `defers_unit_tests`, their build is a test in the pool, which uses the time in which the others wait."""
+        cargo = [*BUILD, *config_arguments()]
+        command = [*cargo, *self.target_arguments(selection)]
+        if defers_unit_tests:
+
+            def discover(output: str) -> list[Test]:
+                return [test for test in self.built_tests(output) if test.stage == "unit"]
+
+            yield Test("unit", "build", command, scheduling=Scheduling.BACKGROUND, lock="cargo", discover=discover)
+            built = self.built_tests(stdout_of(*cargo, *BLACK_BOX_TARGETS))
+            yield from (test for test in built if test.stage != "unit")
+        else:
+            yield from self.built_tests(stdout_of(*command), selection.package)
         targets = (target for package in self.packages.values() for target in package["targets"])
         if not selection.package and any(target["doctest"] for target in targets):
             command = ["cargo", "test", "--workspace", "--doc", *config_arguments()]
@@ -166,21 +183,3 @@ def tests_in(artifact: Any, package: str) -> Iterator[Test]:
             scheduling=Scheduling.EXCLUSIVE if stage == "faults" or LEASES in name else Scheduling.SHARED,
             lock=next((lock for lock in LOCKS if lock in name), ""),
         )
-
-
-def simulation() -> Test:
-    """The build of the simulation, which runs in the pool because it is long and no other test needs it."""
-
-    def discover(output: str) -> list[Test]:
-        executable = executables(output)[0]["executable"]
-        return [
-            Test("simulation", name, [executable, "--exact", name], evidence=ONE_PASSED, scheduling=background)
-            for name in list_tests(executable)
-        ]
-
-    background = Scheduling.BACKGROUND
-    # Its lints have a check of their own, because it cannot inherit those of the root workspace.
-    environment = {"RUSTC_WORKSPACE_WRAPPER": ""}
-    return Test(
-        "simulation", "build", BUILD, SIMULATION, environment, scheduling=background, lock="cargo", discover=discover
-    )
