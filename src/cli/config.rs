@@ -6,6 +6,7 @@
 
 pub(super) mod diff;
 
+use std::num::ParseIntError;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -43,14 +44,22 @@ pub(super) struct Arguments {
     command: Command,
 }
 
+/// Converts the value of `--if-match` to that of the header.
+fn entity_tag(text: &str) -> Result<String, ParseIntError> {
+    if text == "*" {
+        return Ok(text.to_owned());
+    }
+    text.parse::<u64>().map(|revision| format!("\"{revision}\""))
+}
+
 // The flags of every command that changes the document.
 #[derive(Args)]
 pub(super) struct WriteFlags {
     #[command(flatten)]
     api: Api,
-    /// Write only if the document or object is still at this revision
-    #[arg(long, value_name = "REVISION")]
-    if_match: Option<u64>,
+    /// Write only if the target is still at this revision; `*`: if it exists
+    #[arg(long, value_name = "REVISION", value_parser = entity_tag)]
+    if_match: Option<String>,
     /// Validate and show the changes without applying them
     #[arg(long)]
     dry_run: bool,
@@ -255,8 +264,8 @@ impl WriteFlags {
             call.path.push(separator);
             call.path.push_str(parameter);
         }
-        if let Some(revision) = self.if_match {
-            call.headers.push(("If-Match", format!("\"{revision}\"")));
+        if let Some(tag) = &self.if_match {
+            call.headers.push(("If-Match", tag.clone()));
         }
         self.api.call(&call)
     }

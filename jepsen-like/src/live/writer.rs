@@ -21,14 +21,17 @@ pub(super) const WRITES_MAX: usize = 200;
 /// What a fault takes besides its own length, for spreading the writes over the run.
 const RECOVERY_ESTIMATE: Duration = Duration::from_secs(5);
 const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The value with which [`begin`] creates the register.
+const FIRST_VALUE: u64 = 1;
 /// Longer than a peer waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Replaces what an aborted run has left.
 pub(super) async fn begin(run: &Run) -> anyhow::Result<()> {
     let peer = run.cluster.peers.first().context("the cluster has no peer")?;
-    put(peer, CLAIM, run.id).await?;
-    let first = operate(run, 0, Action::Write { value: 1, condition: Condition::Any }).await;
+    put(peer, CLAIM, run.id, &[]).await?;
+    let write = Action::Write { value: FIRST_VALUE, condition: Condition::Any };
+    let first = operate(run, 0, write).await;
     ensure!(matches!(first, Outcome::Ok { .. }), "the first write has failed: {first:?}");
     Ok(())
 }
@@ -104,7 +107,7 @@ async fn operate(run: &Run, number: usize, action: Action) -> Outcome {
     let peer = run.cluster.peers.get(number).expect("the number is a peer's");
     let start = run.clock.now();
     let outcome = match action {
-        Action::Write { value, .. } => match put(peer, REGISTER, value).await {
+        Action::Write { value, .. } => match write_register(peer, value).await {
             Ok(revision) => Outcome::Ok { revision, value },
             // The exit status does not tell whether a failed write may have been applied.
             Err(error) => Outcome::Unknown { reason: format!("{error:#}") },
@@ -127,10 +130,17 @@ async fn operate(run: &Run, number: usize, action: Action) -> Outcome {
     outcome
 }
 
+/// A write that waits at a frozen peer can be applied after the run has ended. It must not create the register again.
+async fn write_register(peer: &Peer, value: u64) -> anyhow::Result<u64> {
+    let options: &[&str] = if value == FIRST_VALUE { &[] } else { &["--if-match", "*"] };
+    put(peer, REGISTER, value, options).await
+}
+
 /// Returns the revision.
-async fn put(peer: &Peer, name: &str, value: u64) -> anyhow::Result<u64> {
+async fn put(peer: &Peer, name: &str, value: u64, options: &[&str]) -> anyhow::Result<u64> {
     let object = json!({ "buffering": { "maxRequestBodyBytes": value } }).to_string();
-    let arguments = ["config", "put", "-", &format!("http/middlewares/{name}")];
+    let path = format!("http/middlewares/{name}");
+    let arguments = [&["config", "put", "-", &path], options].concat();
     let output = peer.machine.proxy(&arguments, &object, TIMEOUT).await?;
     let mut after = output.split_whitespace().skip_while(|word| *word != "revision");
     let revision = after.nth(1).and_then(|it| it.trim_matches([',', '.', ':', ';']).parse().ok());

@@ -62,6 +62,12 @@ async fn config_reads_writes_and_goes_back(peers: &Peers) {
     assert_eq!(refused.status.code(), Some(1));
     let told = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(told.contains("412") && told.contains(&revision.to_string()), "{told}");
+    for (path, status) in [("http/routers/shop", 0), ("http/routers/missing", 1)] {
+        let output = peers.cli(2, &["config", "put", &shown, path, "--if-match", "*"]).await;
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{told}");
+        assert_eq!(told.contains("412"), status == 1, "{told}");
+    }
 
     let service = format!("{{loadBalancer: {{servers: [{{url: '{}'}}]}}}}", peers.origin);
     let router = "{rule: PathPrefix(`/x`), service: app}";
