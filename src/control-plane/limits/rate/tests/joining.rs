@@ -47,7 +47,7 @@ fn a_new_member_adds_nothing_to_a_bucket_that_refills_within_a_second() {
 }
 
 /// The members before and after a join.
-const GROWTHS: [(usize, usize); 6] = [(1, 2), (1, 3), (2, 3), (3, 4), (3, 5), (5, 6)];
+const GROWTHS: [(usize, usize); 7] = [(1, 2), (1, 3), (2, 3), (3, 4), (3, 5), (4, 5), (5, 6)];
 
 /// A client has spent tokens at one peer, and the cluster has just grown, `time_before` milliseconds later.
 fn joined(limit: Rate, (before, after): (usize, usize), spent: usize, time_before: u64) -> World {
@@ -60,22 +60,29 @@ fn joined(limit: Rate, (before, after): (usize, usize), spent: usize, time_befor
     world
 }
 
+/// Checks that a burst gets what one bucket admits: at the peer that the client has used, the first and the newest.
+fn assert_nothing_is_lost(growth: (usize, usize), spent: usize, time_before: u64) {
+    for time_after in [10, 200, 600, 1000, 1500, 2000, 2500] {
+        for peer in [growth.0 - 1, 0, growth.1 - 1] {
+            let mut world = joined(rate(30, 1, 30), growth, spent, time_before);
+            world.run(time_after);
+            let passed = burst(&mut world, &[peer], 0, 30);
+            let expected = ideal(&world) - spent;
+            assert!(
+                passed >= expected,
+                "{growth:?} members, {spent} spent {time_before} ms before: \
+                 {passed} of {expected} passed at peer {peer} after {time_after} ms"
+            );
+        }
+    }
+}
+
 #[test]
 fn a_client_keeps_its_tokens_and_their_refill_when_members_join() {
     for growth in GROWTHS {
-        for (spent, time_before) in [(1, 10), (10, 100), (20, 100), (30, 100), (30, 900)] {
-            for time_after in [10, 200, 600, 1000, 1500, 2500] {
-                for peer in [0, growth.1 - 1] {
-                    let mut world = joined(rate(30, 1, 30), growth, spent, time_before);
-                    world.run(time_after);
-                    let passed = burst(&mut world, &[peer], 0, 30);
-                    let expected = ideal(&world) - spent;
-                    assert!(
-                        passed >= expected,
-                        "{growth:?} members, {spent} spent {time_before} ms before: \
-                         {passed} of {expected} passed at peer {peer} after {time_after} ms"
-                    );
-                }
+        for spent in [1, 10, 20, 30] {
+            for time_before in [10, 100, 900] {
+                assert_nothing_is_lost(growth, spent, time_before);
             }
         }
     }
