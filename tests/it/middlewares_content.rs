@@ -217,3 +217,45 @@ async fn a_type_is_detected_on_either_side_of_compress() {
         assert_eq!(response.header("content-type").as_deref(), expected, "{names}");
     }
 }
+
+/// The status and the encoding of a short response that passes `inner` and then `compress`.
+async fn compressed_after(inner: &str, response: &'static [u8]) -> (u16, Option<String>) {
+    let middlewares = format!(
+        "{{chain: {{middlewares: [zip, inner]}}}}
+    zip: {{compress: {{}}}}
+    inner: {inner}"
+    );
+    let running = through(&middlewares, &fixed(response).await).await;
+    let response = answer(&running, "GET / HTTP/1.1\r\nAccept-Encoding: gzip", b"").await;
+    (response.status, response.header("content-encoding"))
+}
+
+const WITH_LENGTH: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
+/// The server sends it in one write, so the whole body arrives with the head.
+const CHUNKED: &[u8] =
+    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
+
+#[tokio::test]
+async fn a_short_body_is_compressed_only_if_its_length_is_unknown() {
+    let headers = "{headers: {customResponseHeaders: {X-Inner: passed}}}";
+    for (inner, response, status, encoding) in [
+        (headers, WITH_LENGTH, 200, None),
+        (headers, CHUNKED, 200, Some("gzip")),
+        ("{retry: {attempts: 2}}", CHUNKED, 200, Some("gzip")),
+        ("{buffering: {maxResponseBodyBytes: 100}}", CHUNKED, 200, None),
+        ("{buffering: {maxResponseBodyBytes: 4}}", WITH_LENGTH, 500, None),
+        ("{buffering: {maxResponseBodyBytes: 4}}", CHUNKED, 500, None),
+    ] {
+        let expected = (status, encoding.map(str::to_owned));
+        assert_eq!(compressed_after(inner, response).await, expected, "{inner}");
+    }
+}
+
+#[tokio::test]
+async fn the_short_page_of_the_firewall_is_not_compressed() {
+    let firewall = r#"{plugin: {coraza: {crsEnabled: false, responseCheck: true, directives: [SecRuleEngine On,
+      'SecRule RESPONSE_STATUS "@eq 200" "id:1,phase:3,deny,status:403"']}}}"#;
+    for response in [WITH_LENGTH, CHUNKED] {
+        assert_eq!(compressed_after(firewall, response).await, (403, None));
+    }
+}

@@ -43,6 +43,7 @@ NEEDS_DEFAULT_FEATURES = (
     "firewall::",
     "held_bodies::unfinished_uploads_are_bounded_with_a_blocking_firewall",
     "held_bodies::unfinished_uploads_are_bounded_with_a_detecting_firewall",
+    "middlewares_content::the_short_page_of_the_firewall_",
     # `wasm`
     "cluster::plugins::",
     "held_bodies::unfinished_uploads_are_bounded_with_webassembly",

@@ -107,6 +107,11 @@ pub use variables::{Template, UnknownVariable};
 #[derive(Debug, Clone, Copy)]
 pub struct KeepForwardedFor;
 
+/// A request extension: a chunked response keeps its unknown length, even if all of it arrives with its head. A
+/// middleware that decides by the length sets it, because its result must not depend on the timing of the network.
+#[derive(Debug, Clone, Copy)]
+pub struct KeepUnknownLength;
+
 /// A request extension: `stripPrefix` has removed the whole path. The value is that path, which had no trailing slash.
 #[derive(Debug, Clone)]
 pub struct BarePrefix(pub String);

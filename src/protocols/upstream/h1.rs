@@ -21,11 +21,11 @@ use ::http::{Method, StatusCode, header};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use pontoon_base::timer::Timer;
-use pontoon_http::h1::{self, Decoder, Limits, ResponseHead, Wire};
+use pontoon_http::h1::{self, Decoder, Framing, Limits, ResponseHead, Wire};
 use pontoon_http::socket::Socket;
 use pontoon_http::{
-    Body, BodyError, Connection as Client, Exchange, Informational, Piece, Response, Source,
-    TokenBucket, Upgraded,
+    Body, BodyError, Connection as Client, Exchange, Informational, KeepUnknownLength, Piece,
+    Response, Source, TokenBucket, Upgraded,
 };
 use tokio::time::Instant;
 
@@ -353,6 +353,8 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
         } else {
             self.sending.resume_body();
         }
+        let keeps_unknown_length = matches!(framing, Framing::Chunked)
+            && parts.extensions.get::<KeepUnknownLength>().is_some();
         let mut receiving = ResponseBody {
             decoder: Decoder::new(framing),
             ahead: VecDeque::new(),
@@ -361,16 +363,17 @@ impl<IO: Socket + Send + 'static> RoundTrip<IO> {
             fault: None,
             last_read: 0,
         };
-        *response.body_mut() =
-            receiving.take_complete().map_err(|error| fail(Error::Body(error)))?;
-        if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
-            *response.body_mut() = match &receiving.round_trip {
+        let complete = receiving.take_complete().map_err(|error| fail(Error::Body(error)))?;
+        *response.body_mut() = match complete {
+            Body::Full(_) if keeps_unknown_length => complete.without_length(),
+            Body::Empty if !receiving.has_ended() => match &receiving.round_trip {
                 Some(round_trip) if round_trip.sending.is_sending() => {
                     early_response::receive(receiving)
                 }
                 _ => Body::stream(Cancelable(receiving)),
-            };
-        }
+            },
+            _ => complete,
+        };
         Ok(Outcome::Response(response))
     }
 }

@@ -22,7 +22,7 @@ use ::http::{Method, StatusCode};
 use http_body::Body as _;
 use pontoon_async_methods::async_methods;
 use pontoon_http::edge::Cached;
-use pontoon_http::{Body, BodyError, Exchange, ProxyError, Request, Response};
+use pontoon_http::{Body, BodyError, KeepUnknownLength, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +134,7 @@ struct Compressor {
 
 #[async_methods]
 impl Middleware for Compressor {
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+    async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let excluded = kind.and_then(media_type).is_some_and(|kind| self.excludes(&kind));
         let is_inspected = request.extensions().get::<KeepPlain>().is_some();
@@ -149,6 +149,9 @@ impl Middleware for Compressor {
         let exchange = request.exchange().clone();
         let tags = ClientTags::of(&request);
         let detects_type = request.extensions().get::<content_type::DetectionWanted>().is_some();
+        if encoding.is_some() {
+            request.extensions_mut().insert(KeepUnknownLength);
+        }
         let mut response = next.run(request).await?;
         if response.status().is_informational() {
             return Ok(response);
@@ -158,7 +161,7 @@ impl Middleware for Compressor {
         if is_cached {
             tags.keep_weak(&mut response);
         }
-        let encoding = encoding.filter(|_| self.is_worth_it(&response, &exchange));
+        let encoding = encoding.filter(|_| self.is_worth_it(&response));
         if encoding.is_some() && exchange.is_possibly_authenticated() {
             pontoon_http::access::remember_length(&mut response);
         }
@@ -185,7 +188,7 @@ impl Compressor {
     }
 
     /// Whether a response may be compressed, and is large enough.
-    fn is_worth_it(&self, response: &Response, exchange: &Exchange) -> bool {
+    fn is_worth_it(&self, response: &Response) -> bool {
         let headers = response.headers();
         let given = |name: HeaderName| headers.get(name).is_some_and(|value| !value.is_empty());
         let status = response.status();
@@ -199,12 +202,9 @@ impl Compressor {
         {
             return false;
         }
-        let small = match response.body().size_hint().exact() {
-            None => false,
-            Some(0) => true,
-            Some(size) => size < self.bytes_min && is_measured(headers, exchange),
-        };
-        !small && self.is_wanted(headers)
+        let size = response.body().size_hint().exact();
+        let is_small = size.is_some_and(|size| size < self.bytes_min);
+        !is_small && self.is_wanted(headers)
     }
 
     fn is_wanted(&self, headers: &HeaderMap) -> bool {
@@ -217,12 +217,6 @@ impl Compressor {
             included && !self.excludes(&kind)
         })
     }
-}
-
-/// False if the server did not declare the response's length. Whether a short body has already arrived must not matter, because
-/// that depends on the network.
-fn is_measured(headers: &HeaderMap, exchange: &Exchange) -> bool {
-    headers.contains_key(CONTENT_LENGTH) || exchange.record().origin_status == 0
 }
 
 /// Adds `Accept-Encoding` to `Vary`.

@@ -120,24 +120,6 @@ async fn small_bodies_are_left_alone_unless_their_length_is_unknown() {
     }
 }
 
-/// A short chunked response often comes with its head, and is of known size then.
-#[tokio::test]
-async fn what_a_server_has_not_measured_is_compressed_however_short() {
-    let options = Compress::default();
-    for (length, size, wanted) in [(None, 5, "gzip"), (Some(5), 5, ""), (None, 0, "")] {
-        let response = run_with(&options, request("GET", "/", GZIP), move |request| {
-            request.exchange().record().origin_status = 200;
-            let mut response = Response::new(Body::from(Bytes::from(vec![b'a'; size])));
-            if let Some(length) = length {
-                response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
-            }
-            Ok(response)
-        });
-        let response = response.await.unwrap();
-        assert_eq!(header(response.headers(), "content-encoding"), wanted, "{length:?} {size}");
-    }
-}
-
 #[tokio::test]
 async fn media_types_can_be_included_or_excluded() {
     const NONE: Reply = Reply { headers: &[], ..CSS };
