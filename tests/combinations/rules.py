@@ -162,6 +162,8 @@ class Judge:
             if "failover" in self.route.services[0 if is_outermost else 1 :]:
                 if "x-cache-id" in call.headers:
                     yield REPEATED_CALL.name, f"the response of a fallback is cached: {call}"
+                elif caches and call.headers.get("x-cache-status") == "Bypass":
+                    yield REPEATED_CALL.name, f"the cache is bypassed: {call}"
             elif caches and "x-cache-id" not in call.headers:
                 yield REPEATED_CALL.name, f"the model is called again: {call}"
 
