@@ -203,8 +203,9 @@ fn header_obstacle(
                 ));
             }
             // If the earlier guard may have accepted the same credentials, `Original` lets the later guard use them
-            // even after the header has been removed.
-            let accepts_same = headers.is_empty()
+            // even after the header has been removed. A guard that lists no header, such as a login, may have accepted a
+            // token, but never a Basic password.
+            let accepts_same = (headers.is_empty() && scheme != "Basic")
                 || headers
                     .iter()
                     .any(|(accepted, other)| accepted == header && is_compatible(other));
