@@ -39,6 +39,8 @@ CHANGED_INTERFACES = {
 }
 # Released tests that depend on an idle machine, which only a later version of them can change.
 EXCLUSIVE_TESTS = {
+    # An unoptimized binary computes for most of the time that the test waits for its 2,000 containers.
+    "containers::a_large_engine_is_read_at_once",
     # Its request can be preempted between the failover and its service, just as that service goes down.
     "edge::content::Files::errors_and_failover_use_both_services",
     # Its visitors notice a loop after five redirects. Beside other tests, the rollback may come first.

@@ -23,8 +23,13 @@ BINARY_VARIABLE = "PONTOON_TEST_BINARY"
 ONE_PASSED = r"test result: ok\. 1 passed"
 # Tests with one of these in their name run one at a time, because each starts many or large programs.
 LOCKS = ["real_peers::dashboard::"]
-# These run alone, because the leases of floating addresses lapse when an unoptimized peer lacks CPU time.
-LEASES = "real_peers::presence::"
+# Tests with one of these in their name run alone.
+EXCLUSIVE = (
+    # The leases of floating addresses lapse when an unoptimized peer lacks CPU time.
+    "real_peers::presence::",
+    # An unoptimized binary computes for most of the time that the test waits for its 2,000 containers.
+    "containers::a_large_engine_",
+)
 # These are slow, and few changes affect them.
 BEFORE_RELEASE = (
     "cluster::news::people_can_go_back_whatever_providers_do",
@@ -172,6 +177,7 @@ def tests_in(artifact: Any, package: str) -> Iterator[Test]:
     unit_prefix = package.removeprefix("pontoon-") + " " + (f"{target['name']}::" if target["kind"] == ["test"] else "")
     for name in list_tests(executable, environment=environment):
         stage = stage_of(package, target["name"], name, needs.get(name, ""))
+        is_exclusive = stage == "faults" or any(part in name for part in EXCLUSIVE)
         yield Test(
             stage,
             unit_prefix + name if stage == "unit" else name,
@@ -180,6 +186,6 @@ def tests_in(artifact: Any, package: str) -> Iterator[Test]:
             environment,
             evidence=ONE_PASSED,
             needs=needs.get(name, ""),
-            scheduling=Scheduling.EXCLUSIVE if stage == "faults" or LEASES in name else Scheduling.SHARED,
+            scheduling=Scheduling.EXCLUSIVE if is_exclusive else Scheduling.SHARED,
             lock=next((lock for lock in LOCKS if lock in name), ""),
         )
